@@ -68,8 +68,8 @@ from strew.security.trust.policy import Trust
 from strew.security.trust_file import TRUST_FILE, TrustFile, parse_anchor
 from strew.security.vault import TOKENS_FILE, Vault
 from strew.settings.config import load
+from strew.settings.keys import KEYS
 from strew.settings.quantity import parse_duration, parse_rate, parse_size
-from strew.settings.settings import KEYS
 from strew.store import hidden
 from strew.store.mark import Mark
 from strew.telemetry import protocol as telemetries

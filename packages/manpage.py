@@ -19,7 +19,7 @@ from strew import __version__
 from strew.cli.call import root_app
 from strew.cli.main import COMMANDS, GROUPS
 from strew.errors import MANUAL
-from strew.settings.settings import KEYS
+from strew.settings.keys import KEYS
 
 SUMMARY = "spreads large files from one machine to thousands, peer to peer"
 

@@ -26,7 +26,7 @@ from cyclopts import App, CycloptsError, MissingArgumentError
 from strew.cli import main
 from strew.cli.call import root_app
 from strew.settings.config import load
-from strew.settings.settings import KEYS
+from strew.settings.keys import KEYS
 from strew.telemetry import view
 from strew.telemetry.causes import CAUSES
 from tests.agent.test_metrics import TABLE

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from strew.cli.main import main
-from strew.settings.settings import KEYS
+from strew.settings.keys import KEYS
 
 
 @pytest.fixture(autouse=True)

@@ -23,7 +23,7 @@ import pytest
 import yaml
 
 from strew.fleet import FleetKey
-from strew.settings.settings import KEYS
+from strew.settings.keys import KEYS
 from strew.version import VERSION
 from tests.cli.processes import Running, environment, run, until
 from tests.deploy.scraping import DEPLOY

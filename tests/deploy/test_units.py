@@ -20,7 +20,7 @@ from strew.errors import ConfigurationError, UsageError
 from strew.fleet import FleetKey
 from strew.security.certificates.credentials import Files
 from strew.security.key_files import read_signing_key
-from strew.settings.settings import KEYS
+from strew.settings.keys import KEYS
 from tests.cli.processes import call, environment, until
 from tests.machines import Api
 from tests.members import make_file

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from strew.api.values import (
+from strew.api.mirror_values import (
+    FRESH_S,
     ContentState,
     HeldContent,
     LeaseReport,
@@ -19,7 +20,7 @@ from strew.api.values import (
 )
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import Peer
-from strew.mirrors.leases import FRESH_S, LEASE_S, REFUSED_S, SUSPECT_S, Leases
+from strew.mirrors.leases import LEASE_S, REFUSED_S, SUSPECT_S, Leases
 from strew.mirrors.released import ReleasedLeases
 from strew.protocol.messages import PeerId
 

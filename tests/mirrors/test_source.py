@@ -28,7 +28,7 @@ from strew.mirrors.sources.prefetch import (
 from strew.mirrors.sources.remote import Inline, Remote, RemoteFile
 from strew.mirrors.sources.retries import BRIEF, SourceRefused
 from strew.mirrors.sources.source import NoRanges
-from strew.mirrors.sources.upstream import Upstream, url_from
+from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
 from strew.mirrors.sources.urls import file_name, without_signature
 from strew.mirrors.sources.verifier import Verifier
 from strew.mirrors.sources.web import Location
@@ -56,7 +56,7 @@ def counted() -> list[int]:
 
 @pytest.fixture
 async def file(server: Server, counted: list[int]) -> AsyncIterator[Location]:
-    upstream = Upstream(["127.0.0.1"], on_bytes=counted.append)
+    upstream = Upstream(Allowed(["127.0.0.1"]), on_bytes=counted.append)
     yield Location(upstream, url_from(server.url("/file")))
     await upstream.close()
 

@@ -59,7 +59,7 @@ async def test_every_redirect_and_resolved_name_is_checked() -> None:
             (["127.0.0.0/8"], "/far", False),
             (["127.0.0.0/8", "localhost"], "/far", True),
         ):
-            upstream = Upstream(listed)
+            upstream = Upstream(Allowed(listed))
             try:
                 if is_read:
                     async with upstream.open(URL(source.url(path)), {}) as answer:
@@ -70,7 +70,7 @@ async def test_every_redirect_and_resolved_name_is_checked() -> None:
                             pass
             finally:
                 await upstream.close()
-        upstream = Upstream(["localhost"])
+        upstream = Upstream(Allowed(["localhost"]))
         try:
             with pytest.raises(DeniedError, match="not on the internet"):
                 async with upstream.open(URL(f"http://localhost:{source.port}/file"), {}):
@@ -82,7 +82,7 @@ async def test_every_redirect_and_resolved_name_is_checked() -> None:
 async def test_credentials_stay_with_the_host_they_are_for() -> None:
     with Source({"/file": b"content"}) as other, Source({}) as source:
         source.redirects["/file"] = other.url("/file")
-        upstream = Upstream(["127.0.0.1"])
+        upstream = Upstream(Allowed(["127.0.0.1"]))
         try:
             async with upstream.open(
                 URL(source.url("/file")), {"Authorization": "Bearer secret"}

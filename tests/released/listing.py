@@ -30,8 +30,8 @@ from strew.discovery.gossip.protocol import ExchangeMessage, Message, Rumour
 from strew.fleet import FleetKey
 from strew.protocol import codec
 from strew.security.access.routes import ROUTES, Pass
+from strew.settings.keys import ANY_KEYS
 from strew.settings.setting import Setting, variable_for
-from strew.settings.settings import ANY_KEYS
 from tests.cli.processes import Running, call, environment, until
 
 Listing = dict[str, set[str]]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.settings.settings import ANY_KEYS
+from strew.settings.keys import ANY_KEYS
 from tests.released.listing import EMPTY, Listing, everything, read, write
 
 SCRIPTING = Path(__file__).parents[2] / "docs/scripting.md"

@@ -7,7 +7,7 @@ import pytest
 
 from strew.errors import StrewError, UsageError, quoted
 from strew.settings.config import load
-from strew.settings.settings import SETTINGS, shown
+from strew.settings.keys import SETTINGS, shown
 
 KEY = "0123456789abcdef" * 4
 TOKEN = "0123456789abcdef." + "Ab3_-x9" * 6 + "Q"

@@ -6,7 +6,7 @@ import pytest
 
 from strew.errors import UsageError
 from strew.settings.config import load
-from strew.settings.settings import KEYS, SETTINGS, shown
+from strew.settings.keys import KEYS, SETTINGS, shown
 
 
 def test_each_setting_is_explained() -> None:

@@ -28,6 +28,7 @@ from strew.api.connection import (
     Tls,
     _events_in,
 )
+from strew.api.mirror_values import ImportReport, ImportRequest, ReadingReport, ReadingRequest
 from strew.api.proving import Servers
 from strew.api.releases import ReleaseReport
 from strew.api.values import (
@@ -48,8 +49,6 @@ from strew.api.values import (
     CheckRequest,
     EvictionReport,
     EvictionRequest,
-    ImportReport,
-    ImportRequest,
     MachineView,
     NodeReport,
     NodeSnapshot,
@@ -57,8 +56,6 @@ from strew.api.values import (
     ProbeReport,
     ProbeRequest,
     PublishRequest,
-    ReadingReport,
-    ReadingRequest,
     SwarmReport,
     TokenReport,
     TokenRequest,

@@ -15,6 +15,15 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from strew import __version__
+from strew.api.mirror_values import (
+    CopyRequest,
+    ImportReport,
+    ImportRequest,
+    LeaseReport,
+    LeaseRequest,
+    ReadingReport,
+    ReadingRequest,
+)
 from strew.api.problem import CONTENT_TYPE, Problem
 from strew.api.releases import ReleaseReport
 from strew.api.values import (
@@ -31,14 +40,9 @@ from strew.api.values import (
     CheckReport,
     CheckRequest,
     ContentsReport,
-    CopyRequest,
     EvictionReport,
     EvictionRequest,
     FetchRequest,
-    ImportReport,
-    ImportRequest,
-    LeaseReport,
-    LeaseRequest,
     MachineView,
     MembersReport,
     NodeSnapshot,
@@ -46,8 +50,6 @@ from strew.api.values import (
     ProbeReport,
     ProbeRequest,
     PublishRequest,
-    ReadingReport,
-    ReadingRequest,
     SwarmReport,
     TargetGroup,
     TokenReport,

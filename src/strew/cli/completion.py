@@ -24,7 +24,7 @@ from strew.client.fleetkey import fleet_key
 from strew.content.reference import REFERENCE_PATTERN, Address
 from strew.errors import StrewError, UsageError
 from strew.settings.config import load
-from strew.settings.settings import KEYS
+from strew.settings.keys import KEYS
 
 Shell = Literal["bash", "zsh", "fish"]
 

@@ -24,8 +24,8 @@ from strew.cli.output import Output
 from strew.cli.tables import table
 from strew.errors import NotFoundError, quoted
 from strew.settings.config import Source, config_folder, nearest_key
+from strew.settings.keys import ANY_KEYS, KEYS, SETTINGS, shown
 from strew.settings.setting import Setting
-from strew.settings.settings import ANY_KEYS, KEYS, SETTINGS, shown
 
 app = command_app("config", "Show settings, what they mean, and where their values come from.")
 

@@ -16,8 +16,9 @@ from cyclopts import Parameter
 from strew.cli.process_list import hide_arguments
 from strew.errors import UsageError, without_credentials
 from strew.settings.config import Configuration, FlagValue, Role, load
+from strew.settings.keys import ANY_KEYS
 from strew.settings.quantity import parse_duration
-from strew.settings.settings import ANY_KEYS, TRACKER_PORT
+from strew.settings.settings import TRACKER_PORT
 
 Text = str | None
 Texts = list[str] | None
@@ -71,6 +72,7 @@ _ADVANCED_KEYS = frozenset(
         *("name-life", "neighbours", "otlp-endpoint", "profile", "publish-token", "sign-with"),
         *("signed-requests", "upload-slots", "keep-owners", "mirror-allow"),
         *("away-for", "mirror-keep", "hf-upstream", "payload-threads", "run-timeout"),
+        "oci-tag-ttl",
     }
 )
 
@@ -295,6 +297,8 @@ class MirrorFlags:
     mirror_allow: Annotated[Texts, setting("mirror-allow")] = None
     mirror_keep: Annotated[Text, setting("mirror-keep")] = None
     hf_upstream: Annotated[Text, setting("hf-upstream")] = None
+    oci_private: Annotated[Text, setting("oci-private")] = None
+    oci_tag_ttl: Annotated[Text, setting("oci-tag-ttl")] = None
     door: Annotated[Texts, setting("door")] = None
     door_upstream: Annotated[Texts, setting("door-upstream")] = None
     door_allow: Annotated[Texts, setting("door-allow")] = None

@@ -8,8 +8,8 @@ from typing import Never
 from urllib.parse import unquote
 
 from strew.api.client import NodeClient
+from strew.api.mirror_values import ImportReport, ImportRequest
 from strew.api.problem import error_kind
-from strew.api.values import ImportReport, ImportRequest
 from strew.client.listener import Progress
 from strew.client.listener import Transfer as Row
 from strew.content.digest import ArtifactId

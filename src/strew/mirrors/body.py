@@ -19,7 +19,7 @@ from contextlib import aclosing
 from aiohttp import hdrs, web
 
 from strew.api.files import Part
-from strew.api.values import SourceRecord
+from strew.api.mirror_values import SourceRecord
 from strew.errors import InputChangedError, IntegrityError, StrewError
 from strew.mirrors.content import Content, Verdict
 from strew.mirrors.outside import description_of
@@ -142,7 +142,7 @@ class Body:
 
     async def _first_piece(self, coming: Awaitable[bytes]) -> bytes:
         """Wait for it, and relay the first bytes if that takes long."""
-        if self._relayed or self._content.is_stored:
+        if self._relayed or self._content.is_stored or self._location.clients_wait:
             return await coming
 
         async def relay_later() -> None:

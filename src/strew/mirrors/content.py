@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 from strew.agent.streaming import PIECE_BYTES, Streams
 from strew.agent.transfer import Transfer
-from strew.api.values import SourceRecord
+from strew.api.mirror_values import SourceRecord
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError, StrewError
 from strew.mirrors.outside import Outside

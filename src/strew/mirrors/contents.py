@@ -13,7 +13,7 @@ import msgspec
 
 from strew.agent.process import Process
 from strew.agent.transfer import Transfer
-from strew.api.values import HELD_MAX, HeldContent, ReadingRequest
+from strew.api.mirror_values import HELD_MAX, HeldContent, ReadingRequest
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX
 from strew.errors import (
@@ -68,7 +68,7 @@ class Contents:
         self.held = HeldContents(process.store)
         self.migration = Migration(process, self.held, self._on_stored)
         self._parts = Parts(process, self.held, asyncio.Event(), self._is_needed)
-        self._coordinator = Coordinator(process, leases, self._on_table)
+        self.coordinator = Coordinator(process, leases, self._on_table)
         self._latest: dict[tuple[str, bool], Content] = {}
         """By key, and whether it is to be published."""
         self._tasks: dict[Content, asyncio.Task[None]] = {}
@@ -185,7 +185,7 @@ class Contents:
     async def _through_fleet(self, intake: Intake, held: Held | None) -> None:
         """After wrong bytes from other nodes this one reads the source itself; in profile strict
         after any failure that it has not seen at the source."""
-        fetch, content = Fetch(intake, self._coordinator, held), intake.content
+        fetch, content = Fetch(intake, self.coordinator, held), intake.content
         if _is_large(content) and any(map(_is_large, self._tasks.keys() - {content})):
             await asyncio.sleep(random.uniform(0.0, STAGGER_S))
         try:
@@ -226,7 +226,7 @@ class Contents:
     async def report(self) -> Never:
         """Keep the coordinator informed of the contents that are here, until cancelled."""
         while True:
-            mark = self._coordinator.mark()
+            mark = self.coordinator.mark()
             await asyncio.sleep(BATCH_S)
             self._due.clear()
             count, self._is_table_new = CONTENTS_MAX if self._is_table_new else 1, False
@@ -234,15 +234,15 @@ class Contents:
                 for held in reversed(await asyncio.to_thread(self.held.recent, count)):
                     self._unreported[held.key] = held
             while self._unreported:
-                request = ReadingRequest(self._coordinator.me, "have", held=self._next_batch())
-                await self._coordinator.ask(request)
+                request = ReadingRequest(self.coordinator.me, "have", held=self._next_batch())
+                await self.coordinator.ask(request)
             await self._until_due(mark)
 
     async def _until_due(self, mark: object) -> None:
         """Wait for something to report, for another coordinator, or for the regular check."""
         now = self._process.now
         end_s = now() + WATCH_S * random.uniform(0.5, 1.5)
-        while not self._due.is_set() and self._coordinator.mark() == mark and now() < end_s:
+        while not self._due.is_set() and self.coordinator.mark() == mark and now() < end_s:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(1.0):
                     await self._due.wait()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 import msgspec
@@ -19,8 +19,14 @@ from strew.agent.process import Process
 from strew.api.bodies import body_of
 from strew.api.client import NodeClient
 from strew.api.gate import source_of
+from strew.api.mirror_values import (
+    ANSWER_CHARS_MAX,
+    ContentState,
+    ReadingReport,
+    ReadingRequest,
+    SourceRecord,
+)
 from strew.api.responses import json_response
-from strew.api.values import ReadingReport, ReadingRequest
 from strew.content.reference import Address
 from strew.discovery.announce.address import address_of, reachable_host
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, Peer, decoded
@@ -51,6 +57,8 @@ SORTED_S = 1.0
 
 KNOWN_WITHIN_S = 5.0
 """Gossip knows a node that has just joined within this time."""
+
+ANSWER_KEPT_MAX_S = 3600.0
 
 _log = Logger(__name__)
 
@@ -98,6 +106,24 @@ class Coordinator:
             self._table = answer.report.table
             self._on_table()
         return answer
+
+    async def once(self, key: str, request: Callable[[], Awaitable[tuple[str, float]]]) -> str:
+        """A short answer that one node requests for all, and that reaches no disk. `request` gives
+        it with the time for which other nodes are to get it. Raises what that raises."""
+        question = ReadingRequest(self.me, "open", key, fresh_s=ANSWER_KEPT_MAX_S)
+        report = (await self.ask(question)).report
+        if not report.reads and report.state is not None and report.state.answer:
+            return report.state.answer
+        end = structs.replace(question, act="leave")
+        try:
+            answer, fresh_s = await request()
+            if 0 < len(answer) <= ANSWER_CHARS_MAX:
+                state = ContentState(SourceRecord("0", complete=True), answer=answer)
+                end = structs.replace(question, act="read", state=state, fresh_s=fresh_s)
+            return answer
+        finally:
+            if report.reads:
+                await self.ask(end)
 
     async def _first(self, request: ReadingRequest) -> Answer:
         trackers, me = self._process.trackers, request.node.id

@@ -10,7 +10,7 @@ import hashlib
 import time
 from dataclasses import dataclass, field
 
-from strew.api.values import SourceRecord
+from strew.api.mirror_values import SourceRecord
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.telemetry.view import TransferSummary
 

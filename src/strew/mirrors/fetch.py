@@ -11,7 +11,7 @@ import asyncio
 from typing import Any
 
 from strew.agent.transfer import Transfer
-from strew.api.values import LOST_MAX, ContentState, ReadingAct, ReadingRequest
+from strew.api.mirror_values import LOST_MAX, ContentState, ReadingAct, ReadingRequest
 from strew.content.digest import ArtifactId
 from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.content.reference import Address
@@ -110,6 +110,7 @@ class Fetch:
             provisional=content.provisional,
             verifies=bool(content.outside.digest),
             is_whole=self._intake.is_whole,
+            fresh_s=content.outside.fresh_s,
             **fields,
         )
         return await self._coordinator.ask(request)

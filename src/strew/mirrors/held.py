@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from strew.api.values import HeldContent, SourceRecord
+from strew.api.mirror_values import HeldContent, SourceRecord
 from strew.store.store import CacheEntry, ChunkStore
 
 

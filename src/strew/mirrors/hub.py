@@ -18,9 +18,9 @@ import msgspec
 from aiohttp import hdrs, web
 
 from strew.api.bodies import body_of
+from strew.api.mirror_values import SourceRecord
 from strew.api.problem import Refusal, refusal_of_error
 from strew.api.responses import json_response
-from strew.api.values import SourceRecord
 from strew.errors import DeniedError, NotFoundError, PeerError, StrewError, UsageError
 from strew.fleet import bearer_of
 from strew.mirrors.sending import refusal_of, response_to

@@ -22,8 +22,9 @@ from strew.agent.process import Process
 from strew.agent.transfer import Transfer
 from strew.api.bodies import body_of
 from strew.api.gate import Handler, named_in
+from strew.api.mirror_values import PART_OF_MAX, ImportReport, ImportRequest
 from strew.api.responses import json_response
-from strew.api.values import DIRECT, PART_OF_MAX, ImportReport, ImportRequest
+from strew.api.values import DIRECT
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest

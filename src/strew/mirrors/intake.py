@@ -15,7 +15,7 @@ from msgspec import structs
 
 from strew.agent.process import Process
 from strew.agent.transfer import Transfer
-from strew.api.values import HeldContent, SourceRecord
+from strew.api.mirror_values import HeldContent, SourceRecord
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.sizes import format_size

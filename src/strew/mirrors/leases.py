@@ -18,7 +18,8 @@ from dataclasses import dataclass, field
 
 from msgspec import structs
 
-from strew.api.values import (
+from strew.api.mirror_values import (
+    FRESH_S,
     ContentState,
     HeldContent,
     ReadingReport,
@@ -43,9 +44,6 @@ reader of a content that is under way."""
 
 POLL_S = 5.0
 """Longest time that a request waits for news; less than strew.api.connection.ANSWER_WITHIN_S."""
-
-FRESH_S = 60.0
-"""For so long the fleet does not ask the source whether a content has changed."""
 
 REFUSED_S = 5.0
 """For so long the source's refusal is the answer to all nodes."""
@@ -74,6 +72,7 @@ class _Entry:
     """The state comes from a node that had the lease."""
     checked_s: float = -math.inf
     """When the source last said that this is its content."""
+    fresh_s: float = FRESH_S
     reader: Peer | None = None
     reported_s: float = -math.inf
     refusal: SourceRecord | None = None
@@ -147,7 +146,8 @@ class Leases:
         if entry is None:
             return None
         state = entry.state if entry.is_from_reader or not self._is_strict else None
-        if state is not None and self._is_available(entry, now, (), None, is_current=is_current):
+        since_s = now - FRESH_S if is_current else -math.inf
+        if state is not None and self._is_available(entry, now, (), None, since_s):
             peers = self._peers(entry, ())
             has_bytes = state.provisional is not None and state.final is None
             return state.record, [peer for peer in peers if peer.complete or has_bytes] or peers[:1]
@@ -160,13 +160,15 @@ class Leases:
         entry, node = self._entry(request.key), request.node
         if not any(held.key == request.key for held in request.held):
             self._add_participant(entry, node)  # it is no holder, even if it was one
-        end_s = self._now() + (0.0 if request.act == "claim" else POLL_S)
+        began_s = self._now()
+        end_s = began_s + (0.0 if request.act == "claim" else POLL_S)
         while self._entries.get(request.key) is entry:
             if node.id not in entry.holders and node.id not in entry.participants:
                 self._add_participant(entry, node)  # it has an earlier version
             self._count(request.key, entry, node.id, is_done=request.is_whole)
             now = self._now()
-            report = self._decide(entry, request, now, is_last=now >= end_s)
+            fresh_s = min(request.fresh_s, entry.fresh_s) if request.act == "open" else math.inf
+            report = self._decide(entry, request, now, began_s - fresh_s, is_last=now >= end_s)
             if report is not None:
                 return report
             if now >= end_s:
@@ -179,9 +181,10 @@ class Leases:
         return ReadingReport()
 
     def _decide(
-        self, entry: _Entry, request: ReadingRequest, now: float, *, is_last: bool
+        self, entry: _Entry, request: ReadingRequest, now: float, since_s: float, *, is_last: bool
     ) -> ReadingReport | None:
-        """The answer; None if the request is to wait."""
+        """The answer; None if the request is to wait. What the source said before `since_s` is
+        outdated."""
         node, lost = request.node, request.lost
         if entry.failed is not None and request.provisional == entry.failed:
             return ReadingReport(refusal=entry.refusal, is_wrong=entry.is_wrong)
@@ -190,8 +193,8 @@ class Leases:
         is_own = entry.reader is not None and entry.reader.id == node.id
         if (
             state is not None
-            and not (is_own and state.final is None)
-            and self._is_available(entry, now, lost, request.left, is_current=request.act == "open")
+            and (state.is_read or not is_own)
+            and self._is_available(entry, now, lost, request.left, since_s)
         ):
             if request.seen == entry.revision and not is_last:
                 return None
@@ -214,23 +217,18 @@ class Leases:
         return entry.created_s + SUSPECT_S if has_reader and entry.state is None else -math.inf
 
     def _is_available(
-        self,
-        entry: _Entry,
-        now: float,
-        lost: Collection[str],
-        left: str | None,
-        *,
-        is_current: bool,
+        self, entry: _Entry, now: float, lost: Collection[str], left: str | None, since_s: float
     ) -> bool:
         """Whether the content can be had from other nodes."""
         assert entry.state is not None
-        if entry.state.final is None:
+        if not entry.state.is_read:
             return now < entry.lease_ends_s(left)
-        is_fresh = not is_current or now - entry.checked_s <= FRESH_S
-        return is_fresh and bool(entry.holders_for(lost))
+        return entry.checked_s >= since_s and bool(entry.state.answer or entry.holders_for(lost))
 
     def _peers(self, entry: _Entry, lost: Collection[str]) -> list[Peer]:
         """The reader or some holders, then the latest participants."""
+        if entry.state is not None and entry.state.answer:
+            return []
         holders = entry.holders_for(lost)
         peers = self._rng.sample(holders, min(HOLDERS_NAMED, len(holders)))
         if not peers and entry.reader is not None:
@@ -248,8 +246,8 @@ class Leases:
             return ReadingReport()
         entry.reported_s = now
         if state is not None:
-            if state.record.complete and (state != entry.state or state.final is not None):
-                entry.checked_s = now
+            if state.record.complete and (state != entry.state or state.is_read):
+                entry.checked_s, entry.fresh_s = now, request.fresh_s
             self._set_state(entry, state)
             entry.is_from_reader, entry.refused_s = True, -math.inf
             self._count(request.key, entry, node.id, is_done=request.is_whole)
@@ -257,7 +255,7 @@ class Leases:
             self.downloads.read(entry.state.record, request.read_bytes)
         if request.refusal is not None:
             self._refuse(entry, request, now)
-        if request.act == "leave" or (state is not None and state.final is not None):
+        if request.act == "leave" or (state is not None and state.is_read):
             entry.reader, entry.unplanned = None, {}
             entry.wake()
             return ReadingReport()

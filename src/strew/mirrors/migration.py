@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from strew.agent.process import Process
-from strew.api.values import HeldContent, SourceRecord
+from strew.api.mirror_values import HeldContent, SourceRecord
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.mirrors.held import Held, HeldContents

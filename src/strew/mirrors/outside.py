@@ -9,7 +9,7 @@ from typing import Protocol
 
 from aiohttp import hdrs
 
-from strew.api.values import SourceRecord
+from strew.api.mirror_values import FRESH_S, SourceRecord
 from strew.content.listing import Entry
 from strew.errors import IntegrityError
 from strew.mirrors.sources.description import VERSION_CHARS, Description
@@ -34,6 +34,10 @@ class Outside(Protocol):
     @property
     def is_fixed(self) -> bool:
         """Whether the key names the same bytes for ever."""
+
+    @property
+    def fresh_s(self) -> float:
+        """For so long the fleet does not ask the source whether it has changed."""
 
     @property
     def digest(self) -> str:
@@ -69,6 +73,7 @@ class AtLocation:
 
     is_folder = False
     is_streamed = True
+    fresh_s = FRESH_S
 
     def __init__(self, location: Location) -> None:
         self.location = location
@@ -90,7 +95,7 @@ class AtLocation:
         await self.aclose()
         source, known = self.location.source(), description_of(earlier) if earlier else None
         self._described = ("", source)
-        found = await source.describe(known, patience=patience)
+        found = await source.describe(known, patience=self.location.patience or patience)
         self._described = (found.version, source)
         if earlier is not None and found is known:
             return earlier
@@ -123,6 +128,7 @@ class AtRemote:
 
     is_fixed = True
     is_streamed = False
+    fresh_s = FRESH_S
 
     def __init__(self, remote: Remote, key: str, part_of: str = "") -> None:
         self._remote = remote

@@ -16,7 +16,13 @@ from typing import Any
 from msgspec import structs
 
 from strew.agent.feeding import Feed
-from strew.api.values import READER_KEYS_MAX, ContentState, HeldContent, ReadingAct, SourceRecord
+from strew.api.mirror_values import (
+    READER_KEYS_MAX,
+    ContentState,
+    HeldContent,
+    ReadingAct,
+    SourceRecord,
+)
 from strew.content.manifest import Manifest
 from strew.errors import (
     InputChangedError,

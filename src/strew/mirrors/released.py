@@ -21,15 +21,15 @@ from msgspec import structs
 from strew.agent.process import Process
 from strew.api.bodies import body_of
 from strew.api.gate import source_of
+from strew.api.mirror_values import FRESH_S, CopyRequest, LeaseReport, LeaseRequest, SourceRecord
 from strew.api.responses import json_response
-from strew.api.values import CopyRequest, LeaseReport, LeaseRequest, SourceRecord
 from strew.discovery.announce.address import reachable_host
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import NotFoundError, StrewError
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.contents import Contents
 from strew.mirrors.coordinator import caller_of
-from strew.mirrors.leases import FRESH_S, POLL_S, REFUSED_S, Leases
+from strew.mirrors.leases import POLL_S, REFUSED_S, Leases
 from strew.mirrors.sending import cut
 from strew.mirrors.sources.prefetch import Pieces
 

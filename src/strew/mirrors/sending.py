@@ -19,9 +19,9 @@ from msgspec import structs
 
 from strew.api.files import POSITION_MAX, Part, part_asked_for
 from strew.api.gate import source_of
+from strew.api.mirror_values import SourceRecord
 from strew.api.problem import Refusal
 from strew.api.responses import condition_status
-from strew.api.values import SourceRecord
 from strew.errors import (
     InputChangedError,
     IntegrityError,

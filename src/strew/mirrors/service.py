@@ -13,9 +13,9 @@ from yarl import URL
 
 from strew.agent.process import Process
 from strew.api.gate import Handler, source_of
+from strew.api.mirror_values import SourceRecord
 from strew.api.problem import Refusal
 from strew.api.responses import json_response
-from strew.api.values import SourceRecord
 from strew.errors import (
     DeniedError,
     InputChangedError,

@@ -20,17 +20,10 @@ from pathlib import Path
 from typing import Any, Literal
 
 from strew.errors import ConfigurationError, StrewError, UsageError, quoted
+from strew.settings.keys import ANY_KEYS, KEYS, RATE_BOTH, SETTINGS
 from strew.settings.secret import read_database, read_fleet_key, read_secret, read_small, read_token
 from strew.settings.setting import Setting, parse_listen, variable_for
-from strew.settings.settings import (
-    ANY_KEYS,
-    KEYS,
-    NODE_PORT,
-    RATE_BOTH,
-    SETTINGS,
-    TRACKER_PORT,
-    Settings,
-)
+from strew.settings.settings import NODE_PORT, TRACKER_PORT, Settings
 from strew.store.textfile import decode_text, expanded
 
 CONFIG_FILE_MAX_BYTES = 1 << 20

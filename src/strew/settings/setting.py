@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from strew.content.image import parse_registry
 from strew.content.reference import NODE_PORT, Address, parse_address
 from strew.errors import UsageError, may_be_key, quoted
 from strew.protocol.releases import LabelText
@@ -143,9 +144,13 @@ def parse_network(text: str) -> str:
 
 
 def parse_upstream(text: str) -> str:
-    """A host name, `*.` and a host name, or a network as `parse_network`."""
+    """A host name, `*.` and a host name, or a network as `parse_network`. A host with a port, or
+    without TLS, is returned as a URL: that matters for a registry."""
     with contextlib.suppress(UsageError):
         return parse_network(text)
+    found = re.fullmatch(r"(?:(https?)://)?([^/*@]+)/*", text.lower())
+    if found is not None and (found[1] == "http" or re.search(r":[0-9]+$", found[2])):
+        return f"{found[1] or 'https'}://{parse_registry(found[2])}"
     below = text.startswith("*.")
     return "*." * below + parse_host(text.removeprefix("*.")).rstrip(".")
 

@@ -5,7 +5,7 @@ file and `strew config explain` are generated. The key is the same everywhere: `
 file, `--rate-up`, `STREW_RATE_UP`. strew.settings.config decides which source takes precedence."""
 
 from pathlib import Path
-from typing import Annotated, Literal, get_args, get_type_hints
+from typing import Annotated, Literal, get_args
 
 import msgspec
 
@@ -13,7 +13,7 @@ from strew.content.reference import NODE_PORT as NODE_PORT
 from strew.content.reference import TRACKER_PORT as TRACKER_PORT
 from strew.content.reference import Address, parse_address
 from strew.discovery.announce.patterns import parse_pattern
-from strew.errors import ConfigurationError, without_credentials, without_login
+from strew.errors import ConfigurationError
 from strew.protocol.releases import LABELS_MAX
 from strew.security.access.tokens import parse_token
 from strew.security.trust.policy import Anchor
@@ -22,8 +22,6 @@ from strew.settings.command import Command, parse_command
 from strew.settings.quantity import (
     MIB,
     UNLIMITED,
-    exact_rate,
-    exact_size,
     parse_duration,
     parse_rate,
 )
@@ -50,7 +48,8 @@ from strew.settings.setting import (
 LogFormat = Literal["text", "json"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 Profile = Literal["lab", "strict"]
-Mirror = Literal["url", "hf"]
+Mirror = Literal["url", "hf", "oci"]
+OciPrivate = Literal["skip", "own", "challenge"]
 Layout = Literal["flat", "releases"]
 
 JOIN_MAX = 16
@@ -576,8 +575,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             parse_choice(get_args(Mirror)),
             "how other programs on this machine can download through the fleet: url serves "
             "http://127.0.0.1:7301/url/https://HOST/PATH, hf serves Hugging Face clients that have "
-            "HF_ENDPOINT=http://127.0.0.1:7301/hf",
-            unit="url|hf",
+            "HF_ENDPOINT=http://127.0.0.1:7301/hf, oci serves container runtimes "
+            "('strew mirror install')",
+            unit="url|hf|oci",
             many=len(get_args(Mirror)),
             earlier_keys=("door",),
         ),
@@ -588,7 +588,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "mirror-upstream",
             parse_upstream,
             "host that --mirror url and 'strew push ADDRESS' may read from, redirects included; "
-            "*.HOST for all below it, an address or network for hosts that are not on the internet",
+            "*.HOST for all below it, an address or network for hosts that are not on the "
+            "internet; for --mirror oci a registry besides the public ones: HOST, HOST:PORT, or "
+            "http://HOST:PORT without TLS",
             unit="host or network",
             many=MIRROR_HOSTS_MAX,
             raising="programs on this machine reach more through it",
@@ -617,6 +619,31 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             unit="URL",
         ),
     ]
+    oci_private: Annotated[
+        OciPrivate,
+        Setting(
+            "oci-private",
+            parse_choice(get_args(OciPrivate)),
+            "what --mirror oci does with private images: skip leaves them to the runtime; own "
+            "gives every program what the credentials of this node can read; challenge asks the "
+            "program for its credentials, and has the registry check them",
+            default="skip",
+            unit="skip|own|challenge",
+        ),
+    ]
+    oci_tag_ttl_s: Annotated[
+        float,
+        Setting(
+            "oci-tag-ttl",
+            parse_duration,
+            "how long --mirror oci answers with the digest of a tag before it asks the registry "
+            "again",
+            default="30s",
+            unit="s",
+            raising="a tag that was moved is noticed later",
+            lowering="the registry gets more requests",
+        ),
+    ]
     mirror_keep_bytes: Annotated[
         int | None,
         Setting(
@@ -642,54 +669,3 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
                 hint="give --data DIR or set STREW_DATA",
             )
         return self.data
-
-
-RATE_BOTH = Setting(
-    "rate",
-    parse_rate,
-    "upload limit and download limit",
-    unit="bytes/s",
-    lowest=1024,
-)
-"""Sets rate-up and rate-down, unless the same source has these too."""
-
-
-def _collect() -> dict[str, Setting]:
-    """All settings by field name, in the order of the fields."""
-    settings: dict[str, Setting] = {}
-    for field, hint in get_type_hints(Settings, include_extras=True).items():
-        setting = next(part for part in get_args(hint) if isinstance(part, Setting))
-        settings[field] = setting
-    return settings
-
-
-SETTINGS: dict[str, Setting] = _collect()
-"""All settings by field name."""
-
-KEYS: dict[str, Setting] = {setting.key: setting for setting in (*SETTINGS.values(), RATE_BOTH)}
-"""All settings by key."""
-
-ANY_KEYS = KEYS | {key: setting for setting in KEYS.values() for key in setting.earlier_keys}
-"""The same, and by their earlier keys."""
-
-
-def shown(setting: Setting, value: object) -> str:
-    """The text of a value; secrets are hidden, also those in a URL or a command."""
-    if value is None or value == () or value == "":
-        unlimited = setting.unit in ("bytes", "bytes/s") and value is None
-        return UNLIMITED if unlimited else ""
-    if setting.secret:
-        return "(set, not shown)"
-    if isinstance(value, tuple) and not isinstance(value, Address):
-        hide = without_credentials if setting.unit == "command" else without_login
-        return ",".join(hide(str(part)) for part in value)
-    if setting.unit == "bytes" and isinstance(value, int):
-        return exact_size(value)
-    if setting.unit == "bytes/s" and isinstance(value, int):
-        return exact_rate(value)
-    if isinstance(value, bool):
-        return "yes" if value else "no"
-    if setting.unit == "s" and isinstance(value, int | float):
-        days, seconds = divmod(value, 86_400)
-        return f"{days:.0f}d" if days and not seconds else f"{value:.10g}s"
-    return without_login(str(value))

@@ -14,8 +14,8 @@ from strew.cli.signals import interruptible, stop_signal
 from strew.client.listener import Transfer
 from strew.client.text import counted
 from strew.errors import UsageError
+from strew.settings.keys import RATE_BOTH
 from strew.settings.quantity import format_rate_both, format_size, parse_size
-from strew.settings.settings import RATE_BOTH
 from strew_experiments.cli.results import ALL, exit_code_of, print_table
 from strew_experiments.demo import report
 from strew_experiments.demo.fleet import DemoFleet

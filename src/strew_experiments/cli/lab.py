@@ -13,6 +13,7 @@ from strew.cli.flags import Text, flag, read_flag
 from strew.cli.output import Output
 from strew.cli.signals import interruptible
 from strew.errors import UnavailableError, UsageError
+from strew.settings.keys import RATE_BOTH
 from strew.settings.quantity import (
     format_duration,
     format_rate_both,
@@ -20,7 +21,6 @@ from strew.settings.quantity import (
     parse_duration,
     parse_size,
 )
-from strew.settings.settings import RATE_BOTH
 from strew_experiments.cli.results import (
     ALL,
     exit_code_of,

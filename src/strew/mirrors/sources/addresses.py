@@ -12,7 +12,7 @@ from strew.mirrors.sources.models import at_hub
 from strew.mirrors.sources.remote import Remote
 from strew.mirrors.sources.repositories import Caller, ReadPage, Repositories, token_of_machine
 from strew.mirrors.sources.retries import LONG, Patience, retried
-from strew.mirrors.sources.upstream import Upstream, url_from
+from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
 from strew.mirrors.sources.urls import Urls
 from strew.settings.settings import Settings
 
@@ -34,7 +34,7 @@ class Sources:
     ) -> None:
         self._find_held = find_held
         hosts = settings.mirror_upstream
-        self.upstream = Upstream(hosts, on_bytes=on_bytes)
+        self.upstream = Upstream(Allowed(hosts), on_bytes)
         self.urls = Urls(self.upstream)
         self.repositories = Repositories(
             settings.hf_upstream, hosts, on_bytes, read_page, find_held

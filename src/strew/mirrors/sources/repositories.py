@@ -28,14 +28,14 @@ import msgspec
 from aiohttp import hdrs
 from yarl import URL
 
-from strew.api.values import PART_OF_MAX
+from strew.api.mirror_values import PART_OF_MAX
 from strew.content.paths import hides_something
 from strew.errors import DeniedError, ProtocolError, UsageError, quoted
 from strew.mirrors.sources.description import Expected
 from strew.mirrors.sources.held import FindHeld
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.retries import BRIEF, SourceRefused, retried
-from strew.mirrors.sources.upstream import Upstream, url_from
+from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
 from strew.mirrors.sources.web import ERROR_CODE, Location, bearer, refusal_in
 
 KINDS = ("models", "datasets", "spaces", "kernels")
@@ -211,7 +211,7 @@ class Repositories:
         self.base = base
         self.find_held = find_held
         host = URL(base).host or ""
-        self.upstream = Upstream((host, *HUB_HOSTS, *hosts), host, on_bytes)
+        self.upstream = Upstream(Allowed((host, *HUB_HOSTS, *hosts), (host,)), on_bytes)
         self._read_page = read_page or self._own_page
         self._pages: Recent[Page] = Recent(PAGES_KEPT_BYTES_MAX, lambda page: len(page.body) + 4096)
         self._infos: Recent[_Info] = Recent(REMEMBERED_MAX)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import ipaddress
 import socket
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from urllib.parse import quote, urlsplit, urlunsplit
 
@@ -40,26 +40,33 @@ IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 class Allowed:
-    """Hosts and networks, as in the setting `mirror-upstream`. The addresses of `own`, a host that
-    the user named as the one source, are not checked."""
+    """Hosts and networks, as in the setting `mirror-upstream`, each with all its ports. The
+    addresses of `own`, hosts that the user named as services of a known kind, are not checked.
+    With `is_open` every host on the internet is allowed too, over TLS."""
 
-    def __init__(self, upstreams: Sequence[str], own: str = "") -> None:
+    def __init__(
+        self, upstreams: Sequence[str], own: Collection[str] = (), *, is_open: bool = False
+    ) -> None:
         self._own = own
+        self._is_open = is_open
         self._networks = []
         self._names = set()
-        for text in upstreams:
+        for listed in upstreams:
+            text = urlsplit(listed).hostname or "" if "://" in listed else listed
             try:
                 self._networks.append(ipaddress.ip_network(text))
             except ValueError:
                 self._names.add(text)
 
-    def check_host(self, host: str) -> None:
-        """DeniedError unless the host is listed."""
+    def check_host(self, host: str, *, has_tls: bool = False) -> None:
+        """DeniedError unless the host is allowed."""
         name = host.lower().rstrip(".")
-        address = _address_of(name)
+        address, is_open = _address_of(name), self._is_open and has_tls
         if address is not None:
-            if self._lists(address):
+            if self._lists(address) or (is_open and _is_public(address)):
                 return
+        elif is_open:
+            return
         else:
             labels = name.split(".")
             above = {"*." + ".".join(labels[at:]) for at in range(1, len(labels))}
@@ -73,7 +80,7 @@ class Allowed:
     def check_address(self, host: str, text: str) -> None:
         """DeniedError for an address that is not on the internet, unless its network is listed."""
         address = _address_of(text)
-        if self._own and host == self._own:
+        if host in self._own:
             return
         if address is not None and (_is_public(address) or self._lists(address)):
             return
@@ -126,13 +133,8 @@ class Upstream:
     """Requests to sources. To be created inside the event loop, and closed. Whoever reads content
     through it tells `on_bytes` how much."""
 
-    def __init__(
-        self,
-        upstreams: Sequence[str],
-        own: str = "",
-        on_bytes: Callable[[int], None] = lambda _: None,
-    ) -> None:
-        self.allowed = Allowed(upstreams, own)
+    def __init__(self, allowed: Allowed, on_bytes: Callable[[int], None] = lambda _: None) -> None:
+        self.allowed = allowed
         self.on_bytes = on_bytes
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(resolver=_CheckedResolver(self.allowed), limit=0),
@@ -194,7 +196,7 @@ class Upstream:
                 "the URL contains a password, which other nodes would get to know",
                 hint="leave out what stands before the @",
             )
-        self.allowed.check_host(url.host)
+        self.allowed.check_host(url.host, has_tls=url.scheme == "https")
         return url.host
 
 

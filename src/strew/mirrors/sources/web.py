@@ -5,10 +5,11 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
-from collections.abc import AsyncIterator, Iterable
-from contextlib import AsyncExitStack, aclosing
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing
 from dataclasses import dataclass, field
 from email.utils import formatdate
+from typing import Protocol
 
 import aiohttp
 from aiohttp import hdrs
@@ -16,9 +17,9 @@ from yarl import URL
 
 from strew.mirrors.sources.description import NOTHING_KNOWN, Description, Expected
 from strew.mirrors.sources.held import FindHeld, HeldFirst
-from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, SourceRefused
+from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, Patience, SourceRefused
 from strew.mirrors.sources.source import Answer, Endpoint, Source
-from strew.mirrors.sources.upstream import Upstream, unreadable
+from strew.mirrors.sources.upstream import unreadable
 
 DESCRIBING = (
     hdrs.CONTENT_TYPE,
@@ -45,15 +46,29 @@ _RANGE = re.compile(r"bytes[ =]([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})", re.AS
 _SHA256 = re.compile(r"\bsha-256=:?([A-Za-z0-9+/]{43}=)", re.ASCII | re.IGNORECASE)
 
 
+class Opener(Protocol):
+    """Makes requests, and is told how much content they brought; see upstream.Upstream."""
+
+    @property
+    def on_bytes(self) -> Callable[[int], None]: ...
+
+    def open(
+        self, url: URL, headers: Mapping[str, str], *, method: str = ...
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Location:
     """Where a content is, and what is known of it. `url` and `token` are for the source alone.
 
     A `fixed` content never changes. `part_of` names the repository or the address for people.
     `known` is the only version that may be read. `identity` replaces the URL in `key`. A content
-    with a digest is not read from the source if `find_held` finds it under `file_keys`."""
+    with a digest is not read from the source if `find_held` finds it under `file_keys`.
 
-    upstream: Upstream
+    `patience` is for the first answer of the source, if programs have another way to it. If these
+    `clients_wait` for minutes without a byte, none is read from the source for each of them."""
+
+    upstream: Opener
     url: URL = field(repr=False)
     part_of: str = ""
     fixed: bool = False
@@ -63,6 +78,8 @@ class Location:
     identity: str = field(default="", repr=False)
     file_keys: tuple[str, ...] = ()
     find_held: FindHeld | None = field(default=None, repr=False)
+    patience: Patience | None = None
+    clients_wait: bool = False
 
     @property
     def key(self) -> str:

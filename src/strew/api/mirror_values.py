@@ -1,0 +1,204 @@
+"""Bodies of the HTTP routes for contents from outside: who reads them, and imports."""
+
+from typing import Annotated, Literal
+
+import msgspec
+
+from strew.discovery.announce.protocol import Peer
+from strew.protocol.publication import (
+    ArtifactText,
+    Count,
+    HostText,
+    PeerText,
+    Port,
+)
+
+LeaseAct = Literal["open", "follow", "have", "read", "leave"]
+
+AVOID_MAX = 16
+PART_OF_MAX = 300
+
+_Key = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
+_Version = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{1,64}\Z")]
+
+
+class SourceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What the fleet knows of a content that one of its nodes reads from outside.
+
+    `version` tells contents of the same address apart, `size_bytes` is None while unknown. `status`
+    is that of an answer without content, with its `reason`. `part_of` names the repository or the
+    address for people."""
+
+    version: _Version
+    size_bytes: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    headers: Annotated[dict[str, str], msgspec.Meta(max_length=16)] = {}
+    sha256: Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{64})?\Z")] = ""
+    complete: bool = False
+    status: Annotated[int, msgspec.Meta(ge=200, le=599)] = 200
+    reason: Annotated[str, msgspec.Meta(max_length=300)] = ""
+    part_of: Annotated[str, msgspec.Meta(max_length=PART_OF_MAX)] = ""
+
+
+ReadingAct = Literal["open", "follow", "claim", "read", "leave", "have"]
+
+READER_KEYS_MAX = 64
+LOST_MAX = 64
+HELD_MAX = 256
+ANSWER_CHARS_MAX = 16_384
+
+FRESH_S = 60.0
+"""For so long the fleet does not ask the source whether a content has changed, by default."""
+
+_ReaderKey = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
+
+
+class ContentState(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A content from outside and its artifact: the provisional one while it is read, with the keys
+    of its readers, then the final one. A small content has none until it is complete.
+    An `answer` is all of a content that is kept in memory only."""
+
+    record: SourceRecord
+    provisional: ArtifactText | None = None
+    keys: Annotated[tuple[_ReaderKey, ...], msgspec.Meta(max_length=READER_KEYS_MAX)] = ()
+    final: ArtifactText | None = None
+    answer: Annotated[str, msgspec.Meta(max_length=ANSWER_CHARS_MAX)] = ""
+
+    @property
+    def is_read(self) -> bool:
+        """Whether its reader has finished."""
+        return self.final is not None or bool(self.answer)
+
+
+class HeldContent(msgspec.Struct, frozen=True):
+    """A content from outside that a node has in its store."""
+
+    key: _Key
+    record: SourceRecord
+    final: ArtifactText
+
+
+class ReadingRequest(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Body of POST /api/v1/readings. `key` is a digest of the content's address. The host of
+    `node`, the caller, counts only if the request comes from the same machine.
+
+    `open` asks for a content that is up to date, `follow` for the one that is known; both wait
+    while its revision is `seen`. `claim` asks for the lease without waiting. `read` renews it and
+    reports the `state`; `leave` ends it, with a `refusal` if the source failed, and `is_wrong` if
+    its bytes were wrong or changed. `have` only reports what is `held`, as any request may.
+
+    The caller is in the swarm of `provisional`, which its reader may have `left`, and has all bytes
+    if `is_whole`. It `verifies` them by digests that it knows itself. Holders that are `lost` did
+    not send to it. `read_bytes` came from the source since its last report. `of_tracker`: only a
+    tracker is to answer. What the source said is up to date for `fresh_s`: the lower one of the
+    reader and the asker counts."""
+
+    node: Peer
+    act: ReadingAct
+    key: _Key = "0" * 64
+    seen: int = 0
+    state: ContentState | None = None
+    refusal: SourceRecord | None = None
+    is_wrong: bool = False
+    held: Annotated[tuple[HeldContent, ...], msgspec.Meta(max_length=HELD_MAX)] = ()
+    provisional: ArtifactText | None = None
+    is_whole: bool = False
+    verifies: bool = False
+    lost: Annotated[tuple[PeerText, ...], msgspec.Meta(max_length=LOST_MAX)] = ()
+    left: PeerText | None = None
+    read_bytes: Count = 0
+    of_tracker: bool = False
+    fresh_s: Annotated[float, msgspec.Meta(ge=0)] = FRESH_S
+
+
+class ReadingReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """`reads`: the caller has the lease. `peers` are nodes that have the content, or else its
+    reader, and then others that are getting it. Without `state` and `refusal` the caller is to ask
+    again. Another `table` than before does not know what the caller has."""
+
+    table: str = ""
+    reads: bool = False
+    state: ContentState | None = None
+    revision: int = 0
+    peers: tuple[Peer, ...] = ()
+    refusal: SourceRecord | None = None
+    is_wrong: bool = False
+
+
+# --- the same for nodes of release 49a1eb0 -------------------------------------------------------
+
+
+class LeaseRequest(msgspec.Struct, frozen=True, omit_defaults=True):
+    """Body of POST /api/v1/leases. `key` is a digest of the content's address, `node` the caller,
+    reached at `host` (where it was called from, if empty) and `port`.
+
+    `act`: `open` asks for a content that is up to date, `follow` for the one that is known; `have`
+    says that the caller has it, `read` reports what the reader does, `leave` ends its lease.
+    `have_bytes` are at the caller, all of it if `is_whole`; `read_bytes` came from the source since
+    its last report. Nodes in `avoid` did not send it. `of_tracker`: only a tracker is to answer."""
+
+    key: _Key
+    node: PeerText
+    port: Port
+    act: LeaseAct
+    host: HostText = ""
+    have_bytes: Count = 0
+    is_whole: bool = False
+    read_bytes: Count = 0
+    avoid: Annotated[tuple[tuple[HostText, Port], ...], msgspec.Meta(max_length=AVOID_MAX)] = ()
+    record: SourceRecord | None = None
+    of_tracker: bool = False
+
+
+class LeaseReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """`reads`: the caller is to read from the source what it lacks, or, if others have all of it
+    (`is_held`), to ask whether it changed. Else it copies from the node `source`. Another `table`
+    than before does not know what the caller has."""
+
+    table: str = ""
+    reads: bool = False
+    is_held: bool = False
+    record: SourceRecord | None = None
+    source: tuple[HostText, Port] | None = None
+
+
+class CopyRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Body of POST /api/v1/copies: a content from outside, from `offset` on."""
+
+    key: _Key
+    version: _Version
+    offset: Count = 0
+
+
+# --- imports -------------------------------------------------------------------------------------
+
+ADDRESS_CHARS_MAX = 4096
+
+
+class ImportRequest(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """Body of POST /api/v1/imports and /api/v1/models: read what is at an address, so that it can
+    be published. `job` is any number that the caller made up; a request that is repeated with it
+    only tells the progress. `sha256` is what the file must have, `hf_cache` asks for a model as
+    Hugging Face clients keep it. `file_name` replaces the name that the address gives it."""
+
+    job: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z")]
+    address: Annotated[str, msgspec.Meta(min_length=1, max_length=ADDRESS_CHARS_MAX)]
+    sha256: Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{64})?\Z")] = ""
+    hf_cache: bool = False
+    file_name: Annotated[str, msgspec.Meta(max_length=255)] = ""
+
+
+class ImportReport(msgspec.Struct, frozen=True, kw_only=True):
+    """How far that is. `artifact` is there when it is `done`, and `is_new` if it had to be read;
+    `code`, `reason` and `hint` say why it `failed`. While it is read, it may spread as the
+    artifact `provisional`, whose chunks have the seals of its first reader or of `readers`."""
+
+    stage: Literal["finding", "reading", "hashing", "done", "failed"] = "finding"
+    size_bytes: int = 0
+    have_bytes: int = 0
+    artifact: ArtifactText | None = None
+    is_new: bool = False
+    code: str = ""
+    reason: str = ""
+    hint: str = ""
+    provisional: ArtifactText | None = None
+    readers: tuple[bytes, ...] = ()

@@ -1,0 +1,127 @@
+"""Names of container images and of their registries (OCI Distribution Specification 1.1)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from strew.content.reference import LATEST, PORT_MAX
+from strew.errors import UsageError, quoted
+
+DOCKER_HUB = "docker.io"
+"""The registry of names that have none."""
+
+PUBLIC_REGISTRIES = (
+    *(DOCKER_HUB, "gcr.io", "ghcr.io", "mcr.microsoft.com", "nvcr.io", "public.ecr.aws"),
+    *("quay.io", "registry.gitlab.com", "registry.k8s.io"),
+)
+"""A mirror reads from these without the setting `mirror-upstream`."""
+
+REPOSITORY_CHARS_MAX = 255
+
+PORT_MARK = "__"
+"""Replaces the colon before a port where a registry is part of a repository's name."""
+
+_DOCKER_HUB_HOST = "registry-1.docker.io"
+_DOCKER_HUB_NAMES = frozenset((_DOCKER_HUB_HOST, "index.docker.io", "registry.hub.docker.com"))
+_REGISTRY = re.compile(
+    r"(?P<host>[a-z0-9_][a-z0-9_.-]{0,252}|\[[0-9a-f:.]{2,45}\])(?::(?P<port>[0-9]{1,5}))?"
+)
+_PART = r"[a-z0-9]+(?:(?:\.|__?|-+)[a-z0-9]+)*"
+_REPOSITORY = re.compile(rf"{_PART}(?:/{_PART})*")
+_TAG = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}")
+_DIGEST = re.compile(r"sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}")
+
+
+class Repository(NamedTuple):
+    """`registry` is HOST or HOST:PORT, as `parse_registry` returns it."""
+
+    registry: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.registry}/{self.name}"
+
+
+class Image(NamedTuple):
+    """`reference` is a tag or a digest."""
+
+    repository: Repository
+    reference: str
+
+    def __str__(self) -> str:
+        return f"{self.repository}{'@' if is_digest(self.reference) else ':'}{self.reference}"
+
+
+def is_digest(text: str) -> bool:
+    """Whether this is ALGORITHM:HEX, with an algorithm that the specification has registered."""
+    return _DIGEST.fullmatch(text) is not None
+
+
+def is_tag(text: str) -> bool:
+    """Whether an image can have this tag."""
+    return _TAG.fullmatch(text) is not None
+
+
+def names_registry(part: str) -> bool:
+    """Whether the first part of an image's name is its registry, by the rule of all runtimes."""
+    return "." in part or ":" in part or part.lower() == "localhost"
+
+
+def parse_registry(text: str) -> str:
+    """HOST or HOST:PORT in one spelling. UsageError."""
+    found = _REGISTRY.fullmatch(text.lower())
+    if found is None or not 0 < int(found["port"] or 1) <= PORT_MAX:
+        raise UsageError(f"{quoted(text)} names no registry", hint="write HOST or HOST:PORT")
+    host, port = found["host"].rstrip("."), int(found["port"] or 443)
+    if port != 443:
+        return f"{host}:{port}"
+    return DOCKER_HUB if host in _DOCKER_HUB_NAMES else host
+
+
+def repository_at(registry: str, name: str) -> Repository:
+    """A repository of a registry from `parse_registry`. UsageError."""
+    if len(name) > REPOSITORY_CHARS_MAX or not _REPOSITORY.fullmatch(name):
+        raise UsageError(
+            f"{quoted(name)} names no repository of images",
+            hint="use lower-case letters, digits and . _ - /",
+        )
+    is_official = registry == DOCKER_HUB and "/" not in name
+    return Repository(registry, f"library/{name}" if is_official else name)
+
+
+def parse_image(text: str) -> Image:
+    """[REGISTRY/]NAME[:TAG][@DIGEST], as `docker pull` reads it; oci:// may come first.
+    UsageError."""
+    rest = re.sub(r"(?i)^(?:oci|docker)://", "", text.strip())
+    rest, at, digest = rest.partition("@")
+    if at and not is_digest(digest.lower()):  # not quoted: a password may stand before the @
+        raise UsageError("what follows the @ of an image must be sha256: and 64 hexadecimal digits")
+    first, slash, name = rest.partition("/")
+    registry, name = (first, name) if slash and names_registry(first) else (DOCKER_HUB, rest)
+    name, colon, tag = name.partition(":")
+    if colon and not is_tag(tag):
+        raise UsageError(f"{quoted(tag)} is not a tag", hint="write REGISTRY/NAME:TAG")
+    return Image(repository_at(parse_registry(registry), name), digest.lower() or tag or LATEST)
+
+
+def registry_urls(upstreams: Iterable[str]) -> dict[str, str]:
+    """The URLs of the public registries, and of each single host in the setting `mirror-upstream`,
+    by their names. Its wildcards and networks are left out."""
+    urls = {name: f"https://{name}" for name in PUBLIC_REGISTRIES}
+    for text in upstreams:
+        scheme, _, host = text.rpartition("://")
+        host = f"[{host[:-4]}]" if ":" in host and host.endswith("/128") else host
+        host = host if ":" in host else host.removesuffix("/32")
+        if _REGISTRY.fullmatch(host):
+            name = parse_registry(host)
+            urls[name] = text if scheme else urls.get(name, f"https://{name}")
+    return urls | {DOCKER_HUB: f"https://{_DOCKER_HUB_HOST}"}
+
+
+def as_path(registry: str) -> str:
+    """A registry as the first part of a name at a mirror, where clients allow no colon."""
+    if ":" not in registry and not names_registry(registry):
+        return f"{registry}{PORT_MARK}443"
+    return registry.replace(":", PORT_MARK)
