@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from strew.api.openapi import OPERATIONS, document
-from strew.security.access.routes import PUBLISH, READ, ROUTES, Pass, Route
+from strew.security.access.routes import OCI_WRITES, PUBLISH, READ, ROUTES, Pass, Route
 from tests.docs.generated import with_generated
 
 PAGE = Path(__file__).parents[2] / "docs/http-api.md"
@@ -19,7 +19,7 @@ _PASSES = {Pass.OPEN: "none", Pass.FILES: "file or node", Pass.JOIN: "join", Pas
 def table() -> str:
     """All routes, with what they take and give."""
     openapi = document(ROUTES)
-    routes = "".join(_route(row, openapi) for row in ROUTES)
+    routes = "".join(_route(row, openapi) for row in ROUTES if row.op not in OCI_WRITES.values())
     return f"|route|token|takes|gives||\n|---|---|---|---|---|\n{routes}"
 
 

@@ -62,7 +62,7 @@ from strew.discovery.announce.protocol import Announce, Handout
 from strew.protocol.publication import Publication
 from strew.security.access.joining import ChallengeAnswer, ChallengeRequest, JoinAnswer, JoinRequest
 from strew.security.access.links import SessionAnswer, SessionRequest
-from strew.security.access.routes import Pass, Route
+from strew.security.access.routes import OCI_WRITES, Pass, Route
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.telemetry.recording import Recording
 from strew.telemetry.report import Report
@@ -172,6 +172,8 @@ OPERATIONS: Final[dict[str, Operation]] = {
     ),
     "hf": Operation("What a Hugging Face hub answers, for its clients.", ANY, also=(206, 304, 416)),
     "hf-paths": Operation("What a Hugging Face hub says of some paths.", Schema, ANY),
+    "oci": Operation("What a container registry answers to pulls.", ANY, also=(206, 304, 307, 416)),
+    **dict.fromkeys(OCI_WRITES.values(), Operation("Always refused.", ANY, status=405)),
     "announce": Operation("A node reports its state, and gets peers.", Handout, Announce),
     "telemetry": Operation("A node reports on its transfers.", TelemetryWanted, Telemetry),
     "gossip": Operation("One message of a gossip exchange.", BYTES, BYTES),

@@ -1,10 +1,13 @@
-"""Names of container images and of their registries (OCI Distribution Specification 1.1)."""
+"""Container images: their names, their registries, and what their manifests name (OCI Distribution
+and Image Specifications 1.1)."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
+
+import msgspec
 
 from strew.content.reference import LATEST, PORT_MAX
 from strew.errors import UsageError, quoted
@@ -19,6 +22,16 @@ PUBLIC_REGISTRIES = (
 """A mirror reads from these without the setting `mirror-upstream`."""
 
 REPOSITORY_CHARS_MAX = 255
+
+MANIFEST_TYPES = (
+    "application/vnd.oci.image.index.v1+json",
+    "application/vnd.oci.image.manifest.v1+json",
+    "application/vnd.docker.distribution.manifest.list.v2+json",
+    "application/vnd.docker.distribution.manifest.v2+json",
+)
+
+MANIFEST_BYTES_MAX = 4 << 20
+"""As in registries and runtimes."""
 
 PORT_MARK = "__"
 """Replaces the colon before a port where a registry is part of a repository's name."""
@@ -52,6 +65,54 @@ class Image(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.repository}{'@' if is_digest(self.reference) else ':'}{self.reference}"
+
+
+class Platform(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a manifest of an index runs on."""
+
+    os: str = ""
+    architecture: str = ""
+    variant: str = ""
+
+
+class Descriptor(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    """Names a manifest or a blob. One with `urls` need not be in the registry."""
+
+    digest: str
+    size: Annotated[int, msgspec.Meta(ge=0)] | None = None
+    media_type: str = ""
+    platform: Platform | None = None
+    urls: tuple[str, ...] | None = None
+
+
+class ImageManifest(NamedTuple):
+    """An index names `manifests`; the manifest of an image names `blobs`, its configuration
+    first."""
+
+    media_type: str = ""
+    manifests: tuple[Descriptor, ...] = ()
+    blobs: tuple[Descriptor, ...] = ()
+
+
+class _Written(msgspec.Struct, rename="camel"):
+    media_type: str = ""
+    manifests: tuple[Descriptor, ...] | None = None
+    config: Descriptor | None = None
+    layers: tuple[Descriptor, ...] | None = None
+
+
+def parse_manifest(body: bytes) -> ImageManifest:
+    """What a manifest names in its registry; nothing if it has an unknown form."""
+    try:
+        written = msgspec.json.decode(body, type=_Written)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return ImageManifest()
+
+    def in_registry(named: Iterable[Descriptor | None]) -> tuple[Descriptor, ...]:
+        return tuple(each for each in named if each and is_digest(each.digest) and not each.urls)
+
+    blobs = in_registry((written.config, *(written.layers or ())))
+    return ImageManifest(written.media_type, in_registry(written.manifests or ()), blobs)
 
 
 def is_digest(text: str) -> bool:

@@ -86,7 +86,7 @@ class AtLocation:
         """The version of the last answer, with which `read` goes on."""
 
     def layout(self, size_bytes: int) -> tuple[Entry, list[Entry]]:
-        return Entry(FILE_NAME, "file", FILE_MODE, size_bytes), []
+        return layout_of_file(size_bytes)
 
     def verifier(self) -> Verifier:
         return Verifier([(self.location.url.name, self.location.expected)])
@@ -194,6 +194,11 @@ class Check:
         if is_other or record.size_bytes not in (None, self.offset_bytes):
             raise IntegrityError("the content does not have the digest that it should have")
         return not self.sha256 or bool(record.sha256)
+
+
+def layout_of_file(size_bytes: int) -> tuple[Entry, list[Entry]]:
+    """See Outside.layout."""
+    return Entry(FILE_NAME, "file", FILE_MODE, size_bytes), []
 
 
 def description_of(record: SourceRecord) -> Description:

@@ -42,6 +42,9 @@ DESCRIBED_WITHIN_S = 4.0
 """Headers that are known already wait so long for the source: if it refuses, the client can still
 be told why. A range of a content without a length waits as long for its size."""
 
+INERT = {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}
+"""A page from outside must not act in the name of the dashboard, which has the same address."""
+
 
 class Sender:
     """One for each process."""
@@ -180,9 +183,7 @@ def response_to(
         hdrs.CONTENT_TYPE: "application/octet-stream",
         **record.headers,
         hdrs.ACCEPT_RANGES: "bytes",
-        # a page from outside must not act in the name of the dashboard, which has the same address
-        "Content-Security-Policy": "sandbox",
-        "X-Content-Type-Options": "nosniff",
+        **INERT,
     }
     for name in (hdrs.DATE, hdrs.LINK):
         headers.pop(name, None)

@@ -28,9 +28,11 @@ from strew.mirrors.contents import Contents
 from strew.mirrors.coordinator import answer_node
 from strew.mirrors.held_files import HeldFiles
 from strew.mirrors.hub import Hub, reasons_for_clients
+from strew.mirrors.images import Images
 from strew.mirrors.imports import ImportHandlers, Imports
 from strew.mirrors.leases import Leases
 from strew.mirrors.outside import AtLocation
+from strew.mirrors.registry import Registry
 from strew.mirrors.released import ReleasedLeases, copy_request_in, send_copy
 from strew.mirrors.resumes import Resumes
 from strew.mirrors.sending import Sender, read_all, refusal_of
@@ -38,6 +40,7 @@ from strew.mirrors.sources.addresses import Sources
 from strew.mirrors.sources.repositories import PAGE_BYTES_MAX, Page
 from strew.mirrors.sources.upstream import url_from
 from strew.mirrors.sources.web import Location
+from strew.security.access.routes import OCI_WRITES
 from strew.settings.settings import Settings
 from strew.transfer import background
 
@@ -66,6 +69,7 @@ class Mirrors:
             "url": self._url,
             "hf": self._hf,
             "hf-paths": self._hf,
+            **dict.fromkeys(("oci", *OCI_WRITES.values()), self._oci),
         }
 
     @asynccontextmanager
@@ -100,6 +104,9 @@ class Mirrors:
         with reasons_for_clients():
             return await self._admit(request, "hf").hub.answer(request)
 
+    async def _oci(self, request: web.Request) -> web.StreamResponse:
+        return await self._admit(request, "oci").registry.answer(request)
+
     async def _transfers(self, _request: web.Request) -> web.Response:
         """What comes from outside stands among the other transfers."""
         progress = self._required().process.progress
@@ -118,7 +125,7 @@ class Mirrors:
             raise Refusal(
                 404,
                 NotFoundError.code,
-                f"/{mirror}/ is off here",
+                f"/{'v2' if mirror == 'oci' else mirror}/ is off here",
                 f"start this node with --mirror {mirror}",
             )
         caller = source_of(request)
@@ -172,6 +179,9 @@ class _Running:
         self.contents = Contents(process, leases)
         self.resumes = Resumes(settings.data_folder)
         self._sender = Sender(self.resumes)
+        self.images = Images(settings, self.contents, process.metrics.source_bytes.inc)
+        asks_login = settings.oci_private == "challenge"
+        self.registry = Registry(self.images, self.contents, self._sender, asks_login=asks_login)
         self.imports = Imports(process, self.sources, self.contents)
 
     def open(self) -> None:
@@ -184,6 +194,7 @@ class _Running:
         """End all downloads, and the leases of this node."""
         await self.imports.close()
         await self.contents.close()
+        await self.images.close()
         await self.sources.close()
         await self.resumes.save()
 

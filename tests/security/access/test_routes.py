@@ -136,7 +136,11 @@ async def process(
     """`reads`: what the certificate of its client can read. `more` are other settings."""
     publisher = Anchor(member_key(OTHER_KEY).public)
     settings = msgspec.structs.replace(
-        settings_in(folder), profile=profile, trust=(publisher,), mirror=("url", "hf"), **more
+        settings_in(folder),
+        profile=profile,
+        trust=(publisher,),
+        mirror=("url", "hf", "oci"),
+        **more,
     )
     scheme, connector = "http", None
     if profile == "strict":

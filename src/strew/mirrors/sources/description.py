@@ -27,11 +27,12 @@ class Expected(NamedTuple):
     size_bytes: int | None = None
     sha256: str = ""
     git_blob: str = ""
+    sha512: str = ""
 
     @property
     def digest(self) -> str:
         """One of the digests; empty if none is known."""
-        return self.sha256 or self.git_blob
+        return self.sha256 or self.git_blob or self.sha512
 
 
 NOTHING_KNOWN = Expected()

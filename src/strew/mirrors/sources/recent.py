@@ -36,7 +36,7 @@ class Recent(Generic[V]):
         self,
         key: Hashable,
         request: Callable[[], Coroutine[Any, Any, V]],
-        fresh_s: float,
+        fresh_s: float | Callable[[V], float],
         *,
         outlasts_outage: bool = False,
     ) -> V:
@@ -67,7 +67,9 @@ class Recent(Generic[V]):
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    def _ended(self, key: Hashable, fresh_s: float, task: asyncio.Task[V]) -> None:
+    def _ended(
+        self, key: Hashable, fresh_s: float | Callable[[V], float], task: asyncio.Task[V]
+    ) -> None:
         del self._requests[key]
         if task.cancelled():
             return
@@ -75,16 +77,18 @@ class Recent(Generic[V]):
         if error is None:
             self._keep(key, task.result(), fresh_s)
         elif not is_outage(error):
-            self._forget(key)
+            self.forget(key)
 
-    def _keep(self, key: Hashable, value: V, fresh_s: float) -> None:
-        self._forget(key)
+    def _keep(self, key: Hashable, value: V, fresh_s: float | Callable[[V], float]) -> None:
+        fresh_s = fresh_s(value) if callable(fresh_s) else fresh_s
+        self.forget(key)
         kept = self._kept[key] = _Kept(value, _now() + fresh_s, self._weight(value))
         self._free -= kept.weight
         while self._free < 0:
-            self._forget(next(iter(self._kept)))
+            self.forget(next(iter(self._kept)))
 
-    def _forget(self, key: Hashable) -> None:
+    def forget(self, key: Hashable) -> None:
+        """Do not use an answer again."""
         if (kept := self._kept.pop(key, None)) is not None:
             self._free += kept.weight
 

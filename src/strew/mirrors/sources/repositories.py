@@ -15,13 +15,13 @@ import hashlib
 import math
 import os
 import re
-from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Collection, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, NamedTuple, TypeVar
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
 import aiohttp
 import msgspec
@@ -34,9 +34,9 @@ from strew.errors import DeniedError, ProtocolError, UsageError, quoted
 from strew.mirrors.sources.description import Expected
 from strew.mirrors.sources.held import FindHeld
 from strew.mirrors.sources.recent import Recent
-from strew.mirrors.sources.retries import BRIEF, SourceRefused, retried
-from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
-from strew.mirrors.sources.web import ERROR_CODE, Location, bearer, refusal_in
+from strew.mirrors.sources.retries import BRIEF, HIDDEN, SourceRefused, retried
+from strew.mirrors.sources.upstream import Allowed, Upstream, read_body, url_from
+from strew.mirrors.sources.web import ERROR_CODE, Location, bearer, next_query_in, refusal_in
 
 KINDS = ("models", "datasets", "spaces", "kernels")
 
@@ -64,16 +64,12 @@ PARSED_S = 2.0
 ADMITTED_S = 300.0
 """For so long a token counts as good for a file or a list."""
 
-HIDDEN = frozenset((401, 403, 404))
-"""How the hub answers a caller that may not see a repository."""
-
 COMMIT = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 """Ids of git: SHA-1, or SHA-256 in newer repositories."""
 
 _SHA256_CHARS = 64
 _ID = re.compile(r"(?:\w[\w.-]{0,255}/)?\w[\w.-]{0,255}", re.ASCII)
 _DOTS = re.compile(r"(?:^|[/\\])(?:\.|%2e){1,2}(?:$|[/\\;])", re.IGNORECASE)
-_NEXT = re.compile(r'<([^<>]+)>\s*;\s*rel="?next\b')
 _RECURSIVE = "recursive=true&expand=false"
 
 T = TypeVar("T")
@@ -89,8 +85,7 @@ class Page(NamedTuple):
     def next_query(self) -> str | None:
         """The query of the page that follows. The rest of the link is not used: mirrors of the hub
         leave its host in."""
-        found = _NEXT.search(self.link)
-        return urlsplit(found[1]).query if found is not None else None
+        return next_query_in(self.link)
 
     def decoded(self, kind: type[T]) -> T:
         """The body. ProtocolError."""
@@ -433,7 +428,9 @@ class Snapshot:
         async with self._hub.upstream.open(url, headers, method="POST", body=body) as response:
             if response.status != 200:
                 raise refusal_in(response, url.host or "")
-            return Page(await _limited(response.content.iter_any())).decoded(list[TreeEntry])
+            return Page(await read_body(response.content.iter_any(), PAGE_BYTES_MAX)).decoded(
+                list[TreeEntry]
+            )
 
     async def _head(self, path: str) -> HubFile | None:
         """Ask for one file as clients do, which also shows whether the caller may read it."""
@@ -503,13 +500,6 @@ async def _page_at(location: Location) -> Page:
     async with aclosing(location.source()) as source:
         description = await source.describe(patience=BRIEF)
         async with aclosing(source.read()) as pieces:
-            return Page(await _limited(pieces), description.headers.get(hdrs.LINK, ""))
-
-
-async def _limited(pieces: AsyncIterable[bytes]) -> bytes:
-    body = bytearray()
-    async for piece in pieces:
-        body += piece
-        if len(body) > PAGE_BYTES_MAX:
-            raise ProtocolError(f"the hub's answer has more than {PAGE_BYTES_MAX} bytes")
-    return bytes(body)
+            return Page(
+                await read_body(pieces, PAGE_BYTES_MAX), description.headers.get(hdrs.LINK, "")
+            )

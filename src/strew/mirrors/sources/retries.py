@@ -20,6 +20,9 @@ BACKOFF = Backoff(first_s=0.5, max_s=8.0)
 BUSY = frozenset((408, 425, 429, 500, 502, 503, 504))
 """Statuses after which the same request may succeed."""
 
+HIDDEN = frozenset((401, 403, 404))
+"""How sources answer a caller that may not see something."""
+
 RATE_LIMIT = "RateLimit"
 
 _USED_UP = re.compile(r";\s*r=0\s*;\s*t=([0-9]{1,9})")

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import ipaddress
 import socket
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from urllib.parse import quote, urlsplit, urlunsplit
 
@@ -20,7 +20,7 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from strew import __version__
-from strew.errors import DeniedError, StrewError, UnavailableError, UsageError
+from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError, UsageError
 
 REDIRECTS_MAX = 10
 
@@ -37,6 +37,14 @@ _UNQUOTED = "%/?:@!$&'()*+,;=[]"
 _NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
 
 IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
+
+Follows = Callable[[aiohttp.ClientResponse, URL], bool]
+"""Whether to follow an answer's redirect to this target."""
+
+
+def always(_answer: aiohttp.ClientResponse, _target: URL) -> bool:
+    """Follow every redirect."""
+    return True
 
 
 class Allowed:
@@ -158,7 +166,7 @@ class Upstream:
         *,
         method: str = hdrs.METH_GET,
         body: bytes | None = None,
-        follows: Callable[[aiohttp.ClientResponse, URL], bool] = lambda _answer, _target: True,
+        follows: Follows = always,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """The answer to a request, after the redirects that `follows` agrees to. DeniedError,
         UnavailableError."""
@@ -212,6 +220,16 @@ def url_from(text: str) -> URL:
     return url
 
 
+async def read_body(pieces: AsyncIterable[bytes], bytes_max: int) -> bytes:
+    """All of a small answer. ProtocolError."""
+    body = bytearray()
+    async for piece in pieces:
+        body += piece
+        if len(body) > bytes_max:
+            raise ProtocolError(f"the source's answer has more than {bytes_max} bytes")
+    return bytes(body)
+
+
 def unreadable(host: str, error: Exception) -> UnavailableError:
     """The error for a failed connection. The library's text is not used: it has the whole URL."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
@@ -219,6 +237,11 @@ def unreadable(host: str, error: Exception) -> UnavailableError:
         return UnavailableError(
             f"the certificate of {host} is not accepted: {reason}",
             hint="install its authority on that machine, or name it with SSL_CERT_FILE",
+        )
+    if isinstance(error, aiohttp.ClientConnectorSSLError):
+        reason = getattr(error.os_error, "reason", None) or "unknown error"
+        return UnavailableError(
+            f"no TLS connection to {host}: {reason}", hint="if it has no TLS, write http://"
         )
     reason = getattr(error, "strerror", None) or type(error).__name__
     return UnavailableError(f"{host} cannot be read: {reason}", hint="try again later")

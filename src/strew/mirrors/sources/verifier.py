@@ -61,6 +61,8 @@ class Verifier:
         self._digests: list[tuple[str, str, hashlib._Hash]] = []
         if expected.sha256:
             self._digests.append(("sha256", expected.sha256, hashlib.sha256()))
+        if expected.sha512:
+            self._digests.append(("sha512", expected.sha512, hashlib.sha512()))
         if expected.git_blob:
             self._digests.append(("git", expected.git_blob, git_hasher(expected)))
 

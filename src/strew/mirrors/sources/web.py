@@ -43,6 +43,7 @@ REFUSING = (
 REASON_CHARS_MAX = 200
 
 _RANGE = re.compile(r"bytes[ =]([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})", re.ASCII | re.IGNORECASE)
+_NEXT = re.compile(r'<([^<>]+)>\s*;\s*rel="?next\b')
 _SHA256 = re.compile(r"\bsha-256=:?([A-Za-z0-9+/]{43}=)", re.ASCII | re.IGNORECASE)
 
 
@@ -210,6 +211,12 @@ class _Web:
 def bearer(token: str) -> dict[str, str]:
     """The header that shows a token; none without one."""
     return {hdrs.AUTHORIZATION: f"Bearer {token}"} if token else {}
+
+
+def next_query_in(link: str) -> str | None:
+    """The query of the next page in a header Link; None on the last page."""
+    found = _NEXT.search(link)
+    return found[1].partition("#")[0].partition("?")[2] if found is not None else None
 
 
 def refusal_in(response: aiohttp.ClientResponse, name: str) -> SourceRefused:

@@ -70,6 +70,12 @@ class Route:
 
 _V1 = "/api/v1"
 _NAME = "{name:.+}/{tag}"
+_OCI = "/v2/{path:.*}"
+
+OCI_WRITES: Final = {
+    method: f"oci-{method.lower()}" for method in ("POST", "PUT", "PATCH", "DELETE")
+}
+"""These routes only refuse, in the form that clients of a registry can show."""
 
 ROUTES: Final[tuple[Route, ...]] = (
     # without authentication
@@ -109,6 +115,8 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/url/{url:.+}", "url", Pass.MIRROR, held=True),
     Route("GET", "/hf/{path:.*}", "hf", Pass.MIRROR, held=True),
     Route("POST", "/hf/{path:.*}", "hf-paths", Pass.MIRROR),
+    Route("GET", _OCI, "oci", Pass.MIRROR, held=True),
+    *(Route(method, _OCI, op, Pass.MIRROR) for method, op in OCI_WRITES.items()),
     # for nodes
     Route("POST", f"{_V1}/announce", "announce", NODE),
     Route("POST", f"{_V1}/telemetry", "telemetry", NODE),

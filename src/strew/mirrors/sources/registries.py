@@ -1,0 +1,330 @@
+"""Requests to container registries: which may be read, their tokens, and what a name stands for.
+
+Registries redirect to content delivery networks whose names change. So a redirect may lead to any
+host on the internet, over TLS. No credentials go there, and digests decide what is accepted.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import Literal, NamedTuple
+from urllib.parse import urlencode
+
+import aiohttp
+import msgspec
+from aiohttp import hdrs
+from yarl import URL
+
+from strew.content.image import (
+    MANIFEST_BYTES_MAX,
+    MANIFEST_TYPES,
+    PORT_MARK,
+    PUBLIC_REGISTRIES,
+    Descriptor,
+    Repository,
+    is_digest,
+    names_registry,
+    parse_registry,
+    registry_urls,
+)
+from strew.errors import DeniedError, ProtocolError, UnavailableError
+from strew.limits.bounded import BoundedMap
+from strew.mirrors.sources.logins import REFRESH_USER, Login
+from strew.mirrors.sources.recent import Recent
+from strew.mirrors.sources.retries import SourceRefused
+from strew.mirrors.sources.upstream import Allowed, Follows, Upstream, always, read_body, url_from
+from strew.mirrors.sources.web import Location, refusal_in
+
+Kind = Literal["manifests", "blobs"]
+
+CONTENT_DIGEST = "Docker-Content-Digest"
+
+ANY_MANIFEST = ", ".join((*MANIFEST_TYPES, "*/*"))
+
+TOKEN_BYTES_MAX = 1 << 20
+
+TOKEN_LIFE_S = 60.0
+"""Unless the registry says another time."""
+
+TOKEN_SHARED, TOKEN_KEPT = 0.75, 0.15
+"""Parts of its life for which other nodes get an anonymous token, and for which each keeps it then.
+A token that is not shared is kept for both."""
+
+REMEMBERED_MAX = 10_000
+
+Once = Callable[[str, Callable[[], Awaitable[tuple[str, float]]]], Awaitable[str]]
+"""See strew.mirrors.coordinator.Coordinator.once."""
+
+_PARAMETER = re.compile(r'([\w-]+)\s*=\s*(?:"([^"]*)"|([^\s,]*))', re.ASCII)
+_BEARER = re.compile(r"(?:^|,)\s*bearer\s", re.IGNORECASE)
+_TOKEN = re.compile(r"[!-~]+")
+
+
+class _Challenge(NamedTuple):
+    """How a repository wants to be asked: with a token from `realm`, or else with the login."""
+
+    realm: str = ""
+    service: str = ""
+    scope: str = ""
+
+
+class _Token(msgspec.Struct, omit_defaults=True):
+    token: str = ""
+    access_token: str = ""
+    expires_in: float | None = None
+
+    @property
+    def text(self) -> str:
+        return self.token or self.access_token
+
+    @property
+    def life_s(self) -> float:
+        return self.expires_in if self.expires_in and self.expires_in > 0 else TOKEN_LIFE_S
+
+
+class Registries:
+    """The public registries, and those in `upstreams`. With `once`, one node of the fleet requests
+    each anonymous token. To be created inside the event loop, and closed."""
+
+    def __init__(
+        self,
+        upstreams: Sequence[str],
+        on_bytes: Callable[[int], None] = lambda _: None,
+        once: Once | None = None,
+    ) -> None:
+        self._urls = {name: URL(url) for name, url in registry_urls(upstreams).items()}
+        self._hosts = Allowed([text for text in upstreams if "://" not in text])
+        listed = {
+            url.host or ""
+            for name, url in self._urls.items()
+            if name not in PUBLIC_REGISTRIES or name in upstreams
+        }
+        self.upstream = Upstream(Allowed(upstreams, listed, is_open=True), on_bytes)
+        self._once = once
+        self._challenges: BoundedMap[Repository, _Challenge] = BoundedMap(REMEMBERED_MAX)
+        self._tokens: Recent[tuple[str, float]] = Recent(REMEMBERED_MAX)
+
+    async def close(self) -> None:
+        """End all requests."""
+        await self._tokens.close()
+        await self.upstream.close()
+
+    def registry_in(self, part: str) -> str | None:
+        """The registry that the first part of a name stands for; None if it is a namespace. Clients
+        cannot write a port there: see `as_path`. A host alone also stands for its only listed port.
+        UsageError."""
+        host, _, port = part.rpartition(PORT_MARK)
+        if host and port.isdecimal():
+            registry = parse_registry(f"{host}:{port}")
+            return registry if names_registry(host) or registry in self._urls else None
+        if not names_registry(part):
+            return None
+        registry = parse_registry(part)
+        with_port = [name for name in self._urls if name.startswith(f"{registry}:")]
+        is_address = registry.replace(".", "").isdecimal()  # it may be listed as a network
+        is_listed = registry in self._urls and not is_address
+        return with_port[0] if len(with_port) == 1 and not is_listed else registry
+
+    def url_of(self, registry: str) -> URL:
+        """Where a registry is. DeniedError if it may not be read."""
+        if registry in self._urls:
+            return self._urls[registry]
+        plain = self._urls.get(registry[:-3] if registry.endswith(":80") else f"{registry}:80")
+        if plain is not None and plain.scheme == "http":
+            return plain
+        try:
+            url = URL(f"https://{registry}")
+            self._hosts.check_host(url.host or "")
+        except (DeniedError, ValueError):
+            raise DeniedError(
+                f"this node does not read from the registry {registry}",
+                hint=f"start it with --mirror-upstream {registry}",
+            ) from None
+        return url
+
+    def session(self, repository: Repository, login: Login | None) -> Session:
+        """Requests to a repository, anonymous without a login. DeniedError."""
+        return Session(self, self.url_of(repository.registry), repository, login)
+
+    async def authorization(self, session: Session, *, rejected: bool = False) -> dict[str, str]:
+        """The header for the next request; none before the repository has asked for one. If the
+        last one was `rejected`, this node requests a token itself. StrewError."""
+        challenge, login = self._challenges.get(session.repository), session.login
+        if challenge is None or not challenge.realm:
+            return {hdrs.AUTHORIZATION: login.header} if challenge and login else {}
+        key = (session.repository, challenge, login and login.digest)
+        if rejected:
+            self._tokens.forget(key)
+        request = partial(self._token, session, challenge, is_own=rejected)
+        token, _ = await self._tokens.get(key, request, lambda found: found[1])
+        return {hdrs.AUTHORIZATION: f"Bearer {token}"}
+
+    def challenged(self, repository: Repository, response: aiohttp.ClientResponse) -> None:
+        """Note how a repository wants to be asked (RFC 6750, section 3)."""
+        challenge = _Challenge()
+        for header in response.headers.getall(hdrs.WWW_AUTHENTICATE, ()):
+            if (found := _BEARER.search(header)) is not None:
+                pairs = reversed(_PARAMETER.findall(header, found.end()))
+                values = {name.lower(): in_quotes or plain for name, in_quotes, plain in pairs}
+                scope = values.get("scope") or f"repository:{repository.name}:pull"
+                challenge = _Challenge(values.get("realm", ""), values.get("service", ""), scope)
+        self._challenges[repository] = challenge
+
+    async def _token(
+        self, session: Session, challenge: _Challenge, *, is_own: bool
+    ) -> tuple[str, float]:
+        """A token, and for how long it may be used."""
+        if self._once is None or session.login is not None or is_own:
+            token = await self._request_token(session, challenge)
+            return token.text, token.life_s * (TOKEN_SHARED + TOKEN_KEPT)
+
+        async def request() -> tuple[str, float]:
+            token = await self._request_token(session, challenge)
+            short = _Token(token.text, expires_in=token.expires_in)
+            return msgspec.json.encode(short).decode(), token.life_s * TOKEN_SHARED
+
+        key = hashlib.sha256(ascii(("token", session.base, *challenge)).encode()).hexdigest()
+        token = _token_in((await self._once(key, request)).encode())
+        return token.text, token.life_s * TOKEN_KEPT
+
+    async def _request_token(self, session: Session, challenge: _Challenge) -> _Token:
+        login = session.login
+        try:
+            url = url_from(challenge.realm)
+        except ValueError:
+            raise ProtocolError("the registry names no valid address for tokens") from None
+        if login is not None and url.scheme != "https" and session.base.scheme == "https":
+            raise DeniedError(f"{session.repository.registry} wants a login to be sent without TLS")
+        fields = [("service", challenge.service)] if challenge.service else []
+        fields += (("scope", scope) for scope in challenge.scope.split())
+        if login is not None and login.user == REFRESH_USER:
+            fields += (("grant_type", "refresh_token"), ("refresh_token", login.secret))
+            opening = self.upstream.open(
+                url,
+                {hdrs.CONTENT_TYPE: "application/x-www-form-urlencoded"},
+                method=hdrs.METH_POST,
+                body=urlencode([*fields, ("client_id", "strew")]).encode(),
+                follows=same_origin,
+            )
+        else:
+            url = url.with_query([*url.query.items(), *fields])
+            opening = self.upstream.open(url, {hdrs.AUTHORIZATION: login.header} if login else {})
+        async with opening as response:
+            if response.status != 200:
+                raise refusal_in(response, url.host or "")
+            return _token_in(await read_body(response.content.iter_any(), TOKEN_BYTES_MAX))
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """Requests to one repository with one login; a web.Opener. One that `is_away` makes none.
+    Methods raise SourceRefused with the registry's answer, or another StrewError."""
+
+    registries: Registries
+    base: URL
+    repository: Repository
+    login: Login | None
+    is_away: bool = False
+
+    @property
+    def on_bytes(self) -> Callable[[int], None]:
+        return self.registries.upstream.on_bytes
+
+    def url(self, below: str) -> URL:
+        """Of /v2/NAME/BELOW, whose parts were checked."""
+        return url_from(f"{self.base}/v2/{self.repository.name}/{below}")
+
+    @asynccontextmanager
+    async def open(
+        self,
+        url: URL,
+        headers: Mapping[str, str],
+        *,
+        method: str = hdrs.METH_GET,
+        follows: Follows = always,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """The answer to a request, after the registry's challenge was met."""
+        if self.is_away:
+            raise UnavailableError(f"{self.repository.registry} does not answer")
+        registries, is_own = self.registries, _origin(url) == _origin(self.base)
+        shown = await registries.authorization(self) if is_own else {}
+        for tries_left in (2, 1, 0):  # without a token, with one that is known, with a new one
+            sent = {hdrs.ACCEPT: ANY_MANIFEST, **headers, **shown}
+            async with AsyncExitStack() as stack:
+                opening = registries.upstream.open(url, sent, method=method, follows=follows)
+                response = await stack.enter_async_context(opening)
+                if tries_left and is_own and self._is_challenge(response, shown):
+                    registries.challenged(self.repository, response)
+                    before, shown = (
+                        shown,
+                        await registries.authorization(self, rejected=bool(shown)),
+                    )
+                    if shown != before:
+                        continue
+                yield response
+                return
+
+    def _is_challenge(self, response: aiohttp.ClientResponse, shown: Mapping[str, str]) -> bool:
+        """Whether another token may help. One with too few rights has not expired."""
+        is_refusal = "insufficient_scope" in response.headers.get(hdrs.WWW_AUTHENTICATE, "")
+        is_own = _origin(response.url) == _origin(self.base)
+        return response.status == 401 and is_own and not (shown and is_refusal)
+
+    async def describe(self, kind: Kind, reference: str, accept: str) -> Descriptor:
+        """What a tag or a digest stands for, if this login may read it. It asks with HEAD, which
+        Docker Hub does not count as a pull."""
+        url, name = self.url(f"{kind}/{reference}"), self.repository.registry
+        async with self.open(url, {hdrs.ACCEPT: accept}, method=hdrs.METH_HEAD) as response:
+            # the address of a redirect may be signed for GET alone
+            needs_get = response.status in (405, 501) or (
+                response.status == 403 and _origin(response.url) != _origin(url)
+            )
+            if response.status != 200 and not needs_get:
+                raise refusal_in(response, name)
+            digest = reference if is_digest(reference) else response.headers.get(CONTENT_DIGEST, "")
+            if is_digest(digest) and not needs_get:
+                size_bytes = response.content_length or None
+                return _described(digest, size_bytes, response.headers, name)
+        if kind == "blobs":
+            found = await Location(self, url).first_answer()
+            return _described(reference, found.size_bytes, found.headers, name)
+        async with self.open(url, {hdrs.ACCEPT: accept}) as response:
+            if response.status != 200:
+                raise refusal_in(response, name)
+            body = await read_body(response.content.iter_any(), MANIFEST_BYTES_MAX)
+        self.on_bytes(len(body))
+        digest = reference if is_digest(reference) else f"sha256:{hashlib.sha256(body).hexdigest()}"
+        return _described(digest, len(body), response.headers, name)
+
+
+def same_origin(response: aiohttp.ClientResponse, target: URL) -> bool:
+    """Follow a redirect only within its server."""
+    return _origin(response.url) == _origin(target)
+
+
+def _origin(url: URL) -> tuple[object, ...]:
+    return url.scheme, url.host, url.port
+
+
+def _described(
+    digest: str, size_bytes: int | None, headers: Mapping[str, str], registry: str
+) -> Descriptor:
+    media_type = headers.get(hdrs.CONTENT_TYPE, "")
+    if media_type.lower().startswith("text/html"):  # a page to log in must not count as permission
+        raise SourceRefused(403, f"{registry} answered with a web page")
+    return Descriptor(digest, size_bytes, media_type)
+
+
+def _token_in(body: bytes) -> _Token:
+    try:
+        token = msgspec.json.decode(body, type=_Token, strict=False)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        token = _Token()
+    if not _TOKEN.fullmatch(token.text):
+        raise ProtocolError("the registry's answer has no token")
+    return token
