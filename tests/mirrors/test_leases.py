@@ -203,3 +203,27 @@ async def test_released_nodes_copy_from_newer_ones_and_are_not_believed() -> Non
     assert report.source == ("10.0.0.1", 1)
     await table.ask_as_released(1, "read", record=COMPLETE, is_whole=True)
     assert (await table.ask(4, "open")).reads
+
+
+async def test_the_lower_time_of_reader_and_asker_says_what_is_up_to_date() -> None:
+    for reader_s, asker_s in ((5.0, 30.0), (30.0, 5.0)):
+        table = Table()
+        assert (await table.ask(1, "open")).reads
+        await table.ask(1, "read", state=WHOLE, held=HELD, fresh_s=reader_s)
+        table.now = 5.0
+        assert not (await table.ask(2, "open", fresh_s=asker_s)).reads
+        table.now = 5.1
+        assert (await table.ask(2, "open", fresh_s=asker_s)).reads
+
+
+async def test_nodes_that_wait_share_an_answer_however_short_it_lasts() -> None:
+    table, answer = Table(), ContentState(COMPLETE, answer="token")
+    assert (await table.ask(1, "open", fresh_s=0.0)).reads
+    waiting = [asyncio.create_task(table.ask(node, "open", fresh_s=0.0)) for node in (2, 3)]
+    await asyncio.sleep(0)
+    table.now = 1.0
+    await table.ask(1, "read", state=answer, fresh_s=0.0)
+    table.now = 2.0
+    for report in await asyncio.gather(*waiting):
+        assert (report.reads, report.state, report.peers) == (False, answer, ())
+    assert (await table.ask(4, "open")).reads

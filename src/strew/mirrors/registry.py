@@ -171,11 +171,12 @@ class Registry:
         try:
             return await self._blob_of_fleet(pull)
         except (StrewError, TimeoutError) as error:
-            is_final = isinstance(error, SourceRefused) and error.status in (401, 404)
-            if is_final or "ns" in pull.request.query:
+            status = error.status if isinstance(error, SourceRefused) else None
+            if status == 404 or "ns" in pull.request.query:
                 raise
-            reason = str(error) or "the fleet has not answered in time"
-        _log.warning("a layer comes from the registry instead of the fleet", reason=reason)
+            if status != 401:
+                reason = str(error) or "the fleet has not answered in time"
+                _log.warning("a layer cannot come from the fleet", reason=reason)
         return await self._pass_through(pull, "blobs")
 
     async def _blob_of_fleet(self, pull: _Pull) -> web.StreamResponse:
