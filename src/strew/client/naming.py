@@ -18,7 +18,8 @@ from strew.client.listener import Listener
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Name, parse_name
-from strew.discovery.announce.naming import version_to_sign
+from strew.discovery.announce.naming import draft_of, version_to_sign
+from strew.discovery.announce.records import ArtifactFacts
 from strew.errors import (
     DatabaseAwayError,
     IntegrityError,
@@ -143,20 +144,9 @@ async def _signed(
     now_s = time.time()
     draft = await client.draft(name, artifact)
     raw = await client.manifest(artifact)
-    manifest = Manifest.parse(raw)
+    facts = ArtifactFacts.from_manifest(Manifest.parse(raw), now_s)
     version = version_to_sign(draft, present, signatory, now_s)
-    record = signatory.sign(
-        Publication(
-            reference=str(name),
-            artifact=artifact,
-            version=version,
-            size_bytes=manifest.size_bytes,
-            chunk_count=manifest.chunk_count,
-            published_s=now_s - upload_s,
-            name=manifest.name,
-        ),
-        now_s,
-    )
+    record = signatory.sign(draft_of(str(name), facts, version, now_s - upload_s), now_s)
     return await client.hand_in(name, record, await asyncio.to_thread(signatory.sign_manifest, raw))
 
 

@@ -113,7 +113,11 @@ def applies(reference: str, wave: str, number: int) -> bool:
     found = _POINTER.fullmatch(reference.rpartition(":")[2])
     if found is None or found[0] == PREVIOUS:
         return False
-    group = found[1]
+    return applies_to(found[1], wave, number)
+
+
+def applies_to(group: str | None, wave: str, number: int) -> bool:
+    """Whether a machine is in a group: a wave, a highest number, or None for all machines."""
     return group is None or (number <= int(group) if group.isdecimal() else group == wave)
 
 

@@ -139,15 +139,8 @@ def publish(event: PublishAsked, view: RegistryView, now: float, signatory: Sign
     refused = _refusal(event.artifact, view)
     if refused is not None:
         return Decision(refused)
-    draft = Publication(
-        reference=event.reference,
-        artifact=event.artifact,
-        version=next_version(max(view.last_version(), event.above), now),
-        size_bytes=facts.size_bytes,
-        chunk_count=facts.chunk_count,
-        published_s=now,
-        name=facts.name,
-    )
+    version = next_version(max(view.last_version(), event.above), now)
+    draft = draft_of(event.reference, facts, version, now)
     return Decision(draft) if event.draft else _stored(signatory.sign(draft, now), view)
 
 
@@ -171,6 +164,19 @@ def withdraw(event: WithdrawAsked, view: RegistryView, now: float, signatory: Si
     """Decide on a WithdrawAsked."""
     draft = withdrawal_of(event.present, max(view.last_version(), event.above), now)
     return Decision(draft) if event.draft else _stored(signatory.sign_withdrawal(draft), view)
+
+
+def draft_of(reference: str, facts: ArtifactFacts, version: int, published_s: float) -> Publication:
+    """An unsigned record that names an artifact."""
+    return Publication(
+        reference=reference,
+        artifact=facts.artifact,
+        version=version,
+        size_bytes=facts.size_bytes,
+        chunk_count=facts.chunk_count,
+        published_s=published_s,
+        name=facts.name,
+    )
 
 
 def withdrawal_of(present: Publication, last: int, now_s: float) -> Publication:

@@ -17,6 +17,7 @@ from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import Handout, Holding, MachineFacts, Peer
 from strew.limits.token_bucket import TokenBucket
 from strew.protocol.messages import PeerId
+from strew.protocol.prefetches import image_size_in
 from strew.protocol.publication import Publication, ReferenceText
 from strew.protocol.releases import Deployment
 
@@ -80,7 +81,8 @@ class NodeRecord:
 
 @dataclass(frozen=True, slots=True)
 class ArtifactFacts:
-    """Properties of an artifact, from its manifest."""
+    """Properties of an artifact, from its manifest. One that stands for a container image has the
+    size of that, and no name (strew.protocol.prefetches)."""
 
     artifact: ArtifactId
     name: str
@@ -92,11 +94,12 @@ class ArtifactFacts:
 
     @classmethod
     def from_manifest(cls, manifest: Manifest, added_s: float) -> ArtifactFacts:
+        image_bytes = image_size_in(manifest.name)
         return cls(
             artifact=manifest.id,
-            name=manifest.name,
+            name=manifest.name if image_bytes is None else "",
             is_tree=manifest.is_tree,
-            size_bytes=manifest.size_bytes,
+            size_bytes=manifest.size_bytes if image_bytes is None else image_bytes,
             chunk_count=manifest.chunk_count,
             manifest_bytes=len(manifest.raw),
             added_s=added_s,

@@ -1,0 +1,145 @@
+"""Which machines fetch a container image before it is pulled, as published names define it.
+
+    strew.image/ghcr.io/org/app:1                all nodes with `--mirror oci`
+    strew.image.zone-eu/ghcr.io/org/app:1        those in the zone `eu`
+    strew.image.wave-canary/ghcr.io/org/app:1    those with the label `wave=canary`
+    strew.image.wave-0999/ghcr.io/org/app:1      those whose number is 999 or below
+
+No wildcard follows these names. A mirror announces a pattern that describes its machine instead,
+such as `strew.image.zone-eu.wave-canary.node-0421:*`.
+
+The artifact of such a name is a small file with the image's digest (`Prefetch`), a new one for each
+push. Its record has the size of the image and no file name, so nodes install nothing, also those of
+release 49a1eb0. A node has the file at once, so it reports on the layers under another id.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Annotated, NamedTuple
+
+import msgspec
+from blake3 import blake3
+
+from strew.content.digest import ArtifactId, artifact_id_of
+from strew.content.image import Image, as_path
+from strew.content.reference import NAME_MAX_CHARS, TAG_MAX_CHARS, Name
+from strew.protocol.releases import applies_to, is_pointer
+
+PREFIX = "strew.image"
+
+FETCHED_FOR_S = 7 * 86_400.0
+"""For so long after its push machines fetch an image and report on it. Higher: new machines fetch
+more images that nobody starts; lower: a machine that was off misses more."""
+
+TAGS_KEPT = 3
+"""A push withdraws the older tags of its repository that are meant for the same machines."""
+
+STEPS = 1000
+"""A node reports its progress with the layers as if they were so many chunks."""
+
+_LABEL_CHARS_MAX = 20
+"""Of a zone or a wave in a name. A member's patterns have 128 characters in all."""
+
+_GROUP = r"strew\.image(?:\.zone-(?P<zone>[\w-]+))?(?:\.wave-(?P<wave>[\w-]+))?"
+_NAME = re.compile(rf"{_GROUP}/", re.ASCII)
+_PATTERN = re.compile(rf"{_GROUP}\.node-(?P<number>[0-9]{{4}}):\*", re.ASCII)
+_FILE = re.compile(r"strew\.image\.[0-9a-f]{32}\.([0-9]{1,18})")
+_WORD = r"[A-Za-z0-9](?:[\w-]|\.(?!\.))*"
+_PATH = re.compile(rf"{_WORD}(?:/{_WORD})*", re.ASCII)
+
+
+class Prefetch(msgspec.Struct, frozen=True):
+    """The content of the file: an image as it was written, and what that stood for at the push."""
+
+    image: Annotated[str, msgspec.Meta(max_length=1024)]
+    digest: Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9]+:[0-9a-f]+\Z", max_length=135)]
+
+
+class Group(NamedTuple):
+    """The machines that a name is meant for; an empty field limits nothing. `wave` is a label, or
+    the highest number of a machine."""
+
+    zone: str = ""
+    wave: str = ""
+
+    def __str__(self) -> str:
+        parts = (f".{key}-{_label(text)}" for key, text in self._asdict().items() if text)
+        return PREFIX + "".join(parts)
+
+    def name_for(self, image: Image) -> Name:
+        """The name under which an image is published for these machines."""
+        registry, repository = image.repository
+        path = _fitted(f"{as_path(registry)}/{repository}", NAME_MAX_CHARS - len(str(self)) - 1)
+        tag = _fitted(image.reference.replace(":", "-"), TAG_MAX_CHARS)
+        return Name(f"{self}/{path}", _hashed(tag, TAG_MAX_CHARS) if is_pointer(tag) else tag)
+
+    def pattern_for(self, number: int) -> str:
+        """What a mirror in this zone and wave announces."""
+        return f"{self}.node-{number:04}:*"
+
+
+def group_of(reference: str) -> Group | None:
+    """The machines that a name is meant for; None if it is not that of an image."""
+    found = _NAME.match(reference)
+    return Group(found["zone"] or "", found["wave"] or "") if found else None
+
+
+def is_image_name(reference: str) -> bool:
+    """Whether a name has machines fetch an image."""
+    return _NAME.match(reference) is not None
+
+
+def is_mirror_pattern(pattern: str) -> bool:
+    """Whether a pattern describes a machine that fetches images."""
+    return _PATTERN.fullmatch(pattern) is not None
+
+
+def is_meant(pattern: str, reference: str) -> bool:
+    """Whether the name of an image is meant for the machine that announces this pattern."""
+    machine, name = _PATTERN.fullmatch(pattern), _NAME.match(reference)
+    return (
+        machine is not None
+        and name is not None
+        and name["zone"] in (None, machine["zone"])
+        and applies_to(name["wave"], machine["wave"] or "", int(machine["number"]))
+    )
+
+
+def is_too_old(published_s: float, now_s: float) -> bool:
+    """Whether machines no longer fetch an image. Both are unix times."""
+    return now_s - published_s > FETCHED_FOR_S
+
+
+def file_name_for(push: str, size_bytes: int) -> str:
+    """The name of the file for an image of this size. `push` tells pushes apart."""
+    return f"{PREFIX}.{blake3(push.encode()).hexdigest(16)}.{size_bytes}"
+
+
+def image_size_in(file_name: str) -> int | None:
+    """The size in a name from `file_name_for`; None for any other."""
+    found = _FILE.fullmatch(file_name)
+    return int(found[1]) if found else None
+
+
+def layers_id(artifact: ArtifactId) -> ArtifactId:
+    """The id under which nodes report on the layers of the image that an artifact names."""
+    return artifact_id_of(f"layers of {artifact}".encode())
+
+
+def _label(text: str) -> str:
+    """A zone or a wave as part of a name; its case does not count."""
+    word = text.lower()
+    is_plain = re.fullmatch(rf"[\w-]{{1,{_LABEL_CHARS_MAX}}}", word, re.ASCII)
+    return word if is_plain else _hashed(word, _LABEL_CHARS_MAX)
+
+
+def _fitted(text: str, chars_max: int) -> str:
+    """A text as part of a name, changed only if it must be."""
+    return text if len(text) <= chars_max and _PATH.fullmatch(text) else _hashed(text, chars_max)
+
+
+def _hashed(text: str, chars_max: int) -> str:
+    """A word that stands for a text alone, and ends like it."""
+    word = re.sub(r"[^\w-]", "-", text, flags=re.ASCII)
+    return f"x{blake3(text.encode()).hexdigest(4)}-{word[10 - chars_max :]}"
