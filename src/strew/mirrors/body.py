@@ -79,6 +79,25 @@ class Body:
 
     async def send(self) -> None:
         """Write all of it. StrewError, OSError."""
+        try:
+            await self._send_content()
+        except StrewError as error:
+            is_wrong = isinstance(error, IntegrityError | InputChangedError)
+            if is_wrong or self._end is None or not self._location.is_for_runtimes:
+                raise
+            await self._send_rest_from_source(self._end)
+
+    async def _send_rest_from_source(self, end: int) -> None:
+        """The fleet has failed, and podman does not resume a download."""
+        async with (
+            aclosing(self._location.source()) as source,
+            aclosing(source.read_range(self._offset, end, ONCE)) as pieces,
+        ):
+            async for piece in pieces:
+                self._held = piece
+                await self._write(len(piece))
+
+    async def _send_content(self) -> None:
         filling = asyncio.ensure_future(self._fill())
         try:
             offset = self._offset
@@ -142,7 +161,7 @@ class Body:
 
     async def _first_piece(self, coming: Awaitable[bytes]) -> bytes:
         """Wait for it, and relay the first bytes if that takes long."""
-        if self._relayed or self._content.is_stored or self._location.clients_wait:
+        if self._relayed or self._content.is_stored or self._location.is_for_runtimes:
             return await coming
 
         async def relay_later() -> None:

@@ -126,7 +126,7 @@ class Found:
             ),
             identity=f"image {self.rights.group} {digest}",
             patience=ONCE if self.session.is_away else _TWICE,
-            clients_wait=True,
+            is_for_runtimes=True,
         )
 
 

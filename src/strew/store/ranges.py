@@ -62,6 +62,9 @@ class Ranges:
     def _read(self, artifact: ArtifactId, offset_bytes: int, length_bytes: int) -> bytes:
         places = self._catalogue.places(artifact)
         manifest, end_bytes = places[0].manifest, offset_bytes + length_bytes
+        # No peer reports a bad disk here, and a container runtime that got wrong bytes from its
+        # mirror fails each time. So a chunk is hashed whenever its beginning is read.
+        is_checked = places[-1].is_cached and places[-1].state is CopyState.COMPLETE
         pieces: list[bytes] = []
         for index in manifest.chunks_of(offset_bytes, length_bytes):
             if not any(index in copy.have for copy in places):
@@ -71,6 +74,8 @@ class Ranges:
             start_bytes = manifest.offset(index)
             low = max(offset_bytes - start_bytes, 0)
             high = min(end_bytes - start_bytes, manifest.lengths[index])
+            if is_checked and not low and not places[-1].recheck(index):
+                raise lost_chunk(artifact, index)
             with (
                 self._catalogue.read(artifact, index, LocalCopy.data_reader) as reader,
                 as_disk_errors("read", places[-1].root),

@@ -66,8 +66,9 @@ class Location:
     `known` is the only version that may be read. `identity` replaces the URL in `key`. A content
     with a digest is not read from the source if `find_held` finds it under `file_keys`.
 
-    `patience` is for the first answer of the source, if programs have another way to it. If these
-    `clients_wait` for minutes without a byte, none is read from the source for each of them."""
+    `patience` is for the first answer of the source, if programs have another way to it. A
+    content that `is_for_runtimes` goes to programs that wait for minutes without a byte, and that
+    compare its digest themselves."""
 
     upstream: Opener
     url: URL = field(repr=False)
@@ -80,7 +81,7 @@ class Location:
     file_keys: tuple[str, ...] = ()
     find_held: FindHeld | None = field(default=None, repr=False)
     patience: Patience | None = None
-    clients_wait: bool = False
+    is_for_runtimes: bool = False
 
     @property
     def key(self) -> str:
