@@ -6,6 +6,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
 from prometheus_client import CollectorRegistry
 
 from strew.api import gate
@@ -160,3 +161,18 @@ async def test_a_stream_ends_with_the_token_that_opened_it(tmp_path: Path, by: s
                 async with asyncio.timeout(0.05):
                     await others.read()
     assert record.id not in the_gate._held
+
+
+@pytest.mark.parametrize("error", [RuntimeError("a bug"), UnavailableError("it stops")])
+async def test_an_error_never_becomes_part_of_a_body(error: Exception) -> None:
+    async def handler(request: web.Request) -> web.StreamResponse:
+        response = web.StreamResponse(headers={"Content-Length": "20"})
+        await response.prepare(request)
+        await response.write(b"begun")
+        raise error
+
+    app = web.Application()
+    app.add_routes(Gate(KEY, RequestMetrics(CollectorRegistry())).routes({"oci": handler}))
+    async with TestClient(TestServer(app)) as client:
+        with pytest.raises(aiohttp.ClientError):
+            await (await client.get("/v2/")).read()

@@ -242,6 +242,8 @@ class Gate:
             _log.exception("request failed", op=row.op)
             response = problem_response(Refusal(500, StrewError.code, "internal error"))
         if not response.prepared:
+            if request.writer.output_size:  # the client would take the error for part of the body
+                raise ConnectionResetError("the response has begun")
             response.headers.setdefault(hdrs.CACHE_CONTROL, "no-store")
             response.headers["X-Content-Type-Options"] = "nosniff"
         return response

@@ -179,6 +179,8 @@ class Upstream:
         try:
             for _ in range(REDIRECTS_MAX + 1):
                 host = self.check(url)
+                if self._session.closed:
+                    raise UnavailableError("this process stops", hint="try again")
                 async with self._session.request(
                     method, url, headers=sent, data=body, allow_redirects=False
                 ) as answer:
