@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from urllib.parse import urlencode
 
 import aiohttp
+import msgspec
 from aiohttp import hdrs, web
 
 from strew.api.mirror_values import SourceRecord
@@ -28,7 +29,7 @@ from strew.content.image import (
     parse_registry,
     repository_at,
 )
-from strew.errors import DeniedError, StrewError, UnavailableError, UsageError
+from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError, UsageError
 from strew.logs import Logger
 from strew.mirrors.contents import Contents
 from strew.mirrors.images import Found, Images, Rights
@@ -38,12 +39,14 @@ from strew.mirrors.sources.description import VERSION_CHARS
 from strew.mirrors.sources.logins import login_in
 from strew.mirrors.sources.registries import ANY_MANIFEST, CONTENT_DIGEST, Session, same_origin
 from strew.mirrors.sources.retries import HIDDEN, SourceRefused
-from strew.mirrors.sources.upstream import url_from
+from strew.mirrors.sources.upstream import read_body, url_from
 from strew.mirrors.sources.web import next_query_in, refusal_in
 
 MANIFEST_WITHIN_S, BLOB_WITHIN_S = 10.0, 20.0
 """Until the headers of an answer. Lower: a busy fleet sends runtimes to the registry; higher: they
 wait longer for one that does not work."""
+
+TAGS_BYTES_MAX = 16 << 20
 
 _ROUTE = re.compile(r"(?P<name>.+)/(?P<kind>manifests|blobs|tags|referrers)/(?P<reference>[^/]+)")
 _MEDIA_TYPE = re.compile(r"[ -~]{1,255}")
@@ -62,6 +65,10 @@ class _Pull:
     image: Image
     rights: Sequence[Rights]
     headers: dict[str, str]
+
+
+class _Tags(msgspec.Struct):
+    tags: list[str] | None = None
 
 
 class Registry:
@@ -223,6 +230,15 @@ async def _pass_through(pull: _Pull, kind: str, session: Session) -> web.StreamR
                 return web.Response(status=307, headers=pull.headers | {hdrs.LOCATION: target})
             if answer.status not in (200, 206, 416):
                 raise refusal_in(answer, session.repository.registry)
+            if (
+                kind == "tags"
+                and query
+                and answer.status == 200
+                and hdrs.LINK not in answer.headers
+            ):
+                return _page_of_tags(
+                    pull, await read_body(answer.content.iter_any(), TAGS_BYTES_MAX)
+                )
             _copy_head(request, answer, response)
             await response.prepare(request)
             async for piece in answer.content.iter_any():
@@ -245,9 +261,30 @@ def _copy_head(
         if name in answer.headers:
             response.headers[name] = answer.headers[name]
     if (following := next_query_in(answer.headers.get(hdrs.LINK, ""))) is not None:
-        namespace = f"&{urlencode({'ns': request.query['ns']})}" if "ns" in request.query else ""
-        link = f"{request.rel_url.raw_path}?{following}{namespace}"
-        response.headers[hdrs.LINK] = f'<{link}>; rel="next"'
+        response.headers[hdrs.LINK] = _link(request, following)
+
+
+def _page_of_tags(pull: _Pull, body: bytes) -> web.Response:
+    """Some registries send all tags, whichever page was requested. ProtocolError."""
+    request, headers = pull.request, dict(pull.headers)
+    try:
+        tags = msgspec.json.decode(body or b"{}", type=_Tags).tags or []
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        raise ProtocolError("the registry's list of tags is not as expected") from None
+    if (last := request.query.get("last")) in tags:
+        tags = sorted(tag for tag in tags if tag > last)
+    count = request.query.get("n", "")
+    if count.isdecimal() and len(count) < 10 and int(count) < len(tags):
+        tags = sorted(tags)[: int(count)]
+        if tags:
+            headers[hdrs.LINK] = _link(request, urlencode({"n": len(tags), "last": tags[-1]}))
+    return _json({"name": pull.image.repository.name, "tags": tags}, 200, headers)
+
+
+def _link(request: web.Request, query: str) -> str:
+    """The header that names the next page of a list."""
+    namespace = f"&{urlencode({'ns': request.query['ns']})}" if "ns" in request.query else ""
+    return f'<{request.rel_url.raw_path}?{query}{namespace}>; rel="next"'
 
 
 def _accepted(request: web.Request) -> str:
