@@ -20,6 +20,7 @@ from types import MappingProxyType
 from typing import Any
 
 from aiohttp import web
+from msgspec import structs
 
 from strew.agent.activating import Activator
 from strew.agent.agent import Agent
@@ -41,6 +42,7 @@ from strew.agent.name_events import NameEvents
 from strew.agent.node_requests import NodeRequests
 from strew.agent.notices import Notices
 from strew.agent.places import FlatPlaces, Places, VersionPlaces
+from strew.agent.prefetching import Prefetches, pattern_of
 from strew.agent.publishing import GossipPublisher
 from strew.agent.repairs import Repairs
 from strew.agent.retention import Retention
@@ -73,9 +75,12 @@ from strew.api.turns import Pace
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import SendAnnounce
+from strew.discovery.announce.protocol import FOLLOWS_MAX
 from strew.discovery.gossip.gossip import Evicted
+from strew.discovery.gossip.protocol import FOLLOWS_ALL
 from strew.errors import StrewError, UnavailableError
 from strew.fleet import FleetKey
+from strew.node import Obtain
 from strew.node.node import Node
 from strew.protocol.messages import Leaving, PeerId, Retiring
 from strew.protocol.publication import Publication
@@ -178,6 +183,7 @@ class Process:
         self.saved_names: SavedNames | None = None
         if seeds is not None and is_member:
             self.saved_names = SavedNames(self.driver, trusting, settings.data_folder)
+        self._mirror_pattern = pattern_of(settings, self.identity.node) if self.saved_names else ""
         self._connect_downloads(transfers, trackers, into, on_transfer, announces=announces)
         self._connect_fleet()
         self.progress: Progress | None = None
@@ -232,7 +238,7 @@ class Process:
             is_needed=lambda stored: self.follower is not None and self.follower.keeps(stored),
         )
         self.trackers = Trackers(
-            settings,
+            structs.replace(settings, follow=self._follows),
             self.driver,
             self.clients,
             self.port,
@@ -259,7 +265,9 @@ class Process:
             sampler=self.sampler,
             metrics=self.metrics,
             tracing=self.tracing,
-            on_transfer=on_transfer,
+            on_transfer=lambda transfer: (
+                None if transfer.artifact in self.prefetches else on_transfer(transfer)
+            ),
             on_installed=lambda publication, path: (
                 self.follower is not None and self.follower.installed(publication, path)
             ),
@@ -268,13 +276,29 @@ class Process:
         self.cached = CachedTransfers(self.driver, store, self.swarms, self.fetches)
         self.feeds = Feeds(self.driver, store, self.swarms, self.fetches)
         self.streams = Streams(store, self.swarms, self.fetches)
-        self.follower: Follower | None = None
-        if into is not None and settings.follow:
-            self.follower = self._follower_into(into, versions)
-        self._name_events = NameEvents(
-            self.driver, trusting, self.retention, self.cached, self.follower, self.security
-        )
         self._reporter = TelemetryReporter(self.sampler, self.trackers)
+        self._connect_names(into, versions)
+
+    def _connect_names(self, into: Path | None, versions: Versions | None) -> None:
+        """What acts on published names."""
+        self.follower: Follower | None = None
+        if into is not None and self.settings.follow:
+            self.follower = self._follower_into(into, versions)
+        self.prefetches: Prefetches = Prefetches(
+            *(self.settings, self._mirror_pattern, self.driver, self.store, self.swarms),
+            *(self.fetches, self.names, self.trusting),
+        )
+        self._name_events = NameEvents(
+            self.driver, self.trusting, self.retention, self.cached, self.follower, self.security
+        )
+
+    @property
+    def _follows(self) -> tuple[str, ...]:
+        """The patterns that this node announces."""
+        own = self.settings.follow
+        if not self._mirror_pattern:
+            return own
+        return (*(own if len(own) < FOLLOWS_MAX else FOLLOWS_ALL), self._mirror_pattern)
 
     def _follower_into(self, into: Path, versions: Versions | None) -> Follower:
         """What keeps the folder of followed names up to date."""
@@ -340,15 +364,26 @@ class Process:
     def _admits(self, publication: Publication) -> bool:
         """Whether a name that arrives at the node is trusted."""
         self.names.refresh_soon()
-        return self._name_events.admits(publication)
+        is_trusted = self._name_events.admits(publication)
+        self.prefetches.on_record(publication, is_trusted=is_trusted)
+        return is_trusted
+
+    def _obtain(self, install: Callable[[Obtain], None], action: Obtain) -> None:
+        """A record without a file name stands for a container image."""
+        (install if action.publication.name else self.prefetches.on_name)(action)
+
+    def _trust_changed(self) -> None:
+        self._name_events.trust_changed()
+        self.prefetches.trust_changed()
 
     def _handlers(self) -> dict[type, Callable[[Any], None]]:
         """What carries out the node's actions, by type."""
-        handlers = {
+        handlers: dict[type, Callable[[Any], None]] = {
             **self._agent.handlers(),
             **self._name_events.handlers(),
             SendAnnounce: self.trackers.announce,
         }
+        handlers[Obtain] = partial(self._obtain, handlers[Obtain])
         if self.gossiping is not None:
             handlers |= self.gossiping.handlers()
         return handlers
@@ -464,7 +499,7 @@ class Process:
             zone=self.settings.zone,
             port=self.port.port,
             host="" if host in ("0.0.0.0", "::") else host,
-            follows=self.settings.follow,
+            follows=self._follows,
             trackers=self.trackers.names,
             slots=self.settings.upload_slots,
             credit=self.settings.download_credit,
@@ -496,7 +531,7 @@ class Process:
         if self.follower is not None:
             keep("follower", self.follower.run, is_vital=True)
         keep("cache", self.cached.run)
-        keep("trust", partial(self.trusting.watch, self._name_events.trust_changed))
+        keep("trust", partial(self.trusting.watch, self._trust_changed))
         keep("event loop", partial(watch_event_loop, self.metrics.lagged))
         self.trackers.start()
         if self.gossiping is not None and self._is_member:

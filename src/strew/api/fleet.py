@@ -54,6 +54,9 @@ class Fleet(Protocol):
         """All living nodes, with what is installed on each. Those that do not announce it are
         asked."""
 
+    async def ask_reasons(self, artifact: ArtifactId, clients: Clients) -> None:
+        """Ask some members that have failed with a container image why, for the next report."""
+
     def away(self) -> list[NodeReport]:
         """The machines that follow names and are away."""
 
@@ -205,7 +208,10 @@ class FleetHandlers:
         return json_response(await self._turns.take(self._fleet.targets(caller_of(request))))
 
     async def _swarm(self, request: web.Request) -> web.StreamResponse:
-        report = await self._swarm_report(parse_artifact_id(request.match_info["id"]))
+        artifact = parse_artifact_id(request.match_info["id"])
+        if self._clients is not None:
+            await self._fleet.ask_reasons(artifact, self._clients)
+        report = await self._swarm_report(artifact)
         return await send_json(request, await self._turns.take(encoding_with(report, "nodes")))
 
     async def _report(self, request: web.Request) -> web.Response:

@@ -178,7 +178,8 @@ class ImportRequest(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     """Body of POST /api/v1/imports and /api/v1/models: read what is at an address, so that it can
     be published. `job` is any number that the caller made up; a request that is repeated with it
     only tells the progress. `sha256` is what the file must have, `hf_cache` asks for a model as
-    Hugging Face clients keep it. `file_name` replaces the name that the address gives it."""
+    Hugging Face clients keep it. `file_name` replaces the name that the address gives it; for an
+    image it is any text that tells pushes apart."""
 
     job: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z")]
     address: Annotated[str, msgspec.Meta(min_length=1, max_length=ADDRESS_CHARS_MAX)]
@@ -190,7 +191,8 @@ class ImportRequest(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
 class ImportReport(msgspec.Struct, frozen=True, kw_only=True):
     """How far that is. `artifact` is there when it is `done`, and `is_new` if it had to be read;
     `code`, `reason` and `hint` say why it `failed`. While it is read, it may spread as the
-    artifact `provisional`, whose chunks have the seals of its first reader or of `readers`."""
+    artifact `provisional`, whose chunks have the seals of its first reader or of `readers`.
+    `digest` is that of a container image."""
 
     stage: Literal["finding", "reading", "hashing", "done", "failed"] = "finding"
     size_bytes: int = 0
@@ -202,3 +204,4 @@ class ImportReport(msgspec.Struct, frozen=True, kw_only=True):
     hint: str = ""
     provisional: ArtifactText | None = None
     readers: tuple[bytes, ...] = ()
+    digest: str = ""

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from strew.api.client import Clients
-from strew.api.values import NodeReport
+from strew.api.values import NodeReport, NodeSnapshot
 from strew.content.reference import Address
 from strew.errors import StrewError
 
@@ -20,17 +20,24 @@ WITHIN_S: Final = 2.0
 """A node that takes longer is reported without its own facts."""
 
 
+async def snapshot_of(address: Address, clients: Clients) -> NodeSnapshot | None:
+    """None if the node does not answer in time."""
+    try:
+        async with asyncio.timeout(WITHIN_S):
+            return await clients.at(address).node()
+    except (StrewError, TimeoutError):
+        return None
+
+
 async def with_snapshots(nodes: Iterable[NodeReport], clients: Clients) -> list[NodeReport]:
     """The reports, with the active versions and the machine of each node that answers."""
     turn = asyncio.Semaphore(AT_ONCE)
 
     async def ask(node: NodeReport) -> NodeReport:
         async with turn:
-            try:
-                async with asyncio.timeout(WITHIN_S):
-                    snapshot = await clients.at(Address(node.host, node.port)).node()
-            except (StrewError, TimeoutError):
-                return node
+            snapshot = await snapshot_of(Address(node.host, node.port), clients)
+        if snapshot is None:
+            return node
         return msgspec.structs.replace(
             node, deployment=snapshot.deployment, machine=snapshot.machine
         )

@@ -60,6 +60,7 @@ _OWN_VALUES = {
     "--recording": "FILE",
     "--scope": "PATTERN",
     "--times": "keep|DATE",
+    "--wave": "WAVE",
     "--waves": "WAVE,...",
 }
 """Placeholders of the flags that are not settings."""

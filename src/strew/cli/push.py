@@ -32,6 +32,10 @@ STDIN = "-"
 _DIGEST = flag("--digest", "Expected digest of the file at an https:// address: sha256:HEX.")
 _HF_CACHE = flag("--hf-cache", "Publish a model (hf://) in the layout of Hugging Face's cache.")
 _FILE_NAME = flag("--file-name", "Name on the machines for the file or folder at an address.")
+_ZONE = Parameter(  # not by `flag`: STREW_ZONE is the zone of this machine
+    name="--zone", help="Fetch an image (oci://) only in this zone.", metavar="ZONE"
+)
+_WAVE = flag("--wave", "Fetch an image only on this wave: a label such as canary, or 10%.")
 
 app = command_app(
     "push",
@@ -40,7 +44,9 @@ app = command_app(
     "meanwhile; nodes that follow NAME:TAG install it once all is there, and this machine is no "
     "longer needed. "
     "That process reads addresses (https://, s3://BUCKET/PREFIX/, hf://ORG/MODEL@REVISION) itself, "
-    "with the credentials of its machine.",
+    "with the credentials of its machine.\n\n"
+    "A container image (oci://REGISTRY/NAME:TAG) needs no name: nodes with --mirror oci fetch its "
+    "layers, so that a later pull finds them there.",
 )
 
 
@@ -129,6 +135,8 @@ async def push(
     digest: Annotated[Text, _DIGEST] = None,
     hf_cache: Annotated[bool, _HF_CACHE] = False,
     file_name: Annotated[Text, _FILE_NAME] = None,
+    zone: Annotated[Text, _ZONE] = None,
+    wave: Annotated[Text, _WAVE] = None,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     files: FileFlags = FileFlags(),
     signing: SigningFlags = SigningFlags(),
@@ -154,6 +162,8 @@ async def push(
         hf_cache=hf_cache,
         file_name=file_name,
         kept=files.kept(),
+        zone=zone,
+        wave=wave,
     )
     found = configuration("client", file, client, publisher, rates, signing)
     configure_logs(found, quiet=True)

@@ -18,10 +18,13 @@ from strew.cli.output import Output
 from strew.cli.signals import interruptible
 from strew.client.connection import connected
 from strew.client.fleetkey import fleet_key
+from strew.client.images import names_of
 from strew.client.naming import own_signatory, withdraw
 from strew.content.digest import ArtifactId
+from strew.content.image import parse_image
 from strew.content.reference import Name, parse_name
 from strew.errors import NotFoundError, StrewError, UsageError
+from strew.protocol.prefetches import is_image_address
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
 from strew.security.trust.keys import KeyId, member_key
@@ -38,7 +41,9 @@ app = command_app(
 
 @app.default
 async def rm(
-    *names: Annotated[str, Parameter(name="NAME:TAG", help="Published name, from 'strew ls'.")],
+    *names: Annotated[
+        str, Parameter(name="NAME:TAG", help="Published name, from 'strew ls', or oci://IMAGE.")
+    ],
     client: ClientFlags = ClientFlags(),
     publisher: PublishFlags = PublishFlags(),
     signing: SigningFlags = SigningFlags(),
@@ -48,7 +53,9 @@ async def rm(
     """Withdraw each name. An unknown one does not prevent the others."""
     if not names:
         raise UsageError("no name given", hint="strew rm NAME:TAG; 'strew ls' lists them")
-    wanted = list(dict.fromkeys(map(parse_name, names)))  # parse all before withdrawing any
+    # parse all before withdrawing any
+    images = [parse_image(text) for text in names if is_image_address(text)]
+    wanted = list(dict.fromkeys(parse_name(text) for text in names if not is_image_address(text)))
     found = configuration("client", file, client, publisher, signing)
     settings = found.settings
     key = fleet_key(settings, *settings.at)
@@ -56,7 +63,12 @@ async def rm(
     withdrawals: list[Publication] = []
     failures: list[StrewError] = []
     async with interruptible(), connected(settings) as process:
-        for name in wanted:
+        for image in images:
+            try:
+                wanted += [name for name in await names_of(process, image) if name not in wanted]
+            except NotFoundError as error:
+                failures.append(error)
+        for name in wanted:  # which grows by the other names of images
             try:
                 present = await _present(process, name, again=signatory is not None)
                 withdrawals.append(await withdraw(process, present, settings, signatory))
@@ -65,7 +77,12 @@ async def rm(
                 continue
             out.event("taken-back", reference=str(name), artifact=present.artifact)
             out.line(str(name))
-            await _note_other_names(process, present, out)
+            others = await _other_names(process, present)
+            if not present.name:
+                wanted += [other for other in map(parse_name, others) if other not in wanted]
+            elif others and not is_pointer(present.reference):
+                shown = ", ".join(others[:NAMES_SHOWN_MAX])
+                out.note(f"its files stay: they are also named {shown}")
             _warn_of_signers(present, withdrawals[-1], member_key(key).public.id, out)
     for failure in failures:
         out.failure(failure)
@@ -91,12 +108,11 @@ async def _present(process: NodeClient, name: Name, *, again: bool) -> Publicati
         raise unknown from None
 
 
-async def _note_other_names(process: NodeClient, present: Publication, out: Output) -> None:
-    """Say why the files stay on the machines, if they do."""
+async def _other_names(process: NodeClient, withdrawn: Publication) -> tuple[str, ...]:
+    """The names that an artifact still has."""
     with contextlib.suppress(StrewError):
-        others = (await process.artifact(ArtifactId(present.artifact))).references
-        if others and not is_pointer(present.reference):
-            out.note(f"its files stay: they are also named {', '.join(others[:NAMES_SHOWN_MAX])}")
+        return (await process.artifact(ArtifactId(withdrawn.artifact))).references
+    return ()
 
 
 def _warn_of_signers(

@@ -30,10 +30,11 @@ from strew.cli.transfer_text import (
 )
 from strew.client.addresses import address_of, name_of
 from strew.client.connection import connected
-from strew.client.status import FleetStatus, find, fleet_status, transfer_status
+from strew.client.status import FleetStatus, find, fleet_status, reference_in, transfer_status
 from strew.client.text import counted, one_line, short_id
-from strew.content.reference import Reference, parse_reference
+from strew.content.reference import Reference
 from strew.protocol.messages import PeerId
+from strew.protocol.prefetches import is_image_name
 from strew.protocol.publication import Publication
 from strew.settings.quantity import format_duration, format_rate, format_size
 from strew.telemetry.view import MachineRow
@@ -73,7 +74,7 @@ async def status(
 ) -> None:
     """Show the swarm of an artifact, or all nodes."""
     settings = configuration("client", file, client).settings
-    wanted = parse_reference(reference) if reference is not None else None
+    wanted = await reference_in(reference, settings) if reference is not None else None
     async with interruptible(), connected(settings, wanted) as tracker:
         if watch and wanted is not None and not out.json:
             found = await find(tracker, wanted, trackerless=trackerless)
@@ -203,10 +204,10 @@ def _swarm(
     away: list[NodeReport],
 ) -> list[str]:
     summary = report.summary
-    head = (
-        f"{shown}  {format_size(summary.size_bytes)} in {counted(summary.chunk_count, 'chunk')}: "
-        f"{done_of(summary, ' nodes have it')}"
-    )
+    size = format_size(summary.size_bytes)
+    if not any(map(is_image_name, report.references)):
+        size += f" in {counted(summary.chunk_count, 'chunk')}"
+    head = f"{shown}  {size}: {done_of(summary, ' nodes have it')}"
     if summary.done_s_last is not None and summary.done == summary.total:
         head += f"; the last after {format_duration(summary.done_s_last)}"
     rows = [_row(node, summary.chunk_count, machines.get(node.id)) for node in nodes]

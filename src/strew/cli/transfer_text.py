@@ -18,6 +18,7 @@ from strew.cli.text import Line, Span, Style, bar, columns_of, padded, sparkline
 from strew.client.addresses import label_of
 from strew.client.expected_nodes import SILENT
 from strew.client.text import counted, first_few, one_line, short_id
+from strew.protocol.prefetches import is_image_name
 from strew.settings import quantity
 from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.stragglers import INSTALLING, VERIFYING
@@ -210,10 +211,9 @@ def figures(board: BoardCopy, shown: str, columns: int) -> list[Line]:
 
 def _head(board: BoardCopy, shown: str, columns: int) -> list[Line]:
     progress = board.progress
-    what = (
-        f"  {size(board.size_bytes)} in {counted(board.chunk_count, 'chunk')}, "
-        f"to {counted(progress.total, 'machine')}"
-    )
+    is_image = any(map(is_image_name, board.references))
+    chunks = "" if is_image else f" in {counted(board.chunk_count, 'chunk')}"
+    what = f"  {size(board.size_bytes)}{chunks}, to {counted(progress.total, 'machine')}"
     clock = f"  {duration(board.now_s)}" if board.now_s >= 0.0 else ""
     name_columns = max(8, columns - len(what) - len(clock))
     name = padded(shown, min(name_columns, columns_of(shown)))

@@ -13,9 +13,9 @@ from strew.api.values import NodeReport
 from strew.client.addresses import address_of, label_of, name_of
 from strew.client.listener import Listener
 from strew.client.text import counted, first_few, one_line
-from strew.content.pattern import matches
 from strew.discovery.announce.patterns import follows
 from strew.errors import PartialError
+from strew.protocol.prefetches import is_image_name
 
 SHOWN_MAX: Final = 5
 """Machines named in the message; `strew status` lists all."""
@@ -71,10 +71,10 @@ def away_facts(away: list[NodeReport]) -> list[dict[str, Any]]:
 def _text(away: list[NodeReport], reference: str) -> str:
     """`1 machine that follows app:* is away: n9, silent for 90 s`."""
     patterns = {
-        next(pattern for pattern in machine.follows if matches(pattern, reference))
+        next(pattern for pattern in machine.follows if follows((pattern,), reference))
         for machine in away
     }
-    followed = patterns.pop() if len(patterns) == 1 else reference
+    followed = patterns.pop() if len(patterns) == 1 and not is_image_name(reference) else reference
     names = Counter([name_of(machine) for machine in away] + ["", socket.gethostname()])
     silent = [_silent(machine, is_unique=names[name_of(machine)] == 1) for machine in away]
     verbs = ("follows", "is") if len(away) == 1 else ("follow", "are")

@@ -22,7 +22,7 @@ from strew.client.fleetkey import fleet_key
 from strew.client.text import short_id
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Link, Name, Reference
-from strew.errors import ConfigurationError, DeadlineExceededError, IntegrityError
+from strew.errors import ConfigurationError, DeadlineExceededError, IntegrityError, UsageError
 from strew.fleet import FleetKey
 from strew.protocol.publication import Publication
 from strew.settings.config import Configuration
@@ -183,7 +183,12 @@ async def resolve_trusted(
     if isinstance(reference, str):
         return await resolve(client, reference)  # an id needs no signature
     with open_trust(settings, key) as trusting:
-        return await resolve(client, reference, trusting)
+        found = await resolve(client, reference, trusting)
+    if found.publication is not None and not found.publication.name:
+        raise UsageError(
+            f"{found.reference} is a container image", hint="pull it with a container runtime"
+        )
+    return found
 
 
 def listen_towards(*addresses: Address) -> Address:

@@ -18,6 +18,7 @@ from strew.api.values import SwarmNode, SwarmReport
 from strew.client import waiting
 from strew.client.waiting import Failure
 from strew.protocol.messages import PeerId
+from strew.protocol.prefetches import is_image_name
 from strew.telemetry.stragglers import DOCTOR, parted
 
 SILENT = frozenset(("stalled", "cut-off", "ended"))
@@ -78,6 +79,7 @@ class ExpectedNodes:
         """Apply a report of the swarm."""
         self._drop_unlisted(report)
         accepts_new = self._accepts_new or self._expected is not None
+        may_be_repeated = not any(map(is_image_name, report.references))  # each is a new artifact
         lacking_at = {
             (expected.node.host, expected.node.port): peer
             for peer, expected in self._nodes.items()
@@ -89,7 +91,7 @@ class ExpectedNodes:
             elif node.id in self._nodes:
                 self._update_node(self._nodes[node.id], node, now)
             elif node.follows and (accepts_new or self._replaces(node, lacking_at)):
-                has_failed = node.state == "failed"
+                has_failed = node.state == "failed" and may_be_repeated
                 self._nodes[node.id] = ExpectedNode(node, now, now, failed_before=has_failed)
                 self._update_node(self._nodes[node.id], node, now)
         if report.returning_s > 0.0:

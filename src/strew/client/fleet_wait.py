@@ -26,6 +26,7 @@ from strew.content.reference import Name
 from strew.discovery.announce.patterns import follows
 from strew.errors import NotFoundError, PartialError, ProtocolError, UnavailableError
 from strew.limits.backoff import Backoff
+from strew.protocol.prefetches import is_image_name
 from strew.settings.quantity import format_duration
 
 POLL_S: Final = 1.0
@@ -68,8 +69,8 @@ class FleetWait:
         counted_ids = {expected.node.id for expected in nodes.nodes}
         away = await self._pushing.at_tracker(lambda tracker: away_from(tracker, name, counted_ids))
         if nodes.total:
-            out.note(_summary(nodes, done_s, sent_ratio))
-        elif not (self._replaced or away):
+            out.note(_summary(nodes, done_s, None if is_image_name(name) else sent_ratio))
+        elif not (self._replaced or away or is_image_name(name)):  # its push has said so
             out.warn(
                 f"no node follows {name}: check the name; 'strew status' lists what the nodes "
                 "follow"
@@ -282,17 +283,15 @@ def _progress_of(nodes: ExpectedNodes, report: SwarmReport) -> Transfer:
     )
 
 
-def _summary(nodes: ExpectedNodes, done_s: list[float], sent_ratio: float) -> str:
+def _summary(nodes: ExpectedNodes, done_s: list[float], sent_ratio: float | None) -> str:
     times = ""
     if done_s:
         times = (
             f"; the last after {format_duration(done_s[-1])}, "
             f"half of them after {format_duration(median(done_s))}"
         )
-    return (
-        f"{nodes.done} of {nodes.total} nodes have it{times}; "
-        f"the origin sent {sent_ratio:.2f} times its size"
-    )
+    sent = f"; the origin sent {sent_ratio:.2f} times its size" if sent_ratio is not None else ""
+    return f"{nodes.done} of {nodes.total} nodes have it{times}{sent}"
 
 
 def _missing_facts(missing: Failure[SwarmNode]) -> dict[str, str]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import secrets
 import shlex
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
@@ -14,22 +15,28 @@ from typing import Any, BinaryIO
 from strew.agent.stoppable import stoppable
 from strew.api.client import NodeClient
 from strew.client.connection import Deadline, connected
+from strew.client.images import name_for, withdraw_outdated
 from strew.client.listener import Listener
-from strew.client.naming import own_signatory
+from strew.client.naming import Published, own_signatory
 from strew.client.notice import Notice
 from strew.client.pushing import HandedOver, Pushing
 from strew.client.remote_sources import Import, digest_in, file_name_in, is_address, name_in
 from strew.client.rollout import require_staging
 from strew.client.temp_folder import size_of_input, spool, temporary_folder
-from strew.client.text import counted
+from strew.client.text import counted, one_line
 from strew.client.upload import Source, check, ingested, size_of, upload
+from strew.client.waves import Wave
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
+from strew.content.image import Image, parse_image
 from strew.content.manifest import NEWEST_FORMAT
 from strew.content.reference import LATEST, Name, parse_name, parse_reference
 from strew.errors import UsageError, quoted
+from strew.protocol.prefetches import is_image_address, is_image_name
 from strew.protocol.publication import Publication
+from strew.protocol.releases import is_pointer
 from strew.security.trust.signing import Signatory
 from strew.settings.quantity import format_size
+from strew.settings.setting import parse_zone
 from strew.settings.settings import Settings
 from strew.store.scanning import PLAIN, Kept
 from strew.store.textfile import expanded
@@ -51,6 +58,8 @@ class Push:
     hf_cache: bool = False
     file_name: str | None = None
     kept: Kept = PLAIN
+    zone: str | None = None
+    wave: str | None = None
 
     def __post_init__(self) -> None:
         if self.expect is not None and self.expect < 1:
@@ -61,6 +70,11 @@ class Push:
         ):
             raise UsageError("--digest is for https:// addresses, --hf-cache for hf:// addresses")
         file_name_in(self.file_name, text)
+        if is_image_address(text):
+            if self.stage or self.kept != PLAIN:
+                raise UsageError("--stage and the flags for files are not for images")
+        elif self.zone is not None or self.wave is not None:
+            raise UsageError("--zone and --wave are for images, such as oci://alpine:3")
 
     @property
     def sha256(self) -> str:
@@ -76,7 +90,11 @@ class Push:
 async def run_push(request: Push, settings: Settings, out: Listener, limit: Deadline) -> int:
     """Publish, wait, and give `out` the result. Returns the exit code. StrewError."""
     source = request.source
+    if isinstance(source, str) and is_image_address(source):
+        return await _push_image(parse_image(source), request, settings, out, limit)
     name = _name_for(source, request.name)
+    if is_image_name(str(name)):
+        raise UsageError(f"{name} is reserved for images", hint="choose another name")
     signatory = own_signatory(settings)  # first, as the key file may be missing
     async with connected(settings) as tracker, AsyncExitStack() as held:
         if request.stage:
@@ -94,16 +112,59 @@ async def run_push(request: Push, settings: Settings, out: Listener, limit: Dead
         pushing.activates, pushing.waits = not request.stage, request.waits
         published = await pushing.run()
         facts = _report_published(published.publication, pushing.new_bytes, out)
-        if not pushing.waits:
-            out.result(**facts)
-            return 0
-        if len(settings.at) == 1:  # nothing can be sent again
+        if pushing.waits and len(settings.at) == 1:  # nothing can be sent again
             await held.aclose()
-        from strew.client.fleet_wait import FleetWait  # only now: the upload would begin later
+        return await _finish(pushing, published, request, facts, limit)
 
-        wait = FleetWait(pushing, published, request.expect)
-        limit.reached = wait.reached
-        return await wait.run(facts, fails_if_away=request.fail_if_away)
+
+async def _push_image(
+    image: Image, request: Push, settings: Settings, out: Listener, limit: Deadline
+) -> int:
+    """The same for a container image, which the tracker only describes."""
+    given = parse_name(request.name, LATEST) if request.name is not None else None
+    if given is not None and (is_pointer(str(given)) or is_image_name(str(given))):
+        raise UsageError(f"an image cannot be named {given}", hint="choose another name, or none")
+    zone = parse_zone(request.zone.strip()) if request.zone is not None else ""
+    if request.zone is not None and not zone:
+        raise UsageError("--zone is empty", hint="leave it out to reach all zones")
+    wave = Wave.parse(request.wave) if request.wave is not None else None
+    signatory, push_id, digest = own_signatory(settings), secrets.token_hex(16), ""
+
+    async def describe(tracker: NodeClient, notice: Notice) -> HandedOver:
+        nonlocal digest
+        for each in filter(None, (notice.name, given)):
+            await check(tracker, each, Path(each.name), 0, signatory)
+        read = Import(tracker, f"oci://{image}", name=notice.name, file_name=push_id)
+        artifact, digest = await read.finish(), read.report.digest
+        return HandedOver(artifact, await tracker.manifest(artifact), 0)
+
+    async with connected(settings) as tracker:
+        name = await name_for(tracker, image, zone, wave, out)
+        pushing = Pushing(tracker, settings, name, signatory, describe, out, second_name=given)
+        pushing.activates, pushing.waits = False, request.waits
+        published = await pushing.run()
+        record = published.publication
+        facts = _facts_of(record, 0) | {"image": str(image), "digest": digest}
+        facts["reference"] = str(given or name)
+        out.event("published", **facts)
+        out.line(f"{facts['reference']} {record.artifact}")
+        out.note(f"published {image}: {format_size(record.size_bytes)}, {one_line(digest)}")
+        await withdraw_outdated(tracker, name, settings, out)
+        return await _finish(pushing, published, request, facts, limit)
+
+
+async def _finish(
+    pushing: Pushing, published: Published, request: Push, facts: dict[str, Any], limit: Deadline
+) -> int:
+    """Wait for the nodes, if that is requested, and give the result. Returns the exit code."""
+    if not pushing.waits:
+        pushing.out.result(**facts)
+        return 0
+    from strew.client.fleet_wait import FleetWait  # only now: the upload would begin later
+
+    wait = FleetWait(pushing, published, request.expect)
+    limit.reached = wait.reached
+    return await wait.run(facts, fails_if_away=request.fail_if_away)
 
 
 async def _stored(artifact: ArtifactId, tracker: NodeClient, _notice: Notice) -> HandedOver:
@@ -198,15 +259,20 @@ def _artifact(text: str) -> ArtifactId:
     return ArtifactId(reference)
 
 
-def _report_published(publication: Publication, new_bytes: int, out: Listener) -> dict[str, Any]:
-    """Print the publication; returns the fields of the result."""
-    facts = {
+def _facts_of(publication: Publication, new_bytes: int) -> dict[str, Any]:
+    """The fields for --json."""
+    return {
         "artifact": publication.artifact,
         "reference": publication.reference,
         "size_bytes": publication.size_bytes,
         "chunks": publication.chunk_count,
         "new_bytes": new_bytes,
     }
+
+
+def _report_published(publication: Publication, new_bytes: int, out: Listener) -> dict[str, Any]:
+    """Print the publication; returns the fields of the result."""
+    facts = _facts_of(publication, new_bytes)
     out.event("published", **facts)
     out.line(f"{publication.reference} {publication.artifact}")
     out.note(

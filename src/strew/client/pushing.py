@@ -46,6 +46,8 @@ class Pushing:
     """Whether the version is still to be activated."""
     waits: bool = False
     """Whether the command also waits for nodes."""
+    second_name: Name | None = None
+    """Is published first, for the same artifact."""
     published: Published | None = None
     activation: Activation | None = None
     new_bytes: int = 0
@@ -99,6 +101,8 @@ class Pushing:
                 self.origin = tracker.address
                 if notice.given_s is None:
                     self.earlier_bytes = await _sent_bytes(tracker, artifact)
+            if self.second_name is not None:
+                await publish(tracker, self.second_name, artifact, raw, self.signatory, self.out)
             begun_s = self.begun_s if notice.given_s is not None else None
             published = await publish(
                 *(tracker, self.name, artifact, raw, self.signatory, self.out, begun_s)

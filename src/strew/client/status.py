@@ -12,11 +12,15 @@ from strew.api.values import NodeReport, SwarmNode, SwarmReport
 from strew.client.addresses import with_addresses
 from strew.client.away import away_facts, away_from
 from strew.client.board_stream import fetch_board
-from strew.client.connection import Found, resolve
-from strew.content.reference import Link, Name, Reference
+from strew.client.connection import Found, connected, resolve
+from strew.client.images import names_of
+from strew.content.image import parse_image
+from strew.content.reference import Link, Name, Reference, parse_reference
 from strew.errors import NotFoundError, ProtocolError, UsageError
 from strew.protocol.messages import PeerId
+from strew.protocol.prefetches import is_image_address, is_image_name
 from strew.protocol.publication import Publication
+from strew.settings.settings import Settings
 from strew.telemetry.view import MachineRow, TransferSummary
 
 _ORDER = {"seeding": 0, "fetching": 1, "waiting": 2, "paused": 3, "failed": 4}
@@ -63,6 +67,15 @@ class FleetStatus:
         }
 
 
+async def reference_in(text: str, settings: Settings) -> Reference:
+    """A reference as people write it. The address of an image means its last push. StrewError."""
+    if not is_image_address(text):
+        return parse_reference(text)
+    image = parse_image(text)
+    async with connected(settings) as client:
+        return (await names_of(client, image))[-1]
+
+
 async def find(client: NodeClient, wanted: Reference, *, trackerless: bool) -> Found:
     """Resolve a reference, without a check of its signature. NotFoundError."""
     return await (_found_by_gossip(client, wanted) if trackerless else resolve(client, wanted))
@@ -79,6 +92,7 @@ async def transfer_status(
     listed = {node.id for node in report.nodes}
     # an artifact that is given by its id may have names, too
     named = found.reference or next(iter(report.references), "")
+    named = next(filter(is_image_name, report.references), named)
     away = await away_from(client, named, listed) if named and not trackerless else []
     nodes = sorted(with_addresses(report.nodes, client.address, away), key=_lag)
     lost = [c for c in await _conflicts(client) if c.reference == found.reference]

@@ -4,6 +4,7 @@ A pattern is a reference (see strew.content.reference) in which ``*``, ``?`` and
 as in a shell; one without a tag matches every tag.
 """
 
+from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
 _LETTERS = r"[A-Za-z0-9._/*?\[\]!-]*"
@@ -19,3 +20,8 @@ def whole_pattern(pattern: str) -> str:
 def matches(pattern: str, reference: str) -> bool:
     """Whether `pattern` matches ``NAME:TAG``; case counts."""
     return fnmatchcase(reference, whole_pattern(pattern))
+
+
+def any_matches(patterns: Iterable[str], reference: str) -> bool:
+    """Whether one of the patterns does."""
+    return any(matches(pattern, reference) for pattern in patterns)

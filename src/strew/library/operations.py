@@ -12,12 +12,13 @@ from strew.client.arrival import arrival
 from strew.client.connection import Deadline, connected
 from strew.client.get import Get, getting
 from strew.client.push import Push, is_path, run_push, times_of
-from strew.client.status import transfer_status
+from strew.client.status import reference_in, transfer_status
 from strew.client.waves import parse_share, parse_waves
-from strew.content.reference import parse_name, parse_reference
+from strew.content.reference import parse_name
 from strew.library.calls import OnProgress, Operation, Reporter
 from strew.library.options import Options, StrPath, settings_of
 from strew.library.results import Activated, Fetched, Pushed, Status, result_of
+from strew.protocol.prefetches import is_image_address
 from strew.settings.quantity import parse_duration
 from strew.store.scanning import Kept
 from strew.store.textfile import expanded
@@ -91,6 +92,7 @@ def push(
     digest: str | None = None,
     hf_cache: bool = False,
     file_name: str | None = None,
+    wave: str | int | None = None,
     times: str = "",
     keep_owners: bool = False,
     follow_links: bool = False,
@@ -103,7 +105,8 @@ def push(
     flags of `strew push`.
 
     `wait` returns once all nodes that follow the name have it, `expect` once so many have;
-    PartialError otherwise. With `stage` they keep it for `activate`."""
+    PartialError otherwise. With `stage` they keep it for `activate`. An image (oci://) is fetched
+    by the mirrors of `zone` and `wave`, by default by all."""
     settings = settings_of(options)
     source = os.fspath(path)
     request = Push(
@@ -117,6 +120,8 @@ def push(
         hf_cache=hf_cache,
         file_name=file_name,
         kept=Kept(times_of(times), keep_owners, follow_links, any_name),
+        zone=options.get("zone") if is_image_address(source) else None,
+        wave=str(wave) if wave is not None else None,
     )
 
     async def work(out: Reporter, limit: Deadline) -> Pushed:
@@ -160,9 +165,10 @@ def status(
     ref: str, *, trackerless: bool = False, timeout: float | None = None, **options: Unpack[Options]
 ) -> Operation[Status]:
     """How far each machine is with an artifact, as `strew status REF` shows it."""
-    settings, wanted = settings_of(options), parse_reference(ref)
+    settings = settings_of(options)
 
     async def work(_out: Reporter, _limit: Deadline) -> Status:
+        wanted = await reference_in(ref, settings)
         async with connected(settings, wanted) as client:
             state = await transfer_status(client, wanted, trackerless=trackerless)
         return result_of(state.facts(), Status)

@@ -49,12 +49,14 @@ class AwayNode:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pushed:
-    """A publication. `new_bytes` were uploaded; the fields after it are only set after a wait."""
+    """A publication. `new_bytes` were uploaded; `digest` is that of a container image. The fields
+    after it are only set after a wait."""
 
     reference: str
     artifact: str
     size_bytes: int
     new_bytes: int
+    digest: str = ""
     nodes_done: int | None = None
     nodes_expected: int | None = None
     seconds_last: float | None = None

@@ -210,9 +210,15 @@ class Images:
     # --- names -----------------------------------------------------------------------------------
 
     async def find(
-        self, image: Image, kind: Kind, rights: Sequence[Rights], accept: str = ANY_MANIFEST
+        self,
+        image: Image,
+        kind: Kind,
+        rights: Sequence[Rights],
+        accept: str = ANY_MANIFEST,
+        fresh_s: float | None = None,
     ) -> Found:
-        """What a tag or a digest stands for, by the first rights that may read it."""
+        """What a tag or a digest stands for, by the first rights that may read it. `fresh_s`
+        replaces the setting `oci-tag-ttl`."""
         repository, reference = image
         for each in rights:
             known = self._admitted.get((each.group, repository, kind, reference))
@@ -223,7 +229,7 @@ class Images:
         for each in rights:
             session = self.registries.session(repository, each.login)
             try:
-                descriptor = await self._describe(session, each, kind, reference, accept)
+                descriptor = await self._describe(session, each, kind, reference, accept, fresh_s)
             except UnavailableError as error:
                 errors.append(error)
                 continue
@@ -241,14 +247,19 @@ class Images:
         return Found(session, shared, kind, Descriptor(reference), _part_of(image))
 
     async def _describe(
-        self, session: Session, rights: Rights, kind: Kind, reference: str, accept: str
+        self,
+        session: Session,
+        rights: Rights,
+        kind: Kind,
+        reference: str,
+        accept: str,
+        fresh_s: float | None,
     ) -> Descriptor:
         registry, began_s = session.repository.registry, self._now()
         session = replace(session, is_away=self._away.get(registry, 0.0) > began_s)
-        fresh_s = ADMITTED_S
         if is_digest(reference):
-            accept = ANY_MANIFEST
-        else:
+            accept, fresh_s = ANY_MANIFEST, ADMITTED_S
+        elif fresh_s is None:
             fresh_s = self._settings.oci_tag_ttl_s
         request = partial(_describe_in_time, session, kind, reference, accept)
         name = f"{rights.group} {session.url(f'{kind}/{reference}')} {accept}"
@@ -256,6 +267,8 @@ class Images:
             if rights.is_personal or self._is_strict:
                 key = (name, rights.login.digest if rights.login and rights.is_personal else None)
                 outlasts = not rights.is_personal
+                if not fresh_s:
+                    self._answers.expire(key)
                 return await self._answers.get(key, request, fresh_s, outlasts_outage=outlasts)
             key_text = hashlib.sha256(name.encode()).hexdigest()
             return await look_up(self._contents, key_text, request, fresh_s)
@@ -323,10 +336,9 @@ class Images:
             body = await read_all(content, MANIFEST_BYTES_MAX)
             return body, (await content.described()).headers.get(hdrs.CONTENT_TYPE, "")
 
-    async def fetch(self, found: Found) -> None:
-        """Bring a manifest or a blob to the store of this node."""
-        with self._contents.open(AtLocation(found.location())) as content:
-            await content.stored()
+    async def read(self, found: Found) -> bytes:
+        """A small blob, verified."""
+        return (await self._read(found))[0]
 
 
 async def _describe_in_time(

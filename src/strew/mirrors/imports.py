@@ -45,9 +45,11 @@ from strew.mirrors.content import Content
 from strew.mirrors.contents import Contents
 from strew.mirrors.held_files import remember_files
 from strew.mirrors.outside import AtRemote
+from strew.mirrors.prefetch import Prefetcher
 from strew.mirrors.sources.addresses import Sources
 from strew.mirrors.sources.remote import Remote
 from strew.mirrors.sources.retries import SourceRefused
+from strew.protocol.prefetches import is_image_address
 from strew.protocol.publication import is_withdrawn
 
 WAIT_S, PUBLISHER_WAIT_S = 1.0, 0.25
@@ -111,9 +113,12 @@ class _Caller:
 class Imports:
     """The jobs of one process."""
 
-    def __init__(self, process: Process, sources: Sources, contents: Contents) -> None:
+    def __init__(
+        self, process: Process, sources: Sources, prefetcher: Prefetcher, contents: Contents
+    ) -> None:
         self._process = process
         self._sources = sources
+        self._prefetcher = prefetcher
         self._contents = contents
         self._callers: BoundedMap[str, _Caller] = BoundedMap(CALLERS_MAX)
         self._reading: dict[_What, _Job] = {}
@@ -179,14 +184,8 @@ class Imports:
             await asyncio.wait({working})
 
     async def _work(self, job: _Job) -> None:
-        what = job.what
         try:
-            remote = await self._sources.remote(
-                what.address,
-                publishes=bool(what.reference),
-                sha256=what.sha256,
-                hf_cache=what.hf_cache,
-            )
+            remote = await self._remote(job)
             with contextlib.ExitStack() as protected:
                 async with contextlib.aclosing(remote):
                     artifact, is_new = await self._store(job, remote, protected)
@@ -198,22 +197,33 @@ class Imports:
             _log.error("cannot read an address: internal error", exc_info=True)
             self._fail(job, StrewError("internal error", hint="see its log"))
 
+    async def _remote(self, job: _Job) -> Remote:
+        """What is to be read. Of an image that is only its description."""
+        what = job.what
+        if what.reference and is_image_address(what.address):
+            remote, prefetch = await self._prefetcher.remote(what.address, what.file_name)
+            job.update(digest=prefetch.digest)
+            return remote
+        remote = await self._sources.remote(
+            what.address, publishes=bool(what.reference), sha256=what.sha256, hf_cache=what.hf_cache
+        )
+        return await _named(remote, what.file_name)
+
     async def _store(
         self, job: _Job, remote: Remote, protected: contextlib.ExitStack
     ) -> tuple[ArtifactId, bool]:
         """The complete artifact, and whether it had to be read. It is not deleted for space until
         `protected` ends."""
         what, store = job.what, self._process.store
-        named = await asyncio.to_thread(remote.named, what.file_name or remote.name)
         artifact = await asyncio.to_thread(
-            released_imports.find, store, what.address, named, hf_cache=what.hf_cache
+            released_imports.find, store, what.address, remote, hf_cache=what.hf_cache
         )
         is_new = False
         if artifact is None:
-            artifact, is_new = await self._read(job, named)
+            artifact, is_new = await self._read(job, remote)
         protected.enter_context(self._process.swarms.use(artifact))
         with contextlib.suppress(StrewError):  # then the next version reads these files again
-            await asyncio.to_thread(remember_files, store, artifact, named)
+            await asyncio.to_thread(remember_files, store, artifact, remote)
         return artifact, is_new
 
     async def _read(self, job: _Job, remote: Remote) -> tuple[ArtifactId, bool]:
@@ -315,6 +325,15 @@ class ImportHandlers:
         if not wanted.address.startswith("hf://"):
             raise DeniedError("only models of the hub can be read without the right to publish")
         return json_response(await self._imports().ask(wanted, is_direct=DIRECT in request.query))
+
+
+async def _named(remote: Remote, name: str) -> Remote:
+    """The same content under a name, if one is given. It is closed after an error."""
+    try:
+        return await asyncio.to_thread(remote.named, name or remote.name)
+    except BaseException:
+        await remote.aclose()
+        raise
 
 
 async def _request_in(request: web.Request) -> ImportRequest:

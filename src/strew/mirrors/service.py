@@ -32,6 +32,7 @@ from strew.mirrors.images import Images
 from strew.mirrors.imports import ImportHandlers, Imports
 from strew.mirrors.leases import Leases
 from strew.mirrors.outside import AtLocation
+from strew.mirrors.prefetch import Prefetcher
 from strew.mirrors.registry import Registry
 from strew.mirrors.released import ReleasedLeases, copy_request_in, send_copy
 from strew.mirrors.resumes import Resumes
@@ -79,10 +80,11 @@ class Mirrors:
         try:
             await asyncio.to_thread(running.open)
             contents = running.contents
-            works = {
+            works: dict[str, background.Work] = {
                 "held contents": contents.report,
                 "migration": contents.migration.run,
                 "resumes": running.resumes.run,
+                "images": partial(process.prefetches.run, running.prefetcher.fetch),
             }
             async with background.running(works):
                 yield
@@ -182,7 +184,8 @@ class _Running:
         self.images = Images(settings, self.contents, process.metrics.source_bytes.inc)
         asks_login = settings.oci_private == "challenge"
         self.registry = Registry(self.images, self.contents, self._sender, asks_login=asks_login)
-        self.imports = Imports(process, self.sources, self.contents)
+        self.prefetcher = Prefetcher(settings, self.images, self.contents, process.swarms)
+        self.imports = Imports(process, self.sources, self.prefetcher, self.contents)
 
     def open(self) -> None:
         """Read what an earlier process left."""

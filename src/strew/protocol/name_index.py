@@ -207,7 +207,7 @@ class NameIndex:
     def newer(self, names: Sequence[Publication], limit: int) -> list[Publication]:
         """The last `limit` names that were given to other artifacts with the same file name after
         these names of one artifact."""
-        if not names:
+        if not names or not names[0].name:  # container images have none
             return []
         last = max(record.version for record in names)
         same = self.of_file(names[0].name)[-limit:]

@@ -79,6 +79,11 @@ class Group(NamedTuple):
         return f"{self}.node-{number:04}:*"
 
 
+def is_image_address(text: str) -> bool:
+    """Whether a text is written as the address of an image."""
+    return text.lstrip().lower().startswith(("oci://", "docker://"))
+
+
 def group_of(reference: str) -> Group | None:
     """The machines that a name is meant for; None if it is not that of an image."""
     found = _NAME.match(reference)

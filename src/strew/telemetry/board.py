@@ -465,7 +465,7 @@ class Board:
     def progress(self, now: float) -> Steps[Progress]:
         """The current figures."""
         rarest = None
-        if self._full:
+        if self._full and not self.facts.is_image:
             chunks = self._copies.rarest(self._full)
             first = (chunks & -chunks).bit_length() - 1
             rarest = RarestChunk(self._copies[first], chunks.bit_count(), first)

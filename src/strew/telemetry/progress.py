@@ -10,6 +10,7 @@ import msgspec
 
 from strew.content.digest import ArtifactId
 from strew.content.pattern import matches
+from strew.protocol.prefetches import layers_id
 from strew.protocol.publication import ReferenceText
 from strew.telemetry.bound import Fetch, LinkFrom, least_s, links_of, ratio_of
 from strew.telemetry.rows import CountedState, Row, rounded
@@ -37,6 +38,13 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     unless they keep versions side by side."""
     upload_s: float = 0.0
     """How much later than `published_unix_s` the name came."""
+    is_image: bool = False
+    """It stands for a container image (strew.protocol.prefetches)."""
+
+    @property
+    def reported_as(self) -> ArtifactId:
+        """The id under which machines report their part."""
+        return layers_id(self.artifact) if self.is_image else self.artifact
 
     @property
     def named_unix_s(self) -> float:

@@ -8,17 +8,20 @@ gossip only if it has no lease, or is silent about a publication.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import starmap
 from typing import Final, NamedTuple, Protocol
 
 from strew.api.arriving import Arriving
 from strew.api.client import Clients
-from strew.api.snapshots import with_snapshots
+from strew.api.snapshots import AT_ONCE, snapshot_of, with_snapshots
 from strew.api.targets import Caller, targeting
 from strew.api.turns import Pace
 from strew.api.values import ArtifactReport, NodeReport, TargetGroup
 from strew.content.digest import ArtifactId
 from strew.content.manifest import CHUNKS_MAX, Manifest
+from strew.content.reference import Address
 from strew.discovery.announce.naming import newest_version
 from strew.discovery.announce.patterns import follower_of
 from strew.discovery.announce.records import ArtifactFacts, NodeRecord
@@ -26,8 +29,10 @@ from strew.discovery.gossip.membership import GONE, MEMBERS_MAX
 from strew.discovery.gossip.protocol import Held, Member
 from strew.errors import NotFoundError
 from strew.limits.bounded import BoundedMap
+from strew.node.participation import REASON_CHARS_MAX
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
+from strew.protocol.prefetches import is_too_old
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.telemetry.progress import Facts
 from strew.telemetry.recording import Recording
@@ -126,6 +131,8 @@ class FleetView:
         self._clock = clock
         self._state: StateStore = state if state is not None else MemoryState()
         self._departed: BoundedMap[PeerId, _Departure] = BoundedMap(MEMBERS_MAX)
+        self._reasons: BoundedMap[Held, str] = BoundedMap(MEMBERS_MAX)
+        """Why members have failed, as they answered: gossip does not say."""
         self.is_tracker = state is not None
         self.followers = followers
         self.gossip = gossip
@@ -361,12 +368,13 @@ class FleetView:
         """The part of each member in a transfer. None for one whose announces count instead, that
         neither has the artifact nor follows a name of it, or that installed a newer version. Each
         is decided when it is taken, so the caller may pause in between."""
-        gossip, artifact, published_s = self.gossip, facts.artifact, facts.published_unix_s
+        gossip, artifact, published_s = self.gossip, facts.reported_as, facts.published_unix_s
         if gossip is None:
             return
         holdings = {held.id: held for held in gossip.holdings(artifact)}
         is_follower, publisher = follower_of(facts.references), gossip.publisher(artifact)
         is_overdue = self._clock() - facts.named_unix_s > OVERDUE_S
+        is_over = facts.is_image and is_too_old(published_s, self._clock())
         index = self.index
         newer = {name.artifact for name in map(index.get, facts.newer) if name is not None}
         has_newer = {held.id for other in newer for held in gossip.holdings(other) if held.whole}
@@ -377,7 +385,7 @@ class FleetView:
                 takes_part = held is not None and is_silent and artifact not in record.holdings
             else:
                 is_expected = is_follower(member.follows) and member.id not in has_newer
-                takes_part = held is not None or is_expected
+                takes_part = held is not None or (is_expected and not is_over)
             if takes_part and self._is_living(member):
                 yield member_machine(
                     member,
@@ -385,9 +393,28 @@ class FleetView:
                     is_follower=is_follower(member.follows),
                     is_origin=held is not None and member.id == publisher,
                     host_name=self.followers.host_name(member.id),
+                    reason=self._reasons.get(held, "") if held is not None else "",
                 )
             else:
                 yield None
+
+    async def ask_reasons(self, artifact: ArtifactId, clients: Clients) -> None:
+        facts, gossip = self.facts(artifact), self.gossip
+        if facts is None or not facts.is_image or gossip is None:
+            return
+        failed = [
+            (held, member)
+            for held in gossip.holdings(facts.reported_as)
+            if held.state == "failed" and held not in self._reasons
+            if self._state.node(held.id) is None and (member := self.member(held.id)) is not None
+        ]
+
+        async def ask(held: Held, member: Member) -> None:
+            snapshot = await snapshot_of(Address(member.host, member.port), clients)
+            report = snapshot.inactive.get(facts.reported_as, {}) if snapshot is not None else {}
+            self._reasons[held] = str(report.get("reason", ""))[:REASON_CHARS_MAX]
+
+        await asyncio.gather(*starmap(ask, failed[:AT_ONCE]))
 
     def replaced(self, artifact: ArtifactId, references: Iterable[str]) -> Callable[[PeerId], bool]:
         """A function that returns whether a node announced that it does not have an artifact that

@@ -182,10 +182,12 @@ class Observer:
             self._new.put(board, record.peer.id)
             row = board.row(record.peer.id)
             is_done = row is not None and row.state == "seeding" and row.by_gossip is None
-            if is_done and artifact not in record.swarms:
+            if is_done and board.facts.reported_as not in record.swarms:
                 continue  # it has something newer in its place, as most have of most boards
             machine = board_machine(board.facts, record)
             if machine is not None:
+                if board.facts.is_image and (row is None or row.state != machine.state):
+                    self._on_change(artifact)
                 board.add_announce(machine, now)
             elif row is not None and row.is_under_way:
                 board.mark_left(row.id, now)
@@ -251,7 +253,7 @@ class Observer:
             rates = (telemetry.rate_down_bytes_per_s, telemetry.rate_up_bytes_per_s)
             for swarm in telemetry.swarms:
                 kept = self._open(swarm.artifact)
-                if kept is not None:
+                if kept is not None and swarm.artifact == kept.board.facts.reported_as:
                     self._new.put(kept.board, telemetry.node)
                     kept.board.add_telemetry(telemetry.node, swarm, now, rates=rates)
             if self._fleet.recordings is not None:
@@ -323,7 +325,7 @@ class Observer:
         for telemetry in self._local_telemetry(artifact):
             self._reporting.add(telemetry, now)
             for swarm in telemetry.swarms:
-                if swarm.artifact == artifact:
+                if swarm.artifact == board.facts.reported_as:
                     board.add_telemetry(telemetry.node, swarm, now)
 
     def _is_watched(self, kept: _Kept, now: float) -> bool:
@@ -448,7 +450,7 @@ class Observer:
         if board.has_new_reason:
             await self._diagnose(board)
         references = tuple(name.reference for name in self._fleet.index.of_artifact(artifact))
-        is_replaced = self._fleet.replaced(artifact, references)
+        is_replaced = self._fleet.replaced(board.facts.reported_as, references)
         report = await self._turns.take(
             report_of_board(board, self._clock(), is_replaced, lists=lists)
         )

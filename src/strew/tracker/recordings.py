@@ -110,7 +110,7 @@ class Recordings:
         if running is not None:
             return running
         names = self._view.names_of(artifact)
-        if not names:
+        if not names or not names[0].name:  # the layers of an image have no telemetry
             return None
         newest = first_of_transfer(names)
         if self._closed_unix_s.get(artifact, 0.0) >= newest.published_s:

@@ -19,6 +19,7 @@ from strew.discovery.announce.patterns import follows
 from strew.discovery.announce.records import ArtifactFacts, NodeRecord
 from strew.discovery.gossip.protocol import Held, Member
 from strew.protocol.messages import PeerId
+from strew.protocol.prefetches import STEPS, is_image_name, is_too_old
 from strew.protocol.publication import Publication, named_s
 from strew.telemetry.board import Board
 from strew.telemetry.progress import Facts, superseded_in
@@ -174,7 +175,9 @@ def board_facts(
     known: ArtifactFacts, names: Sequence[Publication], newer: Sequence[Publication], now_s: float
 ) -> Facts:
     """What a board shows of its artifact. Without a name, times count from when it was added."""
-    published_s, upload_s = known.added_s, 0.0
+    published_s, upload_s, is_image = known.added_s, 0.0, not known.name
+    if is_image:  # its other names do not say which machines are meant
+        names = [name for name in names if is_image_name(name.reference)]
     if names:
         first = first_of_transfer(names)
         published_s = first.published_s
@@ -182,9 +185,10 @@ def board_facts(
     return Facts(
         artifact=known.artifact,
         references=tuple(p.reference for p in names),
-        name=known.name,
+        name=known.name or "container image",
         size_bytes=known.size_bytes,
-        chunk_count=known.chunk_count,
+        chunk_count=STEPS if is_image else known.chunk_count,
+        is_image=is_image,
         published_unix_s=published_s,
         upload_s=upload_s,
         newer=tuple(p.reference for p in newer),
@@ -194,7 +198,10 @@ def board_facts(
 def board_machine(facts: Facts, record: NodeRecord) -> MachineAnnounce | None:
     """A node as a board needs it; None if it is not in the swarm and follows none of the names."""
     following = any(follows(record.follows, reference) for reference in facts.references)
-    is_in = facts.artifact in record.swarms
+    tracked = record.holdings.get(facts.reported_as)
+    is_in = tracked is not None if facts.is_image else facts.artifact in record.swarms
+    if facts.is_image and not is_in and is_too_old(facts.published_unix_s, record.heard_s):
+        return None
     keeps_versions = record.deployment is not None and record.deployment.layout == "releases"
     if (
         not (is_in or keeps_versions)
@@ -204,7 +211,6 @@ def board_machine(facts: Facts, record: NodeRecord) -> MachineAnnounce | None:
         return None  # it will get a newer version instead
     if not following and not is_in:
         return None
-    tracked = record.holdings.get(facts.artifact)
     holding = tracked.holding if tracked is not None else None
     done_s = tracked.done_at_s if tracked is not None else None
     return MachineAnnounce(
@@ -228,7 +234,13 @@ def board_machine(facts: Facts, record: NodeRecord) -> MachineAnnounce | None:
 
 
 def member_machine(
-    member: Member, held: Held | None, *, is_follower: bool, is_origin: bool, host_name: str
+    member: Member,
+    held: Held | None,
+    *,
+    is_follower: bool,
+    is_origin: bool,
+    host_name: str,
+    reason: str = "",
 ) -> MachineAnnounce:
     """A node that is known by gossip, as a board needs it."""
     return MachineAnnounce(
@@ -240,6 +252,7 @@ def member_machine(
         is_origin=is_origin,
         follows=is_follower,
         have_chunks=held.have_chunks if held is not None else 0,
+        reason=reason,
         name=host_name,
         replaced_by=member.follows,
     )

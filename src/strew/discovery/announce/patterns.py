@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 
 from strew.content.pattern import matches, whole_pattern
 from strew.errors import UsageError, quoted
+from strew.protocol.prefetches import is_image_name, is_meant, is_mirror_pattern
 from strew.protocol.publication import PATTERN_CHARS_MAX
 
 _PATTERN = re.compile(r"[A-Za-z0-9._/*?\[\]!:-]+", re.ASCII)
@@ -26,8 +27,12 @@ def name_of(reference: str) -> str:
 
 
 def follows(patterns: Iterable[str], reference: str) -> bool:
-    """Whether any pattern matches the reference; case-sensitive."""
-    return any(matches(pattern, reference) for pattern in patterns)
+    """Whether a node with these patterns downloads what a name names; case-sensitive."""
+    if is_image_name(reference):
+        return any(is_meant(pattern, reference) for pattern in patterns)
+    return any(
+        not is_mirror_pattern(pattern) and matches(pattern, reference) for pattern in patterns
+    )
 
 
 def follower_of(references: Iterable[str]) -> Callable[[tuple[str, ...]], bool]:

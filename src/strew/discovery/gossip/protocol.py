@@ -19,6 +19,7 @@ import msgspec
 from strew.errors import ProtocolError
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import Datagram, PeerId
+from strew.protocol.prefetches import is_mirror_pattern
 from strew.protocol.publication import (
     Count,
     HoldingState,
@@ -375,10 +376,11 @@ def is_unicast(host: str) -> bool:
 
 
 def encoded_follows(patterns: Iterable[str]) -> tuple[str, ...]:
-    """The patterns that a node says it follows: all names, if there are too many patterns."""
+    """The patterns that a node says it follows: all names, if there are too many patterns. That
+    of a mirror stays, as no wildcard stands for it."""
     follows = tuple(patterns)
     if len(follows) > FOLLOWS_MAX or sum(map(len, follows)) > FOLLOWS_CHARS_MAX:
-        return FOLLOWS_ALL
+        return (*FOLLOWS_ALL, *[pattern for pattern in follows if is_mirror_pattern(pattern)][-1:])
     return follows
 
 

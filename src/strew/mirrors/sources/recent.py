@@ -87,6 +87,11 @@ class Recent(Generic[V]):
         while self._free < 0:
             self.forget(next(iter(self._kept)))
 
+    def expire(self, key: Hashable) -> None:
+        """Use an answer again only during an outage."""
+        if (kept := self._kept.get(key)) is not None:
+            self._kept[key] = kept._replace(until_s=0.0)
+
     def forget(self, key: Hashable) -> None:
         """Do not use an answer again."""
         if (kept := self._kept.pop(key, None)) is not None:

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from strew.content.digest import ArtifactId
-from strew.discovery.announce.patterns import follows
+from strew.content.pattern import any_matches
 from strew.errors import DeniedError
 from strew.protocol.name_index import NameIndex
 
@@ -78,7 +78,7 @@ class Limit:
 
     def has(self, reference: str) -> bool:
         """Whether this NAME:TAG is readable."""
-        return all(follows(patterns, reference) for patterns in self.patterns)
+        return all(any_matches(patterns, reference) for patterns in self.patterns)
 
     def has_artifact(self, artifact: str, *, nameless: bool = False) -> bool:
         """Whether one of an artifact's names is readable; `nameless` if it has none."""

@@ -22,7 +22,8 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from strew.discovery.announce.patterns import follows, parse_pattern
+from strew.content.pattern import any_matches
+from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import DeniedError, NotFoundError, UsageError, quoted
 from strew.fleet import Role
 from strew.protocol.publication import PATTERN_CHARS_MAX
@@ -99,7 +100,7 @@ class Grant:
 
     def may_name(self, reference: str) -> bool:
         """Whether it allows to publish this NAME:TAG."""
-        return not self.scope or follows(self.scope.split(","), reference)
+        return not self.scope or any_matches(self.scope.split(","), reference)
 
     @property
     def reads(self) -> tuple[str, ...]:

@@ -1,0 +1,75 @@
+"""The names under which container images are published (strew.protocol.prefetches)."""
+
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+
+from strew.api.client import NodeClient
+from strew.client.listener import Listener
+from strew.client.naming import own_signatory, withdraw
+from strew.client.waves import Wave
+from strew.content.image import Image
+from strew.content.reference import Name, parse_name
+from strew.discovery.announce.patterns import follows, name_of
+from strew.errors import DeniedError, NotFoundError, UsageError
+from strew.protocol.prefetches import TAGS_KEPT, Group, group_of, is_image_name, is_too_old
+from strew.protocol.publication import Publication
+from strew.settings.settings import Settings
+
+WITHDRAWN_MAX = 16
+"""Old images that one push withdraws; the next one goes on."""
+
+
+async def name_for(
+    client: NodeClient, image: Image, zone: str, wave: Wave | None, out: Listener
+) -> Name:
+    """The name that is meant for the mirrors of a zone and a wave. Warns if there are none: they
+    may join later. A share is one of those that are there now; UsageError without any."""
+    name, nodes = Group(zone, wave.label if wave else "").name_for(image), await client.nodes()
+    mirrors = [node for node in nodes if follows(node.follows, str(name))]
+    where = f" in the zone {zone}" if zone else ""
+    where += f" with the label wave={wave.label}" if wave and wave.label else ""
+    nobody = f"no node{where} runs with --mirror oci"
+    if wave is not None and wave.share is not None and not wave.is_all:
+        if not (mirrors and wave.share.value):
+            raise UsageError(f"--wave {wave.text} means no machine", hint="" if mirrors else nobody)
+        return Group(zone, wave.select(mirrors)[0].partition(".")[2]).name_for(image)
+    if not mirrors:
+        out.warn(f"{nobody}; those that join later fetch the image")
+    return name
+
+
+async def names_of(client: NodeClient, image: Image) -> list[Name]:
+    """The names of an image, whichever machines they are meant for, the newest last.
+    NotFoundError."""
+    names = [
+        parse_name(record.reference)
+        for record in await client.names()
+        if (group := group_of(record.reference)) is not None
+        and str(group.name_for(image)) == record.reference
+    ]
+    if not names:
+        raise NotFoundError(f"the image {image} is not published", hint="see 'strew ls'")
+    return names
+
+
+def outdated(names: Iterable[Publication], pushed: Name, now_s: float) -> list[Publication]:
+    """The names that a push makes obsolete: older tags of its repository for the same machines, and
+    all images that machines no longer fetch. `names` come lowest version first."""
+    nameless = [record for record in names if not record.name]
+    images = [record for record in nameless if is_image_name(record.reference)]
+    tags = [record for record in images if name_of(record.reference) == pushed.name]
+    old = tags[:-TAGS_KEPT] + [record for record in images if is_too_old(record.published_s, now_s)]
+    artifacts = {record.artifact for record in old[:WITHDRAWN_MAX]}
+    return [record for record in nameless if record.artifact in artifacts]
+
+
+async def withdraw_outdated(
+    client: NodeClient, pushed: Name, settings: Settings, out: Listener
+) -> None:
+    """Withdraw these, as far as the caller may."""
+    signatory = own_signatory(settings)
+    for record in outdated(await client.names(), pushed, time.time()):
+        with suppress(NotFoundError, DeniedError):
+            await withdraw(client, record, settings, signatory)
+            out.note(f"withdrew the older {record.reference}")
