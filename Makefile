@@ -58,8 +58,8 @@ PIP_INSTALL = PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.tx
 
 # System packages (Debian's names): what makes links, what measures them, and the rivals. The tests
 # of the lab need them too.
-LAB_PACKAGES := iproute2 iperf3 curl aria2 nginx-light netcat-openbsd
-LAB_TOOLS := ip iperf3 curl aria2c nginx nc
+LAB_PACKAGES := iproute2 iperf3 curl aria2 nginx-light netcat-openbsd skopeo
+LAB_TOOLS := ip iperf3 curl aria2c nginx nc skopeo
 # What breaks processes, disks and clocks in the tests of faults.
 FAULT_PACKAGES := strace faketime e2fsprogs mount systemd
 FAULT_TOOLS := strace faketime mkfs.ext4 losetup systemd-analyze
@@ -74,6 +74,12 @@ SIGHT_TOOLS := chromium prometheus promtool
 # The server that trackers share; the tests start one of their own.
 DATABASE_PACKAGES := postgresql pgbouncer
 DATABASE_TOOLS := pg_createcluster pgbouncer
+# What podman needs besides the libraries of skopeo.
+CONTAINER_PACKAGES := conmon crun libsubid-dev
+CONTAINER_TOOLS := conmon crun
+# PROGRAM:PACKAGE. These are only unpacked, into build/debian: installing them would start services
+# and replace the machine's own container runtime.
+UNPACKED := docker-registry:docker-registry containerd:containerd podman:podman
 SUDO := $(shell [ "$$(id -u)" -eq 0 ] || echo sudo)
 
 .PHONY: help demo lab lab-tools checks quick test test-minimum test-tools test-faults fuzz bench \
@@ -118,9 +124,11 @@ demo: $(VENV)/.run-stamp
 lab-tools: TOOLS := $(LAB_TOOLS)
 lab-tools: PACKAGES := $(LAB_PACKAGES)
 test-tools: TOOLS := $(LAB_TOOLS) $(FAULT_TOOLS) $(SIGHT_TOOLS) $(BUILD_TOOLS) $(INSTALL_TOOLS) \
-	$(DATABASE_TOOLS)
+	$(DATABASE_TOOLS) $(CONTAINER_TOOLS)
 test-tools: PACKAGES := $(LAB_PACKAGES) $(FAULT_PACKAGES) $(SIGHT_PACKAGES) $(BUILD_PACKAGES) \
-	$(INSTALL_PACKAGES) $(DATABASE_PACKAGES)
+	$(INSTALL_PACKAGES) $(DATABASE_PACKAGES) $(CONTAINER_PACKAGES)
+test-tools: TO_UNPACK = $(UNPACKED)
+test-faults: UNPACKED += dockerd:docker.io
 package-tools: TOOLS := $(BUILD_TOOLS)
 package-tools: PACKAGES := $(BUILD_PACKAGES)
 
@@ -136,6 +144,18 @@ lab-tools test-tools package-tools:
 	export DEBIAN_FRONTEND=noninteractive; \
 	$(SUDO) apt-get update -qq; \
 	$(SUDO) apt-get install -y -qq --no-install-recommends $(PACKAGES) >/dev/null
+	@set -e; PATH="$$PATH:/usr/sbin:build/debian/usr/bin:build/debian/usr/sbin"; missing=; \
+	for pair in $(TO_UNPACK); do \
+		command -v $${pair%:*} >/dev/null 2>&1 || missing="$$missing $${pair#*:}"; \
+	done; \
+	if [ -z "$$missing" ]; then exit 0; fi; \
+	if ! command -v apt-get >/dev/null 2>&1; then \
+		echo "make: not installed:$$missing" >&2; exit 1; \
+	fi; \
+	echo "unpacking$$missing into build/debian"; \
+	mkdir -p build/debian; cd build/debian; \
+	apt-get download -qq $$missing || { $(SUDO) apt-get update -qq; apt-get download -qq $$missing; }; \
+	for file in *.deb; do dpkg-deb --extract $$file .; rm $$file; done
 
 lab: $(VENV)/.lab-stamp lab-tools
 	@$(SUDO) $(BIN)/strew lab $(LAB_ARGS)

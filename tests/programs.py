@@ -1,5 +1,5 @@
 """Programs that tests start and Debian does not have. `python -m tests.programs` installs them from
-conda-forge into a folder of this virtual environment."""
+conda-forge into a folder of this virtual environment. `make test-tools` unpacks others."""
 
 import asyncio
 import os
@@ -11,13 +11,15 @@ import pytest
 
 PACKAGES = ("kubernetes-helm", "minio-server")
 FOLDER = Path(sys.prefix) / "programs"
+UNPACKED = Path(__file__).parents[1] / "build/debian/usr"
+SEARCHED = f"{FOLDER}/bin:{UNPACKED}/bin:{UNPACKED}/sbin:{os.environ['PATH']}:/usr/sbin:/sbin"
 
 
 def program(name: str) -> str:
     """The path of a program; without it the test is skipped."""
-    found = shutil.which(name, path=f"{FOLDER / 'bin'}{os.pathsep}{os.environ['PATH']}")
+    found = shutil.which(name, path=SEARCHED)
     if found is None:
-        pytest.skip(f"{name} is not installed (python -m tests.programs)")
+        pytest.skip(f"{name} is not installed (make test-tools, python -m tests.programs)")
     return found
 
 
