@@ -14,6 +14,7 @@ import platform
 import random
 import re
 import secrets
+import signal
 import socket
 import ssl
 import subprocess
@@ -228,7 +229,10 @@ class Registry:
         config: dict[str, Any] = {
             "version": "0.1",
             "log": {"level": "info", "accesslog": {"disabled": True}},
-            "storage": {"filesystem": {"rootdirectory": str(self.folder / "storage")}},
+            "storage": {
+                "filesystem": {"rootdirectory": str(self.folder / "storage")},
+                "delete": {"enabled": True},
+            },
             "http": {"addr": self.at, "secret": "uploads"},
         }
         if self._tls:
@@ -257,6 +261,15 @@ class Registry:
         self._process.kill()
         self._process.wait()
 
+    @contextlib.contextmanager
+    def frozen(self) -> Iterator[None]:
+        """It accepts connections, and answers nothing."""
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
+
     def connect(self) -> http.client.HTTPConnection:
         if self._tls is None:
             return http.client.HTTPConnection(self.at, timeout=PATIENCE_S)
@@ -269,12 +282,19 @@ class Registry:
         for child in manifest.children:
             self.push(repository, child)
         for blob in manifest.blobs:
-            begun = self._call("POST", f"/v2/{repository}/blobs/uploads/")
-            upload = urlsplit(begun["Location"])
-            self._call("PUT", f"{upload.path}?{upload.query}&digest={blob.digest}", blob.data)
+            self.upload(repository, blob)
         path = f"/v2/{repository}/manifests/{tag or manifest.digest}"
         self._call("PUT", path, manifest.data, manifest.media_type)
         return manifest
+
+    def upload(self, repository: str, blob: Blob) -> None:
+        begun = urlsplit(self._call("POST", f"/v2/{repository}/blobs/uploads/")["Location"])
+        self._call("PUT", f"{begun.path}?{begun.query}&digest={blob.digest}", blob.data)
+
+    def delete(self, repository: str, blob: Blob) -> None:
+        """Take a blob or a manifest out of one repository."""
+        kind = "manifests" if isinstance(blob, Manifest) else "blobs"
+        self._call("DELETE", f"/v2/{repository}/{kind}/{blob.digest}")
 
     def _call(
         self, method: str, path: str, data: bytes = b"", kind: str = "application/octet-stream"
@@ -495,7 +515,7 @@ class Front:
         """Like public registries, it gives a token also where it grants nothing."""
         scopes = " ".join(parse_qs(urlsplit(path).query).get("scope", []))
         wanted = re.findall(r"repository:([^: ]+):", scopes)
-        token = f"token-{secrets.token_hex(12)}"
+        token = f"token-of-{secrets.token_hex(12)}"
         granted = {repository for repository in wanted if self._admits(login, repository)}
         self.tokens[token] = (login.user if login else "", granted)
         return {"token": token, "expires_in": self.token_life_s}
