@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 from bench import (
+    fallback,
     floor,
     memory,
     one_to_many,
@@ -42,6 +43,7 @@ CASES: dict[str, Callable[[Bench], Iterable[Figure]]] = {
     "update": update.run,
     "memory": memory.run,
     "python": python.run,
+    "fallback": fallback.run,
     "ingest": scripts.ingest,
     "announce": scripts.announce,
     "attacks": scripts.attacks,
