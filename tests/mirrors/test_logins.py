@@ -44,6 +44,12 @@ def test_the_closest_namespace_counts_and_no_other_registry(tmp_path):
     assert found(tmp_path, {"auths": auths}, "a.corp/app") is None
 
 
+def test_a_service_finds_the_credential_of_its_unit(tmp_path):
+    (tmp_path / "registries.json").write_text(json.dumps({"auths": {"ghcr.io": auth()}}))
+    environ = {"CREDENTIALS_DIRECTORY": str(tmp_path), "HOME": str(tmp_path)}
+    assert login_of_machine(parse_image("ghcr.io/org/app").repository, environ) == ALICE
+
+
 def test_an_identity_token_is_a_refresh_token(tmp_path):
     written = {"auths": {"ghcr.io": auth() | {"identitytoken": "t"}}}
     assert found(tmp_path, written) == Login(REFRESH_USER, "t")

@@ -4,12 +4,12 @@ import pytest
 
 from strew.client.images import outdated
 from strew.content.digest import artifact_id_of
-from strew.content.image import Descriptor, Platform, parse_image
+from strew.content.image import Descriptor, Platform, parse_image, platforms_of
 from strew.content.reference import parse_name
 from strew.discovery.announce.patterns import follows, parse_pattern
 from strew.discovery.gossip.protocol import FOLLOWS_CHARS_MAX, encoded_follows
 from strew.errors import NotFoundError
-from strew.mirrors.prefetch import entries_for, platforms_of
+from strew.mirrors.prefetch import entries_for
 from strew.protocol.prefetches import FETCHED_FOR_S, Group, group_of
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer

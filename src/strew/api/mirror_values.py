@@ -205,3 +205,21 @@ class ImportReport(msgspec.Struct, frozen=True, kw_only=True):
     provisional: ArtifactText | None = None
     readers: tuple[bytes, ...] = ()
     digest: str = ""
+
+
+IMAGE_MIRROR_PATH = "_strew/mirror"
+"""Below /v2/, where names that begin with _ are left to extensions. The query may name a
+`repository`."""
+
+CHECK_REPOSITORY = "strew-doctor/check"
+
+
+class ImageMirror(msgspec.Struct, frozen=True):
+    """What a node says about its mirror of images. `registries` are URLs by name. In each of them,
+    the node itself has the image CHECK_REPOSITORY@`check_digest`. `served` and `refused` count the
+    requests for manifests and blobs of one repository."""
+
+    registries: dict[str, str]
+    check_digest: str
+    served: int = 0
+    refused: int = 0

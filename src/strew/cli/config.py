@@ -153,6 +153,7 @@ def _example(setting: Setting) -> str:
         "URL or file": '"postgresql://strew@db.example.org/strew"',
         "host name": '"strew.example.org"',
         "URL": '"http://collector.example.org:4318"',
+        "repository": '"registry.example.org/strew"',
         "versions": "5",
         "s": f'"{setting.default or "30d"}"',
     }

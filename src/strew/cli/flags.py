@@ -50,6 +50,7 @@ _OWN_VALUES = {
     "--for": "TIME",
     "--from": "HOST:PORT",
     "--host": "HOST",
+    "--hosts-dir": "FOLDER",
     "--into": "FOLDER",
     "--limit": "SIZE",
     "--max-failed": "SHARE",
@@ -58,6 +59,7 @@ _OWN_VALUES = {
     "--pause": "TIME",
     "--quorum": "SHARE",
     "--recording": "FILE",
+    "--root": "FOLDER",
     "--scope": "PATTERN",
     "--times": "keep|DATE",
     "--wave": "WAVE",
@@ -73,7 +75,7 @@ _ADVANCED_KEYS = frozenset(
         *("name-life", "neighbours", "otlp-endpoint", "profile", "publish-token", "sign-with"),
         *("signed-requests", "upload-slots", "keep-owners", "mirror-allow"),
         *("away-for", "mirror-keep", "hf-upstream", "payload-threads", "run-timeout"),
-        "oci-tag-ttl",
+        *("oci-skip", "oci-tag-ttl"),
     }
 )
 
@@ -299,11 +301,22 @@ class MirrorFlags:
     mirror_keep: Annotated[Text, setting("mirror-keep")] = None
     hf_upstream: Annotated[Text, setting("hf-upstream")] = None
     oci_private: Annotated[Text, setting("oci-private")] = None
+    oci_skip: Annotated[Texts, setting("oci-skip")] = None
     oci_tag_ttl: Annotated[Text, setting("oci-tag-ttl")] = None
     door: Annotated[Texts, setting("door")] = None
     door_upstream: Annotated[Texts, setting("door-upstream")] = None
     door_allow: Annotated[Texts, setting("door-allow")] = None
     door_keep: Annotated[Text, setting("door-keep")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeFlags:
+    """For `strew mirror install`: the settings of the node that runtimes must know."""
+
+    listen: Annotated[Text, setting("listen")] = None
+    mirror_upstream: Annotated[Texts, setting("mirror-upstream")] = None
+    mirror_allow: Annotated[Texts, setting("mirror-allow")] = None
 
 
 @Parameter(name="*", group=SETTINGS)
@@ -327,6 +340,7 @@ FlagGroup = (
     | DataFlags
     | ProcessFlags
     | MirrorFlags
+    | NodeFlags
 )
 
 

@@ -36,6 +36,18 @@ MANIFEST_BYTES_MAX = 4 << 20
 PORT_MARK = "__"
 """Replaces the colon before a port where a registry is part of a repository's name."""
 
+_ARCHITECTURES = {
+    "x86_64": ("amd64", ("", "v1")),
+    "aarch64": ("arm64", ("v8", "")),
+    "arm64": ("arm64", ("v8", "")),
+    "armv8l": ("arm", ("v8", "v7", "", "v6", "v5")),
+    "armv7l": ("arm", ("v7", "", "v6", "v5")),
+    "armv6l": ("arm", ("v6", "v5")),
+    "i686": ("386", ("",)),
+    "loongarch64": ("loong64", ("",)),
+}
+"""By the kernel's name: the name in images, and the variants that it runs, the best first."""
+
 _DOCKER_HUB_HOST = "registry-1.docker.io"
 _DOCKER_HUB_NAMES = frozenset((_DOCKER_HUB_HOST, "index.docker.io", "registry.hub.docker.com"))
 _REGISTRY = re.compile(
@@ -186,3 +198,10 @@ def as_path(registry: str) -> str:
     if ":" not in registry and not names_registry(registry):
         return f"{registry}{PORT_MARK}443"
     return registry.replace(":", PORT_MARK)
+
+
+def platforms_of(machine: str) -> list[Platform]:
+    """What a machine with this `uname -m` runs, the best first. Containers run on Linux also where
+    strew does not."""
+    architecture, variants = _ARCHITECTURES.get(machine, (machine, ("",)))
+    return [Platform("linux", architecture, variant) for variant in variants]

@@ -31,7 +31,13 @@ from strew.content.image import (
     is_digest,
     parse_manifest,
 )
-from strew.errors import ConfigurationError, InputChangedError, IntegrityError, UnavailableError
+from strew.errors import (
+    ConfigurationError,
+    DeniedError,
+    InputChangedError,
+    IntegrityError,
+    UnavailableError,
+)
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.mirrors.contents import Contents
@@ -182,6 +188,10 @@ class Images:
     async def rights_of_program(self, repository: Repository, shown: Login | None) -> list[Rights]:
         """Those to try, in their order, for a program that has `shown` this login."""
         self.registries.url_of(repository.registry)
+        if str(repository) in self._settings.oci_skip:
+            raise DeniedError(
+                f"this node leaves {repository} to its registry", hint="see --oci-skip"
+            )
         mode = self._settings.oci_private
         if mode == "own" and (login := await self._login(repository)) is not None:
             return [Rights.of_node(repository, login), ANONYMOUS]

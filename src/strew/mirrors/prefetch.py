@@ -14,7 +14,7 @@ import msgspec
 from strew.agent.prefetching import Fetching
 from strew.agent.swarms import Swarms
 from strew.content.digest import ArtifactId
-from strew.content.image import Descriptor, Image, Platform, is_digest, parse_image
+from strew.content.image import Descriptor, Image, Platform, is_digest, parse_image, platforms_of
 from strew.errors import (
     DeniedError,
     DiskError,
@@ -45,18 +45,6 @@ MANIFESTS_MAX = 64
 
 PLATFORMS_SHOWN_MAX = 8
 
-_ARCHITECTURES = {
-    "x86_64": ("amd64", ("", "v1")),
-    "aarch64": ("arm64", ("v8", "")),
-    "arm64": ("arm64", ("v8", "")),
-    "armv8l": ("arm", ("v8", "v7", "", "v6", "v5")),
-    "armv7l": ("arm", ("v7", "", "v6", "v5")),
-    "armv6l": ("arm", ("v6", "v5")),
-    "i686": ("386", ("",)),
-    "loongarch64": ("loong64", ("",)),
-}
-"""By the kernel's name: the name in images, and the variants that it runs, the best first."""
-
 _NO_PLATFORM = "unknown"
 """The architecture of attestations, which no runtime needs."""
 
@@ -64,13 +52,6 @@ _CONFIGURATIONS = (
     "application/vnd.oci.image.config.v1+json",
     "application/vnd.docker.container.image.v1+json",
 )
-
-
-def platforms_of(machine: str) -> list[Platform]:
-    """What a machine with this `uname -m` runs, the best first. Containers run on Linux also where
-    strew does not."""
-    architecture, variants = _ARCHITECTURES.get(machine, (machine, ("",)))
-    return [Platform("linux", architecture, variant) for variant in variants]
 
 
 def entries_for(entries: Sequence[Descriptor], platforms: Sequence[Platform]) -> list[Descriptor]:

@@ -17,7 +17,7 @@ import aiohttp
 import msgspec
 from aiohttp import hdrs, web
 
-from strew.api.mirror_values import SourceRecord
+from strew.api.mirror_values import IMAGE_MIRROR_PATH, SourceRecord
 from strew.api.problem import Refusal
 from strew.api.responses import json_response
 from strew.content.image import (
@@ -32,6 +32,7 @@ from strew.content.image import (
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError, UsageError
 from strew.logs import Logger
 from strew.mirrors.contents import Contents
+from strew.mirrors.evidence import Evidence
 from strew.mirrors.images import Found, Images, Rights
 from strew.mirrors.outside import AtLocation
 from strew.mirrors.sending import INERT, Sender, cut, response_to
@@ -82,6 +83,7 @@ class Registry:
         self._contents = contents
         self._sender = sender
         self._asks_login = asks_login
+        self._evidence = Evidence(images.registries.urls)
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
         """Any request that a client makes. Errors have the form of the specification."""
@@ -94,6 +96,10 @@ class Registry:
             if not path:
                 # skopeo shows credentials only after this header; after 401 docker would go away
                 return _json({}, 200, headers | (_CHALLENGE if self._asks_login else {}))
+            if path == IMAGE_MIRROR_PATH:
+                return _json(
+                    self._evidence.report(request.query.get("repository", "")), 200, headers
+                )
             if route is None:
                 raise Refusal(404, "UNSUPPORTED", "this mirror answers only what pulls need")
             return await self._pull(request, route, headers)
@@ -117,6 +123,13 @@ class Registry:
         if request.query.get("ns"):
             headers["OCI-Namespace"] = request.query["ns"]
         pull = _Pull(request, image, rights, headers)
+        if kind not in _UNKNOWN:
+            return await self._content(pull, kind)
+        with self._evidence.counted(image.repository):
+            own = self._evidence.part_of_check(image, headers)
+            return own if own is not None else await self._content(pull, kind)
+
+    async def _content(self, pull: _Pull, kind: str) -> web.StreamResponse:
         try:
             if kind == "manifests":
                 return await self._manifest(pull)

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from strew.content.image import parse_registry
+from strew.content.image import parse_image, parse_registry
 from strew.content.reference import NODE_PORT, Address, parse_address
 from strew.errors import UsageError, may_be_key, quoted
 from strew.protocol.releases import LabelText
@@ -153,6 +153,11 @@ def parse_upstream(text: str) -> str:
         return f"{found[1] or 'https'}://{parse_registry(found[2])}"
     below = text.startswith("*.")
     return "*." * below + parse_host(text.removeprefix("*.")).rstrip(".")
+
+
+def parse_repository(text: str) -> str:
+    """REGISTRY/NAME of an image; its tag does not count."""
+    return str(parse_image(text).repository)
 
 
 def parse_listen(text: str, port: int = NODE_PORT) -> Address:

@@ -39,6 +39,7 @@ from strew.settings.setting import (
     parse_label,
     parse_listen,
     parse_network,
+    parse_repository,
     parse_size_or_none,
     parse_upstream,
     parse_yes_or_no,
@@ -629,6 +630,16 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "program for its credentials, and has the registry check them",
             default="skip",
             unit="skip|own|challenge",
+        ),
+    ]
+    oci_skip: Annotated[
+        tuple[str, ...],
+        Setting(
+            "oci-skip",
+            parse_repository,
+            "repository that --mirror oci leaves to its registry, such as strew's own image",
+            unit="repository",
+            many=MIRROR_HOSTS_MAX,
         ),
     ]
     oci_tag_ttl_s: Annotated[

@@ -17,12 +17,16 @@ import msgspec
 
 from strew.content.image import DOCKER_HUB, Repository, parse_registry
 from strew.errors import ConfigurationError, UsageError
+from strew.settings.config import CREDENTIALS
 from strew.store.textfile import decode_text
 
 HELPER_WITHIN_S = 5.0
 
 REFRESH_USER = "<token>"
 """The user of a login whose secret is an OAuth refresh token, as credential helpers name it."""
+
+UNIT_LOGINS_FILE = "registries.json"
+"""A credential of the systemd units."""
 
 _DOCKER_HUB_KEY = "https://index.docker.io/v1/"
 _HELPER = re.compile(r"\w[\w.-]*", re.ASCII)
@@ -118,6 +122,8 @@ def _paths(environ: Mapping[str, str]) -> Iterator[Path]:
         yield Path(folder, ".dockerconfigjson")  # a Secret of Kubernetes, mounted as it is
     if file or folder:
         return
+    if CREDENTIALS in environ:
+        yield Path(environ[CREDENTIALS], UNIT_LOGINS_FILE)
     runtime = environ.get("XDG_RUNTIME_DIR")
     yield Path(
         f"{runtime}/containers" if runtime else f"/run/containers/{os.getuid()}", "auth.json"

@@ -97,7 +97,8 @@ class Registries:
         on_bytes: Callable[[int], None] = lambda _: None,
         once: Once | None = None,
     ) -> None:
-        self._urls = {name: URL(url) for name, url in registry_urls(upstreams).items()}
+        self.urls = registry_urls(upstreams)
+        self._urls = {name: URL(url) for name, url in self.urls.items()}
         self._hosts = Allowed([text for text in upstreams if "://" not in text])
         listed = {
             url.host or ""
