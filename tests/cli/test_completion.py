@@ -23,7 +23,9 @@ def published(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         ("strew ", sorted(COMMANDS)),
         ("strew pu", ["push"]),
-        ("strew push --wa", ["--wait"]),
+        ("strew push --wai", ["--wait"]),
+        ("strew mirror ", ["install", "remove"]),
+        ("strew mirror install c", ["containerd", "cri-o", "crio"]),
         ("strew token ", ["ls", "new", "read", "revoke"]),
         ("strew token new --rol", ["--role"]),
         ("strew node --profile s", ["strict"]),

@@ -102,7 +102,7 @@ ASK_WITHIN_S = 1.0
 NAMES_BYTES_MAX = 1 << 20
 
 _REFERENCE = re.compile(REFERENCE_PATTERN)
-_SUBCOMMANDS = ("completion", "config", "key", "token")
+_SUBCOMMANDS = ("completion", "config", "key", "mirror", "token")
 _FIRST_IS_REFERENCE = ("activate", "get", "rm", "show", "status", "top")
 
 
@@ -137,6 +137,10 @@ def _fitting(before: list[str], last: str) -> Iterable[str]:
         return _below(command)
     if before == ["config", "explain"]:
         return KEYS
+    if command.name == "mirror" and len(before) == 2:
+        from strew.mirrors.runtimes.runtime import RUNTIMES
+
+        return RUNTIMES
     arguments = [word for word in before[1:] if not word.startswith("-")]
     wanted = 0 if command.name in _FIRST_IS_REFERENCE else 1 if command.name == "push" else None
     return _names(before) if len(arguments) == wanted else ()

@@ -66,6 +66,7 @@ GROUPS: dict[str, tuple[Command, ...]] = {
     "Set up": (
         Command("key", "signing keys, trusted publishers, certificates"),
         Command("doctor", "check configuration and connectivity"),
+        Command("mirror", "make containerd, podman or docker pull images through the node"),
         Command("token", "create, list and revoke access tokens"),
         Command("state", "move a tracker's state to a database, or back"),
         Command("evict", "remove a machine from the fleet for good"),

@@ -24,6 +24,9 @@ ADDRESSES_FILE = "addresses"
 ADDRESSES_BYTES_MAX = 8192
 """Its own address and 16 that it joined, with names of 253 characters."""
 
+IMAGES_FILE = "serves-images"
+"""An empty file, while the last process in a data folder had the mirror of images."""
+
 ELSEWHERE = "elsewhere"
 
 ALL_INTERFACES = ("0.0.0.0", "::")
@@ -45,6 +48,10 @@ def record_address(settings: Settings, address: Address) -> None:
     lines = "".join(f"{line}\n" for line in (address, *settings.join))
     with suppress(OSError):
         write_whole(folder / ADDRESSES_FILE, lines.encode(), durable=False)
+        if "oci" in settings.mirror:
+            write_whole(folder / IMAGES_FILE, b"", durable=False)
+        else:
+            (folder / IMAGES_FILE).unlink(missing_ok=True)
     links = _links()
     if folder in default_folders() or links is None:
         return
@@ -96,11 +103,14 @@ def listen_address(address: Address) -> Address:
 def listening_processes() -> list[tuple[Path, Address]]:
     """All data folders with the address at which their process, if it still runs, is reached from
     this machine; the most recently started first."""
+    known = sorted(_known(), reverse=True)
+    return [(process.folder, from_this_machine(process.listen_address)) for process in known]
+
+
+def from_this_machine(listen: Address) -> Address:
+    """Where a process that listens at this address is reached from its own machine."""
     loopback = {"0.0.0.0": LOCALHOST, "localhost": LOCALHOST, "::": "::1"}
-    return [
-        (folder, Address(loopback.get(host, host), port))
-        for _, folder, (host, port), _ in sorted(_known(), reverse=True)
-    ]
+    return Address(loopback.get(listen.host, listen.host), listen.port)
 
 
 def folders_joined_by(address: Address) -> list[Path]:

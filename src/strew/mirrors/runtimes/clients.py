@@ -1,0 +1,131 @@
+"""Pulls by the programs of the runtimes, which leave no image behind."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from strew.errors import UnavailableError
+from strew.mirrors.runtimes.containerd import Containerd
+from strew.mirrors.runtimes.docker import Docker
+from strew.mirrors.runtimes.runtime import Mirror, Runtime
+
+COMMAND_WITHIN_S = 20.0
+"""For all but the pull itself."""
+
+REASON_CHARS_MAX = 300
+
+
+class Client(NamedTuple):
+    """`pull` takes the name of an image and a time limit, and raises UnavailableError."""
+
+    name: str
+    pull: Callable[[str, float], None]
+
+
+def client_of(runtime: Runtime, mirror: Mirror) -> Client | None:
+    """None if the runtime has no program here, or its daemon cannot be asked."""
+    if isinstance(runtime, Containerd):
+        socket, name = runtime.installation.socket, runtime.installation.name
+        ctr = shutil.which("ctr") or shutil.which("ctr", path=f"/var/lib/rancher/{name}/bin")
+        words = (ctr or "", "--address", str(socket), "--namespace", f"strew-doctor-{os.getpid()}")
+        if ctr and os.access(socket, os.W_OK) and _works(*words, "version"):
+            return Client("ctr", partial(_by_ctr, words, runtime.hosts_dirs[0]))
+    elif isinstance(runtime, Docker):
+        if _works("docker", "version"):
+            return Client("docker", partial(_by_docker, mirror.url))
+    elif shutil.which("skopeo"):
+        return Client("skopeo", _by_skopeo)
+    elif shutil.which("podman"):
+        return Client("podman", _by_podman)
+    return None
+
+
+def _by_ctr(ctr: tuple[str, ...], hosts_dir: Path, image: str, within_s: float) -> None:
+    """The namespace is one of its own; nothing is unpacked."""
+    try:
+        _run(*ctr, "content", "fetch", "--hosts-dir", str(hosts_dir), image, within_s=within_s)
+    finally:
+        _works(*ctr, "images", "remove", "--sync", image)
+        if not _works(*ctr, "namespaces", "remove", ctr[-1]):  # a pull that was cut has left parts
+            with suppress(UnavailableError):
+                for lease in _run(*ctr, "leases", "list", "--quiet").split():
+                    _run(*ctr, "leases", "delete", "--sync", lease)
+                _run(*ctr, "namespaces", "remove", ctr[-1])
+
+
+def _by_docker(url: str, image: str, within_s: float) -> None:
+    if f"{url}/" not in _run("docker", "info", "--format", "{{.RegistryConfig.Mirrors}}"):
+        raise UnavailableError(
+            "the running dockerd does not have the mirror", hint="systemctl reload docker"
+        )
+    was_here = _works("docker", "image", "inspect", image)
+    try:
+        _run("docker", "pull", "--quiet", image, within_s=within_s)
+    finally:
+        if not was_here:
+            _works("docker", "image", "rm", image)
+
+
+def _by_skopeo(image: str, within_s: float) -> None:
+    """Signatures do not matter, as nothing is run."""
+    with tempfile.TemporaryDirectory(prefix="strew-") as folder:
+        words = ("--insecure-policy", "copy", "--quiet", f"docker://{image}", f"dir:{folder}")
+        _run("skopeo", *words, within_s=within_s)
+
+
+def _by_podman(image: str, within_s: float) -> None:
+    """The storage is one of its own, where a user's files may have other owners."""
+    with tempfile.TemporaryDirectory(prefix="strew-", ignore_cleanup_errors=True) as folder:
+        policy = Path(folder, "policy.json")
+        policy.write_text('{"default": [{"type": "insecureAcceptAnything"}]}')
+        podman: tuple[str, ...] = (
+            "podman",
+            "--root",
+            f"{folder}/root",
+            "--runroot",
+            f"{folder}/run",
+        )
+        podman += ("--storage-driver", "vfs", "--events-backend", "none")
+        try:
+            words = ("pull", "--quiet", "--signature-policy", str(policy), image)
+            _run(*podman, *words, within_s=within_s)
+        finally:
+            _works(*podman, "rmi", "--all")
+
+
+def _run(*words: str, within_s: float = COMMAND_WITHIN_S) -> str:
+    name = Path(words[0]).name
+    try:
+        done = subprocess.run(
+            words,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=within_s,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        raise UnavailableError(f"{name} has not ended within {within_s:.0f} s") from None
+    except OSError as error:
+        raise UnavailableError(f"cannot run {name}: {error.strerror}") from None
+    if done.returncode:
+        reason = done.stderr.strip().rpartition("\n")[2][-REASON_CHARS_MAX:]
+        raise UnavailableError(f"{name} failed: {reason}")
+    return done.stdout
+
+
+def _works(*words: str) -> bool:
+    try:
+        _run(*words)
+    except UnavailableError:
+        return False
+    return True

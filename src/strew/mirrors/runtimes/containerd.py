@@ -1,0 +1,295 @@
+"""containerd: a `hosts.toml` for each registry, and `config_path`, without which it reads none.
+
+The rules are those of docs/hosts.md and docs/cri/config.md in containerd's repository."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from strew.content.image import parse_registry
+from strew.errors import ConfigurationError, UsageError
+from strew.mirrors.runtimes import marked
+from strew.mirrors.runtimes.files import Files
+from strew.mirrors.runtimes.marked import Table, table_at
+from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime
+
+DIAL_TIMEOUT = "200ms"
+"""A node that takes no connection delays each request by this, not by 30 s. containerd before 2.1
+ignores it; a stopped node refuses at once in any case."""
+
+IMPORTS_MAX = 256
+
+_HOSTS = "hosts.toml"
+_CRI = {1: "cri", 2: "io.containerd.grpc.v1.cri", 3: "io.containerd.cri.v1.images"}
+"""The plugin that pulls for Kubernetes, by the version of the configuration."""
+_TRANSFER: Table = ("plugins", "io.containerd.transfer.v1.local")
+
+
+class Installation(NamedTuple):
+    """k3s and RKE2 bring a containerd of their own, and write its configuration at each start."""
+
+    name: str
+    config: Path
+    socket: Path
+
+    @property
+    def is_generated(self) -> bool:
+        return self.name != Containerd.name
+
+    @property
+    def hosts_dir(self) -> Path:
+        """The usual one."""
+        return self.config.with_name("certs.d")
+
+
+_INSTALLATIONS = (
+    *(
+        Installation(
+            name,
+            Path(f"/var/lib/rancher/{name}/agent/etc/containerd/config.toml"),
+            Path("/run/k3s/containerd/containerd.sock"),
+        )
+        for name in ("k3s", "rke2")
+    ),
+    Installation(
+        "containerd", Path("/etc/containerd/config.toml"), Path("/run/containerd/containerd.sock")
+    ),
+)
+
+
+class Containerd(Runtime):
+    """With `hosts_dir`, only files in that folder are changed."""
+
+    name = "containerd"
+
+    def __init__(self, files: Files, hosts_dir: Path | None = None) -> None:
+        super().__init__(files)
+        self._only = hosts_dir
+        found = (one for one in _INSTALLATIONS if files.matching(one.config))
+        self.installation = next(found, _INSTALLATIONS[-1])
+        if hosts_dir and files.matching(beside := hosts_dir.with_name("config.toml")):
+            self.installation = self.installation._replace(config=beside)
+        self.hosts_dirs = [hosts_dir or self.installation.hosts_dir]
+        """Those that containerd reads, after `add`."""
+        self._edited: list[Path] = []
+        """Configuration files that have or had a line of strew."""
+
+    def remove(self) -> set[str]:
+        hosts = self.paths()
+        if self._only is None:
+            configs = [one.config for one in _INSTALLATIONS]
+            with contextlib.suppress(ConfigurationError):
+                configs += _Config(self.files, self.installation.config).parts
+            self._edited = [
+                path for path in dict.fromkeys(configs) if self.files.has(path, marked.MARK)
+            ]
+        return set().union(*(marked.take_out(self.files, path) for path in (*hosts, *self._edited)))
+
+    def paths(self) -> list[Path]:
+        folders = list(self.hosts_dirs)
+        if self._only is None:
+            folders += (one.hosts_dir for one in _INSTALLATIONS)
+            with contextlib.suppress(ConfigurationError):  # the usual folders are still cleaned
+                folders += _Config(self.files, self.installation.config).hosts_dirs
+        patterns = (folder / "*" / _HOSTS for folder in dict.fromkeys(folders))
+        return [path for pattern in patterns for path in self.files.matching(pattern)]
+
+    def add(self, mirror: Mirror) -> Coverage:
+        coverage = Coverage()
+        config = _Config(self.files, self.installation.config)
+        if self._only is None:
+            self.hosts_dirs = config.hosts_dirs or self.hosts_dirs
+        for registry, url in mirror.registries.items():
+            obstacle = self._add_host(mirror, registry, url)
+            if obstacle:
+                coverage.warnings.append(obstacle)
+            else:
+                coverage.registries.append(registry)
+        if obstacle := self._set_config_path(config):
+            coverage.warnings.append(obstacle)
+        return coverage
+
+    def steps(self, *, is_removal: bool) -> list[str]:
+        if is_removal:
+            left = self.files.matching(self.hosts_dirs[0] / "*")
+            if self._edited and left:
+                return [f"set config_path again if containerd is to read {self.hosts_dirs[0]}"]
+            return []
+        if any(map(self.files.is_changed, self._edited)) or self.is_outdated():
+            return ["restart containerd (systemctl restart containerd); containers keep running"]
+        return []
+
+    def is_outdated(self) -> bool:
+        """Whether containerd was started before strew set `config_path`."""
+        try:
+            started_s = self.files.real(self.installation.socket).stat().st_mtime
+            return any(self.files.real(path).stat().st_mtime > started_s for path in self._edited)
+        except OSError:
+            return False
+
+    def _add_host(self, mirror: Mirror, registry: str, url: str) -> str:
+        """Add the mirror to the file that containerd reads for a registry. Returns why not."""
+        folder = self._folder_of(registry)
+        path, is_own = folder / _HOSTS, folder.name != "_default"
+        values = marked.parsed(self.files, path)
+        hosts, server = table_at(values, "host"), str(values.get("server", ""))
+        if server and _registry_in(server) != registry:
+            real = self.files.real(path)
+            return f"{registry} is left out: {real} takes its images from another server"
+        if mirror.url in hosts:
+            return ""
+        top = {} if hosts or {"ca", "client"} & set(values) else self._certificates_in(folder)
+        if is_own and url.startswith("http:") and not server and url not in hosts:
+            top["server"] = url  # without strew, containerd would try TLS
+        host: dict[str, Any] = {"capabilities": ["pull", "resolve"], "dial_timeout": DIAL_TIMEOUT}
+        if mirror.certificates:
+            authority, *pair = map(str, mirror.certificates)
+            host |= {"ca": authority, "client": [pair]}
+        table = marked.lines(marked.header(("host", mirror.url)), host, is_mirror=True)
+        marked.prepend(self.files, path, marked.lines("", top) + table)
+        return ""
+
+    def _folder_of(self, registry: str) -> Path:
+        """containerd takes the first of these folders that exists, and ignores the others. So a new
+        one is made only if there is none."""
+        host, colon, port = registry.rpartition(":")
+        names = (f"{host}_{port}_", registry, "_default") if colon else (registry, "_default")
+        folders = (above / name for above in self.hosts_dirs for name in names)
+        return next(filter(self.files.is_folder, folders), self.hosts_dirs[0] / registry)
+
+    def _certificates_in(self, folder: Path) -> dict[str, Any]:
+        """The keys for files that containerd finds by their names only while there is no
+        hosts.toml."""
+        names = [path.name for path in self.files.matching(folder / "*")]
+        keys = {name: name[:-5] + ".key" for name in names if name.endswith(".cert")}
+        found = {
+            "ca": [name for name in names if name.endswith(".crt")],
+            "client": [[name, key if key in names else name] for name, key in keys.items()],
+        }
+        return {key: value for key, value in found.items() if value}
+
+    def _set_config_path(self, config: _Config) -> str:
+        """Make containerd read the folder when it pulls for Kubernetes. Returns why it does not."""
+        folder, *others = self.hosts_dirs
+        path = config.deciding_part
+        ignored = f"Kubernetes does not pull through the mirror: {self.files.real(path)}"
+        if config.is_without_cri:
+            return ""
+        if conflict := config.conflict():
+            return (
+                f"Kubernetes does not pull through the mirror: {self.files.real(conflict[0])} has "
+                f"registry.{conflict[1]}, beside which containerd does not start with config_path; "
+                f"move these settings into {folder}, and install again"
+            )
+        # From 2.1 on, containerd mostly takes a list for the name of one folder (its issue 12415).
+        is_list = config.version >= 3 and len(config.hosts_dirs) > 1
+        if folder in config.hosts_dirs and config.sets_path(path) and not is_list:
+            return ""
+        if (
+            self._only is not None
+            or self.installation.is_generated
+            or (is_list and any(self.files.matching(other / "*") for other in others))
+        ):
+            return f'{ignored} needs config_path = "{folder}" in {marked.header(config.table)}'
+        if config.lacks_version:
+            return f"{ignored} needs the line version = 2; add it, and install again"
+        if self.files.text(path) is None:
+            marked.prepend(self.files, path, marked.lines("", {"version": config.version}))
+        value = str(folder) if is_list else ":".join(map(str, self.hosts_dirs))
+        marked.assign(self.files, path, config.table, "config_path", value)
+        if config.version >= 3 and not config.has(_TRANSFER, "config_path"):
+            marked.assign(self.files, path, _TRANSFER, "config_path", value)
+        self._edited.append(path)
+        return ""
+
+
+class _Config:
+    """config.toml and the files that it imports, in the order in which containerd reads them."""
+
+    def __init__(self, files: Files, main: Path) -> None:
+        self.parts: dict[Path, dict[str, Any]] = {}
+        paths = [main]
+        for path in paths:
+            if path in self.parts or len(self.parts) > IMPORTS_MAX:
+                continue
+            self.parts[path] = marked.parsed(files, path)
+            for pattern in _texts(self.parts[path].get("imports")):
+                paths += files.matching(Path(os.path.normpath(path.parent / pattern)))
+        self._main = self.parts[main]
+        version = self._main.get("version", 2 if files.text(main) is None else 1)
+        self.version = min(max(version, 1), max(_CRI)) if isinstance(version, int) else 1
+        self.table: Table = ("plugins", _CRI[self.version], "registry")
+
+    @property
+    def hosts_dirs(self) -> list[Path]:
+        """The folders in `config_path`."""
+        texts = (table.get("config_path") for _, table in reversed(self._registry_tables()))
+        text = str(next(filter(None, texts), ""))
+        return [Path("/", part) for part in text.split(":") if part]
+
+    @property
+    def deciding_part(self) -> Path:
+        """The file in which `config_path` counts. In containerd 1, an import replaces all settings
+        of a plugin that it names; later ones merge them."""
+        if self.version < 3:
+            found = [path for path in self.parts if self._has_plugin(path, self.table[1])]
+        else:
+            found = [path for path, table in self._registry_tables() if "config_path" in table]
+        return found[-1] if found else next(iter(self.parts))
+
+    @property
+    def is_without_cri(self) -> bool:
+        """As in the package of Docker."""
+        return bool({_CRI[1], _CRI[2]} & set(_texts(self._main.get("disabled_plugins"))))
+
+    @property
+    def lacks_version(self) -> bool:
+        """Whether it has the names of a later version, which only some releases read then."""
+        return self.version == 1 and any("." in name for name in table_at(self._main, "plugins"))
+
+    def sets_path(self, path: Path) -> bool:
+        """Whether this file has a `config_path`."""
+        tables = (table for part, table in self._registry_tables() if part == path)
+        return any(table.get("config_path") for table in tables)
+
+    def has(self, table: Table, key: str) -> bool:
+        """Whether a file gives this key a value."""
+        return any(table_at(values, *table).get(key) for values in self.parts.values())
+
+    def conflict(self) -> tuple[Path, str] | None:
+        """A file with an older setting that excludes `config_path`, and the name of that."""
+        for path, table in self._registry_tables():
+            if table.get("mirrors"):
+                return path, "mirrors"
+            configs = table_at(table, "configs")
+            if self.version < 3 and any("tls" in table_at(configs, host) for host in configs):
+                return path, "configs.*.tls"
+        return None
+
+    def _has_plugin(self, path: Path, name: str) -> bool:
+        return name in table_at(self.parts[path], "plugins")
+
+    def _registry_tables(self) -> list[tuple[Path, dict[str, Any]]]:
+        """An imported file may have another version."""
+        found = []
+        for path, values in self.parts.items():
+            version = values.get("version")
+            name = _CRI.get(version if isinstance(version, int) else 0, self.table[1])
+            found.append((path, table_at(values, "plugins", name, "registry")))
+        return found
+
+
+def _texts(value: object) -> list[str]:
+    return [str(part) for part in value] if isinstance(value, list) else []
+
+
+def _registry_in(server: str) -> str:
+    """The registry that a URL names; empty if it has a path of its own, or is no URL."""
+    host = server.rpartition("://")[2].rstrip("/").removesuffix("/v2")
+    try:
+        return parse_registry(host)
+    except UsageError:
+        return ""

@@ -1,0 +1,200 @@
+"""podman, CRI-O, skopeo and buildah: a drop-in file for containers-registries.conf(5).
+
+A `[[registry]]` table in it replaces an earlier one with the same prefix, and hides those with a
+shorter one. So it repeats what these say."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+
+from strew.content.image import PUBLIC_REGISTRIES, as_path, repository_at
+from strew.errors import ConfigurationError, UsageError
+from strew.mirrors.runtimes import marked
+from strew.mirrors.runtimes.files import Files
+from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime
+
+_SYSTEM = Path("/etc/containers")
+_MAIN = "registries.conf"
+_DROP_INS = "registries.conf.d"
+_LINKS = ("strew-ca.crt", "strew-client.cert", "strew-client.key")
+"""To the `Certificates`, which the node renews. The endings are those of containers-certs.d(5)."""
+
+Entry = dict[str, Any]
+"""A `[[registry]]` table."""
+
+
+class Podman(Runtime):
+    """With `home`, only for the user of that folder."""
+
+    name = "podman"
+
+    def __init__(self, files: Files, home: Path | None = None) -> None:
+        super().__init__(files)
+        self._folder = home / ".config/containers" if home else _SYSTEM
+        self._path = self._folder / _DROP_INS / "strew.conf"
+        self._without_port: list[str] = []
+        """The user's own registries for which the mirror was added."""
+
+    def remove(self) -> set[str]:
+        found = marked.take_out(self.files, self._path)
+        for name in _LINKS:
+            for path in self.files.matching(self._folder / "certs.d/*" / name):
+                self.files.unlink(path)
+        return found
+
+    def add(self, mirror: Mirror) -> Coverage:
+        host = _host_of(mirror)
+        entries, fixed = self._entries()
+        for registry, url in mirror.registries.items():
+            entries.setdefault(registry, _entry_for(registry, url, entries))
+        coverage = Coverage()
+        added: list[str] = []
+        is_insecure: dict[str, bool] = {}
+        for prefix, entry in entries.items():
+            location, insecure = entry["location"], bool(entry.get("insecure"))
+            if entry.get("blocked") or prefix.startswith("*."):
+                continue
+            source = _at_mirror(location, mirror)
+            ours = {"location": f"{host}/{source}", "insecure": not mirror.certificates}
+            if not source:
+                if prefix in mirror.registries:
+                    coverage.warnings.append(f"{prefix} is left out: it stands for {location}")
+                continue
+            if all(other.get("location") != ours["location"] for other in entry["mirror"]):
+                # one file cannot have a location both with and without `insecure`
+                if prefix in fixed or is_insecure.setdefault(location, insecure) != insecure:
+                    where = fixed.get(prefix, f"another table for {location}")
+                    coverage.warnings.append(f"{prefix} is left out: {where} takes precedence")
+                    continue
+                added += _lines(entry, ours)
+            if prefix in mirror.registries:
+                coverage.registries.append(prefix)
+        if added:
+            for name, target in zip(_LINKS, mirror.certificates or (), strict=False):
+                self.files.link(self._folder / "certs.d" / host / name, target)
+            marked.append(self.files, self._path, added)
+            own = (name for name in coverage.registries if name not in PUBLIC_REGISTRIES)
+            self._without_port = [name for name in own if ":" not in name]
+        return coverage
+
+    def steps(self, *, is_removal: bool) -> list[str]:
+        steps = []
+        may_have_crio = self.files.is_folder(Path("/etc/crio")) or not self.files.is_this_machine
+        if self._folder != _SYSTEM:
+            if is_removal and self.files.has(_SYSTEM / _DROP_INS / self._path.name, marked.MARK):
+                steps.append(
+                    "the mirror is also set for all users: sudo strew mirror remove podman"
+                )
+        elif may_have_crio and self.files.is_changed(self._path):
+            steps.append("if CRI-O runs here, reload it (systemctl reload crio)")
+        if self._without_port:  # a prefix HOST also matches HOST:PORT, which gives an invalid name
+            steps.append(
+                f"if {' or '.join(self._without_port)} has a registry at another port too, add "
+                "--mirror-upstream HOST:PORT: podman cannot pull from that otherwise"
+            )
+        return steps
+
+    def paths(self) -> list[Path]:
+        return [self._folder / _MAIN, *self.files.matching(self._folder / _DROP_INS / "*.conf")]
+
+    def _entries(self) -> tuple[dict[str, Entry], dict[str, Path]]:
+        """The tables that are in force by their prefixes, and the files of those that strew's file
+        cannot replace. A user's registries.conf hides all files of the system."""
+        is_alone = self.files.text(self._folder / _MAIN) is not None
+        folders = dict.fromkeys((self._folder if is_alone else _SYSTEM, self._folder))
+        paths = [next(iter(folders)) / _MAIN]
+        for folder in folders:
+            paths += self.files.matching(folder / _DROP_INS / "*.conf")
+        entries: dict[str, Entry] = {}
+        fixed: dict[str, Path] = {}
+        for path in paths:
+            # the first table of a file counts, and the last file
+            found = {entry["prefix"]: entry for entry in reversed(self._entries_in(path))}
+            entries |= dict(reversed(found.items()))
+            if path.parent == self._path.parent and path.name >= self._path.name:
+                fixed |= dict.fromkeys(found, self.files.real(path))
+        return entries, fixed
+
+    def _entries_in(self, path: Path) -> list[Entry]:
+        values = marked.parsed(self.files, path)
+        try:
+            return [_complete(entry) for entry in (*values.get("registry", ()), *_older(values))]
+        except (AttributeError, KeyError, TypeError):
+            raise ConfigurationError(
+                f"{self.files.real(path)}: its registries are not tables of the form [[registry]]",
+                hint="correct it as in 'man containers-registries.conf'; nothing was changed",
+            ) from None
+
+
+def _complete(entry: Entry) -> Entry:
+    """With the keys that may be left out."""
+    location = entry.get("location", "").rstrip("/")
+    prefix = entry.get("prefix", "").rstrip("/") or location
+    mirrors = [
+        {**other, "location": other["location"].rstrip("/")} for other in entry.get("mirror", ())
+    ]
+    return {"prefix": prefix} | entry | {"prefix": prefix, "location": location, "mirror": mirrors}
+
+
+def _older(values: dict[str, Any]) -> list[Entry]:
+    """The tables that the lists of the file's first format stand for."""
+    entries: dict[str, Entry] = {}
+    for name, key in (("insecure", "insecure"), ("block", "blocked")):
+        for location in marked.table_at(values, "registries", name).get("registries", ()):
+            entries.setdefault(location, {"location": location})[key] = True
+    return list(entries.values())
+
+
+def _entry_for(registry: str, url: str, entries: dict[str, Entry]) -> Entry:
+    """A table for a registry that has none, with the settings that apply to it now."""
+    host = re.sub(r":[0-9]+$", "", registry)
+    fitting = (
+        prefix
+        for prefix in entries
+        if prefix == host or (prefix.startswith("*.") and host.endswith(prefix[1:]))
+    )
+    prefix = max(fitting, key=len, default=None)
+    if prefix is None:
+        insecure = {"insecure": True} if url.startswith("http:") else {}
+        return {"prefix": registry, "location": registry, **insecure, "mirror": []}
+    entry, port = entries[prefix], registry.removeprefix(host) if prefix == host else ""
+    return entry | {
+        "prefix": registry,
+        "location": entry["location"] + port if entry["location"] else registry,
+        "mirror": [other | {"location": other["location"] + port} for other in entry["mirror"]],
+    }
+
+
+def _at_mirror(location: str, mirror: Mirror) -> str:
+    """The name of a registry, or of a part of it, at the mirror; empty if it has none. With an
+    invalid one, podman would try neither the mirror nor the registry."""
+    registry, slash, rest = location.partition("/")
+    try:
+        found = repository_at("", as_path(registry) + slash + rest)
+    except UsageError:
+        return ""
+    return found.name if registry in mirror.registries else ""
+
+
+def _host_of(mirror: Mirror) -> str:
+    host, port = mirror.address
+    if ":" in host and host != "::1":
+        raise ConfigurationError(
+            f"podman takes no IPv6 address for a mirror, such as {mirror.address}",
+            hint="let the node listen at [::] or 0.0.0.0",
+        )
+    return f"localhost:{port}" if host == "::1" else str(mirror.address)
+
+
+def _lines(entry: Entry, ours: Entry) -> list[str]:
+    lines = marked.lines("[[registry]]", _plain(entry))
+    for other in (ours, *entry["mirror"]):
+        lines += marked.lines("[[registry.mirror]]", _plain(other), is_mirror=other is ours)
+    return lines
+
+
+def _plain(table: Entry) -> Entry:
+    """The format has only texts and truth values besides the mirrors."""
+    return {key: value for key, value in table.items() if isinstance(value, str | bool)}

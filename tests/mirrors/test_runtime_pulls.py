@@ -1,0 +1,333 @@
+"""Real runtimes pull with the files of `strew mirror install`, and `strew doctor` sees that. They
+have the usual paths, in a mount namespace of their own."""
+
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from strew.cli import mirror_node
+from strew.cli.mirror_check import check_images
+from strew.settings.config import load
+from tests.cli.processes import PATIENCE_S, Done, run, until
+from tests.members import Members
+from tests.mirrors.registry import Front, Registry, image, layer
+from tests.programs import program
+from tests.security.certificates.issued import Issuer
+
+FOLDERS = (
+    "etc/containerd",
+    "etc/containers",
+    "etc/docker",
+    "etc/strew",
+    "run",
+    "var/lib/containers",
+)
+
+CONTAINERD = """version = 2
+root = "/run/data"
+disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.snapshotter.v1.aufs"]
+[plugins."io.containerd.grpc.v1.cri".containerd]
+snapshotter = "native"
+[plugins."io.containerd.grpc.v1.cri".cni]
+conf_dir = "/run/cni"
+[plugins."io.containerd.grpc.v1.cri".registry.headers]
+"""
+
+
+class Host:
+    """A machine whose FOLDERS are empty ones below `root`."""
+
+    def __init__(self, fleet: Members, stack: ExitStack, *namespaces: str) -> None:
+        self.fleet, self._stack = fleet, stack
+        self.root = fleet.folder / "root"
+        script = "ip link set lo up; " if "--net" in namespaces else ""
+        for name in FOLDERS:
+            (self.root / name).mkdir(parents=True)
+            if Path("/", name).is_dir():
+                script += f'mount --bind "$0/{name}" /{name}; '
+        words = ["unshare", "--mount", *namespaces, "sh", "-ec", f"{script} echo ready; exec cat"]
+        holder = subprocess.Popen(
+            [*words, self.root], stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        )
+        stack.enter_context(holder)
+        assert holder.stdout is not None and holder.stdout.readline() == b"ready\n"
+        self.wrapped = ("nsenter", f"--target={holder.pid}", "--mount", *namespaces)
+        self.env = fleet.env | {"PATH": f"{fleet.env['PATH']}:/usr/sbin:/sbin"}
+        self.env = {key: text for key, text in self.env.items() if not key.startswith("DOCKER_")}
+
+    def run(self, *words: str | Path, data: bytes = b"") -> bytes:
+        done = subprocess.run(
+            [*self.wrapped, *words],
+            input=data,
+            env=self.env,
+            capture_output=True,
+            timeout=PATIENCE_S,
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def strew(self, *words: str) -> Done:
+        return run(*words, "--json", env=self.env, cwd=self.fleet.folder, wrapped=self.wrapped)
+
+    def mirror(self, *words: str) -> dict[str, Any]:
+        """From outside, which takes no new process."""
+        done = self.fleet.call("mirror", *words, "--root", str(self.root))
+        assert done.code == 0, done.out
+        return done.final
+
+    def doctor(self, *words: str) -> dict[str, str]:
+        """Level and text of the findings about images, by check."""
+        (at,) = (process.at for process in self.fleet.machines.values())
+        found: dict[str, str] = {}
+        for finding in self.strew("doctor", "--at", at, "--listen", at, *words).final["findings"]:
+            if finding["check"] in ("containerd", "podman", "docker", "images"):
+                text = f"{finding['level']}: {finding['detail']}\n"
+                found[finding["check"]] = found.get(finding["check"], "") + text
+        return found
+
+    def daemon(self, *words: str, ready: str) -> subprocess.Popen[bytes]:
+        log = self.root / f"{Path(words[0]).name}.log"
+        with log.open("w") as output:
+            process = subprocess.Popen(
+                [*self.wrapped, *words], env=self.env, stdout=output, stderr=output
+            )
+        self._stack.callback(lambda: print(log.read_text()))  # for a test that fails
+        self._stack.enter_context(process)
+        self._stack.callback(process.terminate)
+        until(lambda: process.poll() is not None or ready in log.read_text(), words[0])
+        assert process.poll() is None, log.read_text()
+        return process
+
+    def containerd(self) -> None:
+        self.daemon(program("containerd"), ready="Start streaming server")
+
+    def pull_as_kubelet(self, name: str) -> None:
+        """PullImage of the Container Runtime Interface: gRPC, with an ImageSpec that has a name."""
+        spec = bytes((0x0A, len(name))) + name.encode()
+        message = bytes((0x0A, len(spec))) + spec
+        answer = self.run(
+            *(program("curl"), "-sSi", "--http2-prior-knowledge", "--data-binary", "@-"),
+            *("--unix-socket", "/run/containerd/containerd.sock"),
+            *("-H", "Content-Type: application/grpc", "-H", "TE: trailers"),
+            "http://localhost/runtime.v1.ImageService/PullImage",
+            data=b"\0" + len(message).to_bytes(4) + message,
+        )
+        assert b"sha256:" in answer and b"grpc-status: 0" in answer, answer
+
+    def pull_by_skopeo(self, name: str) -> None:
+        copy = f"dir:{self.root}/copy"
+        self.run(program("skopeo"), "--insecure-policy", "copy", f"docker://{name}", copy)
+
+
+@contextmanager
+def machine(folder: Path, *namespaces: str) -> Iterator[Host]:
+    if os.geteuid() != 0:
+        pytest.skip("only root can mount")
+    with Members(folder) as fleet, ExitStack() as stack:
+        host = Host(fleet, stack, *namespaces)
+        (host.root / "etc/containerd/config.toml").write_text(CONTAINERD)
+        yield host
+
+
+@pytest.fixture
+def fleet(tmp_path: Path) -> Iterator[Members]:
+    with Members(tmp_path) as members:
+        yield members
+
+
+@pytest.fixture
+def front(tmp_path: Path) -> Iterator[Front]:
+    """A registry without TLS that has the images app:1 to app:4."""
+    with Registry(tmp_path / "registry") as registry, Front(registry) as front:
+        for number in range(1, 5):
+            registry.push(f"app:{number}", image(layer(number, 1000)))
+        yield front
+
+
+def strict_flags(folder: Path) -> tuple[str, ...]:
+    files = Issuer(folder).files("node")
+    trusted = "ed25519:M3mNYx4j3L2ko3Fln8p32weHQahKAmQMSLCqSuzhWL4"
+    return (
+        *("--profile", "strict", "--tls-ca", str(files.ca)),
+        *("--tls-cert", str(files.certificate), "--tls-key", str(files.key), "--trust", trusted),
+    )
+
+
+@pytest.mark.parametrize("profile", ["lab", "strict"])
+def test_runtimes_pull_through_the_node_and_without_it(
+    tmp_path: Path, front: Front, profile: str
+) -> None:
+    flags = strict_flags(tmp_path / "ca") if profile == "strict" else ()
+    with machine(tmp_path) as host:
+        node = host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url, *flags)
+        if flags:
+            words = ("install", "podman", "--listen", node.at, "--root", str(host.root))
+            refused = host.fleet.call("mirror", *words)
+            assert refused.code == 9 and "profile strict" in refused.final["message"]
+        for runtime in ("containerd", "podman"):
+            assert front.at in host.mirror("install", runtime, *flags[:-2])["registries"]
+        host.containerd()
+        host.pull_as_kubelet(f"{front.at}/app:1")
+        host.pull_by_skopeo(f"{front.at}/app:2")
+        found = host.doctor(*flags)
+        assert found["containerd"].startswith("ok: ctr pulled a test image through"), found
+        assert found["podman"].startswith("ok: skopeo pulled a test image through"), found
+        assert found["images"] == f"ok: the node reaches {front.at}\n"
+        assert host.run("ctr", "namespaces", "list", "--quiet").split() == [b"k8s.io"]
+        assert len(front.sent) == 4 and all(request.is_from_strew for request in front.requests)
+
+        node.kill()
+        host.pull_as_kubelet(f"{front.at}/app:3")
+        host.pull_by_skopeo(f"{front.at}/app:4")
+
+
+def test_doctor_sees_a_pull_that_went_past_the_node(tmp_path: Path, front: Front) -> None:
+    with machine(tmp_path) as host:
+        host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url)
+        for runtime in ("containerd", "podman"):
+            host.mirror("install", runtime)
+        host.containerd()
+        name = f"{front.at}/app:1"
+        own = Path(host.env["HOME"], ".config/containers/registries.conf")  # it hides all others
+        own.parent.mkdir(parents=True)
+        own.write_text(f'[[registry]]\nlocation = "{front.at}"\ninsecure = true\n')
+        later_s = time.time() + 60
+        os.utime(host.root / "etc/containerd/config.toml", (later_s, later_s))
+        found = host.doctor("--image", name)
+        assert f"failed: skopeo pulled {name} without asking the node" in found["podman"]
+        assert f"ok: ctr pulled {name} through" in found["containerd"]
+        assert "warning: it was started before config_path was set" in found["containerd"]
+        (blobs,) = host.root.glob("run/data/*content*/blobs/sha256")
+        until(lambda: not os.listdir(blobs), "containerd to delete the image")
+
+
+@pytest.mark.long
+def test_doctor_pulls_by_podman_where_skopeo_is_missing(tmp_path: Path, front: Front) -> None:
+    with machine(tmp_path) as host:
+        host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url)
+        host.mirror("install", "podman")
+        (host.root / "etc/containers/containers.conf").write_text('[engine]\nlock_type = "file"\n')
+        host.run("mount", "--bind", "/etc/passwd", program("skopeo"))
+        assert host.doctor()["podman"].startswith("ok: podman pulled a test image through")
+        assert not list(host.root.glob("var/lib/containers/storage/*-images/*/"))
+
+
+@pytest.mark.long
+def test_docker_pulls_through_the_node_after_a_reload(tmp_path: Path) -> None:
+    dockerd = shutil.which("dockerd")
+    if dockerd is None:
+        pytest.skip("dockerd is not installed")
+    settings = '{"bridge": "none", "iptables": false, "data-root": "/run/d",\n'
+    settings += '"storage-driver": "vfs"}\n'
+    with machine(tmp_path, "--net") as host:
+        (host.root / "etc/docker/daemon.json").write_text(settings)
+        host.fleet.member("one", "--mirror", "oci", wrapped=host.wrapped)
+        host.containerd()
+        daemon = host.daemon(dockerd, ready="API listen on")
+        assert host.strew("mirror", "install", "docker").code == 0
+        assert "failed: the running dockerd does not have" in host.doctor()["docker"]
+        daemon.send_signal(signal.SIGHUP)
+        until(lambda: b"Registry Mirrors" in host.run("docker", "info"), "the reload")
+        found = host.doctor()
+        assert found["docker"].startswith("ok: docker pulled a test image through"), found
+        assert found["images"].startswith("warning: the node cannot read docker.io")
+        assert not host.run("docker", "images", "--all", "--quiet")
+        assert host.strew("mirror", "remove").code == 0
+        assert (host.root / "etc/docker/daemon.json").read_text() == settings
+
+
+# --- without a runtime ---------------------------------------------------------------------------
+
+
+def findings(fleet: Members, monkeypatch: pytest.MonkeyPatch, **flags: str) -> str:
+    for name in ("XDG_DATA_HOME", "XDG_CONFIG_HOME"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("HOME", fleet.env["HOME"])
+    monkeypatch.setenv("PATH", "/nonexistent")
+    found = check_images(load(flags, environ={}, role="node"), root=fleet.folder)
+    return "\n".join(f"{finding.level}: {finding.detail}" for finding in found)
+
+
+def test_doctor_says_which_half_is_missing(
+    fleet: Members, front: Front, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    on = ("--mirror", "oci", "--mirror-upstream", front.url)
+    node = fleet.member("one")
+    with monkeypatch.context() as patch:
+        patch.setattr(socket, "create_connection", None)
+        assert not findings(fleet, monkeypatch, listen=node.at)
+    by_hand = fleet.folder / "etc/docker/daemon.json"
+    by_hand.parent.mkdir(parents=True)
+    by_hand.write_text(f'{{"registry-mirrors": ["http://{node.at}"]}}')
+    assert "failed: it asks a mirror, but the node at" in findings(fleet, monkeypatch)
+    by_hand.unlink()
+    install = ("mirror", "install", "podman", "--root", str(fleet.folder))
+    fleet.call(*install, "--listen", node.at)
+    node.kill()
+    assert "failed: it asks a mirror, but no node answers" in findings(fleet, monkeypatch)
+    other = fleet.member("other", *on)
+    assert f"it asks {node.at}, but the node is at {other.at}" in findings(fleet, monkeypatch)
+    fleet.call(*install)
+    (fleet.folder / "etc/containers/registries.conf").write_text(
+        '[[registry]]\nlocation = "quay.io"\nblocked = true\n'
+    )
+    with front.away():
+        found = findings(fleet, monkeypatch)
+    assert "strew.conf does not fit" in found and "no client of podman could be run" in found
+    assert f"warning: the node cannot read {front.at}" in found
+    fleet.call("mirror", "remove", "--root", str(fleet.folder))
+    assert (
+        findings(fleet, monkeypatch) == "warning: no container runtime here pulls through the node"
+    )
+
+
+def test_a_node_that_would_refuse_the_runtime_is_not_installed(fleet: Members) -> None:
+    """It has only an address that is not on loopback, in a network of its own."""
+    if os.geteuid() != 0:
+        pytest.skip("only root can make a network")
+    script = 'ip link set lo up; ip address add 10.9.0.1/32 dev lo; exec "$@"'
+    words = ("mirror", "install", "docker", "--root", str(fleet.folder), "--listen", "10.9.0.1")
+    wrapped = ("unshare", "--net", "sh", "-ec", script, "-")
+    done = run(*words, env=fleet.env, cwd=fleet.folder, wrapped=wrapped)
+    assert done.code == 9 and "--mirror-allow 10.9.0.1" in done.err
+
+
+@pytest.mark.parametrize(
+    ("answer", "cause"), [(b"", "has not answered"), (b"HTTP/1.0 200 OK\r\n\r\n{}", "not a node")]
+)
+def test_another_program_at_the_port_is_not_made_the_mirror(
+    fleet: Members, monkeypatch: pytest.MonkeyPatch, answer: bytes, cause: str
+) -> None:
+    def reply() -> None:
+        with server.accept()[0] as connection:
+            connection.recv(4096)
+            connection.sendall(answer)
+
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        if answer:
+            threading.Thread(target=reply).start()
+        else:
+            monkeypatch.setattr(mirror_node, "ASK_WITHIN_S", 0.05)
+        at = f"127.0.0.1:{server.getsockname()[1]}"
+        done = fleet.call(
+            "mirror", "install", "docker", "--root", str(fleet.folder), "--listen", at
+        )
+    assert done.code == 9 and cause in done.final["message"]
+
+
+def test_a_skipped_repository_is_left_to_its_registry(fleet: Members, front: Front) -> None:
+    skipped = ("--oci-skip", f"{front.at}/app:0.2")
+    node = fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url, *skipped)
+    mirror = mirror_node.LocalMirror(load(environ={}).settings, ("127.0.0.1", node.port))
+    answer = mirror.request(f"app/manifests/1?ns={front.at}", PATIENCE_S)
+    assert answer.status == 404 and b"--oci-skip" in answer.body and not front.requests
