@@ -32,6 +32,7 @@ FILES = {
     "/etc/strew/serve.toml, /etc/strew/node.toml": "Settings of the systemd units strew-serve and "
     "strew-node.",
     "/etc/strew/fleet.key": "The fleet key of strew-node.",
+    "/etc/strew/registries.json": "Logins of the systemd units for container registries.",
     "/var/lib/strew-serve, /var/lib/strew-node": "Data of the systemd units.",
 }
 

@@ -35,7 +35,9 @@ STOP = f"""\
 if [ -d /run/systemd/system ]; then
   systemctl disable --now {UNITS} || :
 fi
+/usr/bin/strew mirror remove --quiet || :
 """
+"""Container runtimes stop asking a port that another program may take."""
 
 RELOAD = """\
 if [ -d /run/systemd/system ]; then

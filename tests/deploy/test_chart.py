@@ -8,6 +8,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import socket
 import ssl
 import subprocess
@@ -23,12 +24,13 @@ import pytest
 import yaml
 
 from strew.fleet import FleetKey
+from strew.settings.config import load
 from strew.settings.keys import KEYS
 from strew.version import VERSION
 from tests.cli.processes import Running, environment, run, until
 from tests.deploy.scraping import DEPLOY
 from tests.machines import Api
-from tests.members import make_file
+from tests.members import Members, make_file
 from tests.programs import program
 
 validating = pytest.importorskip("kubernetes_validate")
@@ -54,6 +56,13 @@ EVERYTHING: dict[str, Any] = {
         "settings": {"rate-up": "400M"},
         "priorityClassName": "system-node-critical",
         "seLinuxOptions": {"type": "spc_t"},
+    },
+    "mirror": {
+        "enabled": True,
+        "registries": ["http://registry.example:5000"],
+        "private": "own",
+        "existingSecret": "logins",
+        "resources": {"limits": {"memory": "128Mi"}},
     },
     "networkPolicy": {"enabled": True, "from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]},
     "monitoring": {
@@ -113,6 +122,8 @@ def test_the_chart_passes_helms_own_check() -> None:
         {"node": {"settings": {"join": ["10.0.0.1"]}}},
         {"node": {"seLinuxOptions": {"kind": "spc_t"}}},
         {"networkPolicy": {"enabled": True}},
+        {"mirror": {"hostsDir": "/etc/containerd"}},
+        {"mirror": {"registries": ["registry.example/team"]}},
     ],
     ids=lambda values: json.dumps(values),
 )
@@ -161,6 +172,43 @@ def test_temporary_files_of_serve_are_on_its_volume() -> None:
     (container,) = pods({})[0]["containers"]
     (folder,) = [entry["value"] for entry in container["env"] if entry["name"] == "TMPDIR"]
     assert {"name": "data", "mountPath": folder} in container["volumeMounts"]
+
+
+def test_the_mirror_adds_to_the_settings_and_never_serves_strews_image(tmp_path: Path) -> None:
+    given = {"mirror": "hf", "mirror-upstream": ["files.example"]}
+    values = {"node": {"settings": given}, "image": {"repository": "registry.example:5000/strew"}}
+    file = tmp_path / "config.toml"
+    file.write_text(rendered(EVERYTHING | values)["ConfigMap", "strew"]["data"]["config.toml"])
+    settings = load(environ={}, config_path=file, role="node").settings
+    assert (settings.mirror, settings.oci_private) == (("hf", "oci"), "own")
+    assert settings.mirror_upstream == ("files.example", "http://registry.example:5000")
+    assert settings.oci_skip == ("registry.example:5000/strew",)
+    of_serve = load(environ={}, config_path=file, role="serve").settings
+    assert (of_serve.mirror, of_serve.mirror_upstream) == ((), settings.mirror_upstream[1:])
+
+
+@pytest.mark.parametrize(
+    ("runtime", "folder"),
+    [("containerd", "/etc/containerd/certs.d"), ("cri-o", "/etc/containers/registries.conf.d")],
+)
+def test_the_mirror_writes_to_one_folder_of_the_runtime(runtime: str, folder: str) -> None:
+    _, node = pods({"mirror": {"enabled": True, "runtime": runtime}})
+    paths = {volume["name"]: volume.get("hostPath") for volume in node["volumes"]}
+    container = node["containers"][1]
+    written = [mount["name"] for mount in container["volumeMounts"] if not mount.get("readOnly")]
+    assert [paths[name]["path"] for name in written] == [folder]
+    assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}
+
+
+def test_logins_for_registries_and_the_mirror_are_there_only_on_request() -> None:
+    for pod in pods(EVERYTHING):
+        file = {"name": "REGISTRY_AUTH_FILE", "value": "/etc/strew/registries.json"}
+        items = [{"key": ".dockerconfigjson", "path": "registries.json"}]
+        assert file in pod["containers"][0]["env"]
+        assert json.dumps({"name": "logins", "items": items}) in json.dumps(pod["volumes"])
+    for off in (None, EVERYTHING["mirror"] | {"enabled": False}):
+        manifests = rendered({"mirror": off})
+        assert not re.search("mirror|oci|REGISTRY|logins", json.dumps(list(manifests.values())))
 
 
 def test_monitoring_has_the_alerts_and_the_dashboard_of_the_repository() -> None:
@@ -271,7 +319,7 @@ class Cluster:
     def start_pod(self, manifests: Manifests, kind: str, name: str) -> None:
         """Run the init containers of a pod one after the other; then its process, until ready."""
         pod = manifests[kind, name]["spec"]["template"]["spec"]
-        (container,) = pod["containers"]
+        container = pod["containers"][0]
         settings = self.folder / name / "settings"
         settings.mkdir(parents=True)
         text = manifests["ConfigMap", "strew"]["data"]["config.toml"]
@@ -337,3 +385,46 @@ def test_the_rendered_commands_spread_a_file(tmp_path: Path) -> None:
         output, _ = fetching.communicate(timeout=60)
         assert fetching.returncode == 0, output
         assert (tmp_path / "example/models/model.bin").read_bytes() == model.read_bytes()
+
+
+CONFINED = """
+root=$0
+mount --bind "$root/etc/containerd/certs.d" "$root/etc/containerd/certs.d"
+mount --rbind "$root" "$root"
+mount -o remount,bind,ro "$root"
+exec setpriv --no-new-privs --bounding-set=-all --inh-caps=-all "$@"
+"""
+"""The mounts and the rights of the container that writes the runtime's files."""
+
+
+@pytest.mark.long
+def test_the_runtime_has_the_mirror_only_while_the_node_answers(tmp_path: Path) -> None:
+    if os.geteuid() != 0:
+        pytest.skip("only root can mount")
+    hosts = tmp_path / "etc/containerd/certs.d"
+    (hosts / "quay.io").mkdir(parents=True)
+    (hosts / "quay.io/hosts.toml").write_text(theirs := '[host."https://cache.example"]\n')
+
+    def is_restored() -> bool:
+        return (
+            os.listdir(hosts) == ["quay.io"]
+            and (hosts / "quay.io/hosts.toml").read_text() == theirs
+        )
+
+    with Members(tmp_path) as fleet:
+        node = fleet.member("one", "--mirror", "oci", "--mirror-upstream", "registry.example")
+        _, pod = pods({"mirror": {"enabled": True}, "node": {"port": node.port}})
+        container = pod["containers"][1]
+        words = [*container["command"][1:], *container["args"]]
+        watching = fleet.start(
+            *(word.replace("=/host", f"={tmp_path}") for word in words),
+            wrapped=("unshare", "--mount", "sh", "-ec", CONFINED, str(tmp_path)),
+        )
+        assert "config_path" in watching.event("warning")["message"]
+        own = hosts / "registry.example/hosts.toml"
+        assert node.at in own.read_text()
+        node.signal(signal.SIGSTOP)
+        until(is_restored, "the removal of a mirror that hangs")
+        node.signal(signal.SIGCONT)
+        until(own.exists, "the mirror")
+        assert watching.stop() == 0 and is_restored()

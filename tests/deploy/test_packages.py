@@ -69,10 +69,12 @@ strew get app:1.0 -o copy.bin
 cmp app.bin copy.bin
 
 echo removal
+strew mirror install podman --listen 127.0.0.1:7309
+test -s /etc/containers/registries.conf.d/strew.conf
 kill $(jobs -p); wait
 {remove}
 test ! -e /usr/bin/strew -a ! -L /usr/bin/strew -a ! -e /usr/lib/strew
-test ! -e /usr/share/doc/strew
+test ! -e /usr/share/doc/strew -a ! -e /etc/containers
 cmp app.bin /var/lib/strew-node/files/app.bin
 test -e /var/lib/strew-serve/data/fleet.key
 grep -r '^listen = "127' /etc/strew

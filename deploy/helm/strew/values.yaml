@@ -49,6 +49,22 @@ node:
   priorityClassName: ""
   maxUnavailable: 10%
 
+mirror:
+  # All machines pull images through their node, and from the registry if it is away or refuses.
+  # The runtime has the mirror only while the node answers: switching this off, an upgrade and
+  # uninstalling restore its files. strew's own image always comes from its registry.
+  enabled: false
+  runtime: containerd # or cri-o
+  # containerd must have it as config_path. k3s: /var/lib/rancher/k3s/agent/etc/containerd/certs.d
+  hostsDir: /etc/containerd/certs.d
+  # Besides the public ones: HOST, HOST:PORT, or http://HOST:PORT without TLS.
+  registries: []
+  # Private images. skip: they come from their registry. challenge: with each pod's pull secret
+  # (containerd only). own: every pod gets what the Secret below can read, without a pull secret.
+  private: skip
+  existingSecret: "" # of type kubernetes.io/dockerconfigjson
+  resources: {} # of the container that writes the runtime's files
+
 networkPolicy:
   # Lets only these reach serve: the addresses of the machines, and pods that run strew commands.
   enabled: false

@@ -15,6 +15,10 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ .Values.fleetKey.existingSecret | default (include "strew.name" .) }}
 {{- end }}
 
+{{- define "strew.loginSecret" -}}
+{{ if (.Values.mirror).enabled }}{{ .Values.mirror.existingSecret | default "" }}{{ end }}
+{{- end }}
+
 {{- define "strew.serveHost" -}}
 {{ include "strew.name" . }}-serve.{{ .Release.Namespace }}.svc
 {{- end }}
@@ -119,6 +123,9 @@ env:
   # `strew push -` in this pod keeps its input there. /tmp is on the machine's own disk.
   - {name: TMPDIR, value: /data}
   {{- end }}
+  {{- if include "strew.loginSecret" .root }}
+  - {name: REGISTRY_AUTH_FILE, value: /etc/strew/registries.json}
+  {{- end }}
 {{- with (.root.Values.sources).existingSecret }}
 envFrom:
   - secretRef: {name: {{ quote . }}}
@@ -152,6 +159,12 @@ resources:
           name: {{ include "strew.keySecret" . }}
           items:
             - {key: fleet.key, path: fleet.key}
+      {{- with include "strew.loginSecret" . }}
+      - secret:
+          name: {{ quote . }}
+          items:
+            - {key: .dockerconfigjson, path: registries.json}
+      {{- end }}
 - name: run
   emptyDir: {}
 - name: tmp

@@ -35,6 +35,7 @@ spec:
         {{- include "strew.labels" . | nindent 8 }}
         app.kubernetes.io/component: node
       annotations:
+        kubectl.kubernetes.io/default-container: strew
         checksum/settings: {{ include (print $.Template.BasePath "/settings.yaml") . | sha256sum }}
     spec:
       # Machines send to each other: pods with addresses of their own would cost a hop, and pass a NAT.
@@ -69,7 +70,13 @@ spec:
           volumeMounts:
             {{- include "strew.mounts" . | nindent 12 }}
             - {name: machine, mountPath: /machine}
+        {{- if (.Values.mirror).enabled }}
+        {{- include "strew.runtimeContainer" . | nindent 8 }}
+        {{- end }}
       volumes:
+        {{- if (.Values.mirror).enabled }}
+        {{- include "strew.runtimeVolumes" . | nindent 8 }}
+        {{- end }}
         {{- include "strew.volumes" . | nindent 8 }}
         - name: machine
           hostPath:

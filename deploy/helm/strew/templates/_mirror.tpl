@@ -1,0 +1,59 @@
+{{- /* Adds values to a setting that may have several: (list SETTINGS KEY VALUES). */ -}}
+{{- define "strew.extend" -}}
+{{- $given := get (first .) (index . 1) | default list }}
+{{- $given = kindIs "slice" $given | ternary $given (list $given) }}
+{{- with last . }}
+{{- $_ := set (first $) (index $ 1) (concat $given .) }}
+{{- end }}
+{{- end }}
+
+{{- /* `helm upgrade --reuse-values` from a chart without the mirror brings no defaults. */ -}}
+{{- define "strew.runtime" -}}
+{{ .Values.mirror.runtime | default "containerd" }}
+{{- end }}
+
+{{- /* The one folder of the machine that is written to. That above it is only read: it has the runtime's other settings. */ -}}
+{{- define "strew.runtimeFolder" -}}
+{{- $hosts := .Values.mirror.hostsDir | default "/etc/containerd/certs.d" | clean }}
+{{- eq (include "strew.runtime" .) "containerd" | ternary $hosts "/etc/containers/registries.conf.d" }}
+{{- end }}
+
+{{- /*
+Gives the runtime the mirror only while the node of this pod answers. So the images of the next pod,
+that of its sandbox too, come from their registries, and a node that hangs gets no new pulls.
+It is root to own the files, but has no capability, no key and no socket of the runtime.
+*/ -}}
+{{- define "strew.runtimeContainer" -}}
+{{- $folder := include "strew.runtimeFolder" . -}}
+- name: runtime
+  image: {{ include "strew.image" . }}
+  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  command: [strew, mirror, install, {{ include "strew.runtime" . }}]
+  args:
+    - --watch
+    - --listen=127.0.0.1:{{ .Values.node.port }}
+    - --root=/host
+    {{- if eq (include "strew.runtime" .) "containerd" }}
+    - {{ printf "--hosts-dir=%s" $folder | quote }}
+    {{- end }}
+  securityContext:
+    runAsNonRoot: false
+    runAsUser: 0
+    runAsGroup: 0
+    {{- include "strew.confined" . | nindent 4 }}
+  {{- with .Values.mirror.resources }}
+  resources:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
+  volumeMounts:
+    - {name: runtime-settings, mountPath: {{ printf "/host%s" (dir $folder) | quote }}, readOnly: true}
+    - {name: runtime-mirrors, mountPath: {{ printf "/host%s" $folder | quote }}}
+{{- end }}
+
+{{- define "strew.runtimeVolumes" -}}
+{{- $folder := include "strew.runtimeFolder" . -}}
+- name: runtime-settings
+  hostPath: {path: {{ dir $folder | quote }}, type: DirectoryOrCreate}
+- name: runtime-mirrors
+  hostPath: {path: {{ quote $folder }}, type: DirectoryOrCreate}
+{{- end }}
