@@ -134,9 +134,9 @@ def test_all_mirrors_fetch_their_platform_once_and_nothing_is_installed(site: Si
 def test_a_moved_tag_brings_only_new_layers_and_is_known_while_the_registry_is_away(
     site: Site,
 ) -> None:
-    first = site.registry.push("moved:latest", image(layer(10)))
+    first = site.registry.push("moved:latest", image(layer(10, 1000)))
     replaced = site.push("moved", "--wait")["artifact"]
-    second = site.registry.push("moved:latest", image(layer(10), layer(11)))
+    second = site.registry.push("moved:latest", image(layer(10, 1000), layer(11, 1000)))
     assert site.push("moved", "--wait")["digest"] == second.digest
     assert site.front.sent == first.sizes | second.sizes
     with site.front.away():
@@ -296,6 +296,22 @@ def test_late_machines_get_it_and_deleted_layers_do_not_come_back(empty: Site) -
     assert empty.front.sent == first.sizes | second.sizes
     assert empty.push("first:1", "--wait")["nodes_done"] == 1
     assert empty.front.sent[first.blobs[1].digest] == 2 * len(first.blobs[1].data)
+
+
+def test_without_a_tracker_a_machine_needs_nobody_afterwards(empty: Site) -> None:
+    app = empty.registry.push("app:1", image(layer(100)))
+    first, second = empty.mirror("first"), empty.mirror("second")
+    small = empty.mirror("small", "--mirror-keep", "1M")
+    empty.fleet.all_know()
+    result = empty.push("app:1", "--wait", code=8)
+    assert (result["nodes_done"], result["size_bytes"]) == (2, sum(app.sizes.values()))
+    assert "no room" in reasons_in(result)[small.port]
+    with empty.front.away():
+        late = empty.mirror("late")
+        until(lambda: empty.states("app:1").get(late.port) == "seeding", "the late machine")
+        assert [node.running.stop() for node in (first, second, small)] == [0, 0, 0]
+        assert empty.pull(late, "app:1") >= set(app.sizes)
+    assert empty.front.sent == app.sizes
 
 
 def test_a_machine_that_does_not_trust_the_publisher_fetches_nothing(empty: Site) -> None:

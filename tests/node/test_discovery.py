@@ -9,12 +9,13 @@ import msgspec
 import pytest
 
 from strew.content.bitfield import Bitfield
-from strew.content.digest import ArtifactId
+from strew.content.digest import ArtifactId, artifact_id_of
 from strew.discovery.announce.announcer import AnnounceAnswered, SendAnnounce
 from strew.discovery.announce.protocol import Handout, Peer, spread_of
 from strew.discovery.dht.contact import key_of
 from strew.discovery.dht.krpc import Answer, GetPeers, Krpc
 from strew.discovery.gossip.exchange import Exchange
+from strew.discovery.gossip.holdings import OWN_MAX
 from strew.discovery.gossip.protocol import Held, Holder, Member, Named, Tidings
 from strew.node import (
     Node,
@@ -45,6 +46,7 @@ from strew.protocol.messages import (
     Opened,
     PeerId,
     SendDatagram,
+    StateChanged,
     Tick,
     swarm_key_of,
 )
@@ -128,6 +130,16 @@ def test_a_publication_from_gossip_is_fetched_from_its_holder() -> None:
     play = Play()
     actions = play.names(member(1), member(7))
     assert of_type(Obtain, actions) == [Obtain(PUBLISHED, b"", ("10.0.0.7", 7301))]
+
+
+def test_a_fetch_without_a_swarm_is_reported_beside_many_swarms() -> None:
+    play = Play()
+    for number in range(OWN_MAX):
+        artifact = artifact_id_of(bytes([number]))
+        play.do(Opened(artifact, [1000], Bitfield.full(1)))
+    play.do(StateChanged(FILE, "failed", "no room", 0, CHUNKS))
+    assert play.node.gossip is not None
+    assert [held.state for held in play.node.gossip.holdings(KEY)] == ["failed"]
 
 
 def test_what_is_not_followed_is_passed_on_and_not_fetched() -> None:

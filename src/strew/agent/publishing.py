@@ -19,6 +19,7 @@ from strew.api.values import ArtifactReport, PublishRequest
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.naming import (
+    draft_of,
     misfit,
     newest_version,
     next_version,
@@ -115,15 +116,8 @@ class GossipPublisher:
         return manifest
 
     def _draft(self, reference: str, manifest: Manifest, now_s: float) -> Publication:
-        return Publication(
-            reference=reference,
-            artifact=manifest.id,
-            version=next_version(newest_version(self._fleet.index), now_s),
-            size_bytes=manifest.size_bytes,
-            chunk_count=manifest.chunk_count,
-            published_s=now_s,
-            name=manifest.name,
-        )
+        version = next_version(newest_version(self._fleet.index), now_s)
+        return draft_of(reference, ArtifactFacts.from_manifest(manifest, now_s), version, now_s)
 
     def give_name(self, reference: str, manifest: Manifest, upload_s: float = 0.0) -> Publication:
         """Sign and spread a record. A name that is published again gets a new one: nodes then run a

@@ -229,22 +229,21 @@ class Sources:
         else:
             self._report_due_s = self._reported_s + pause_s
         if self.gossip is not None:
-            newest = list(parts)[-OWN_MAX:]
-            others = list(inactive)[len(newest) - OWN_MAX :] if len(newest) < OWN_MAX else ()
+            newest, others = _last_of(parts, inactive, OWN_MAX)
             held = HoldingsUpdated((*map(self._held_inactive, others), *map(self._held, newest)))
             actions += self.gossip.handle(Leaving() if leaving else held, now)
         return actions
 
     def _report_all(self, now: float, *, leaving: bool = False) -> list[Action]:
         """Report everything to trackers and the hash table."""
-        newest = list(self._parts)[-HOLDINGS_MAX:]
+        newest, others = _last_of(self._parts, self._inactive, HOLDINGS_MAX)
         announce = Announce(
             node=self._me.id,
             port=self._me.port,
             zone=self._me.zone,
             host=self._host,
             follows=self._follows,
-            holdings=(*self._inactive, *(part.holding() for part in newest))[-HOLDINGS_MAX:],
+            holdings=(*others, *(part.holding() for part in newest)),
             wants=tuple(part.artifact for part in newest if part.wants_peers(now))[-WANTS_MAX:],
             leaving=leaving,
             manifest_format=NEWEST_FORMAT,
@@ -393,6 +392,14 @@ class Sources:
     def is_here(self, address: Address) -> bool:
         """Whether this is the node's own address."""
         return address == (self._me.host, self._me.port)
+
+
+def _last_of(
+    parts: Collection[Participation], inactive: Collection[Holding], limit: int
+) -> tuple[list[Participation], list[Holding]]:
+    """What fits into a report: the last of each kind, which both may have half of the places."""
+    others = list(inactive)[-max(limit // 2, limit - len(parts)) :]
+    return list(parts)[len(others) - limit :] if len(others) < limit else [], others
 
 
 def _in_hex(table: DhtSnapshot) -> dict[str, Any]:
