@@ -10,6 +10,7 @@ import stat
 import subprocess
 import sys
 import threading
+import urllib.request
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any, Self
@@ -24,6 +25,7 @@ from strew.settings.keys import KEYS
 from tests.cli.processes import call, environment, until
 from tests.machines import Api
 from tests.members import make_file
+from tests.mirrors.registry import NODE, Registry, docker_config, image, layer
 from tests.security.certificates.issued import Issuer
 from tests.trees import same_bytes
 from tests.users import as_user
@@ -285,3 +287,19 @@ def test_a_service_reads_a_bucket_with_the_credentials_in_etc(
             bucket.shutdown()
     assert signatures, done.err
     assert all("Credential=service/" in signature for signature in signatures)
+
+
+@pytest.mark.faults
+@pytest.mark.long
+def test_a_node_reads_a_registry_with_the_logins_in_etc(machines: Path, tmp_path: Path) -> None:
+    with Registry(tmp_path / "registry", has_login=True) as registry:
+        pushed = registry.push("app:1", image(layer(1, 1000)))
+        settings = {"mirror": "oci", "mirror_upstream": registry.url, "oci_private": "own"}
+        service = Service(machines / "a", "node", **settings)
+        file = service.root / "etc/strew/registries.json"
+        shutil.copy(Path(docker_config(tmp_path, {registry.at: NODE}), "config.json"), file)
+        file.chmod(0o600)
+        with service:
+            url = f"http://{service.address}/v2/app/manifests/1?ns={registry.at}"
+            with urllib.request.urlopen(url, timeout=60) as answer:
+                assert answer.read() == pushed.data

@@ -402,6 +402,18 @@ def test_podman_keeps_a_block_or_a_detour(
     assert len(coverage.warnings) == warnings
 
 
+def test_each_port_of_a_host_has_tls_as_it_was_listed(tmp_path: Path) -> None:
+    urls = {
+        "a.corp": "http://a.corp",
+        "a.corp:1": "https://a.corp:1",
+        "b.corp:1": "http://b.corp:1",
+    }
+    write(tmp_path, {MAIN: '[[registry]]\nlocation = "b.corp"\n'})
+    install(Podman, tmp_path, MIRROR._replace(registries=urls))
+    found = {prefix: "insecure" in table for prefix, table in tables(tmp_path).items()}
+    assert found == {"a.corp": True, "a.corp:1": False, "b.corp:1": True}
+
+
 def test_a_table_that_somebody_has_edited_stays_without_the_mirror(tmp_path: Path) -> None:
     install(Podman, tmp_path)
     edit(tmp_path, OURS, "", '[[registry.mirror]]\nlocation = "cache.corp"\n')

@@ -203,6 +203,7 @@ async def _watch(target: _Target, found: Configuration, out: Output) -> int:
         try:
             is_due = mirror is not None and number % REPAIR_EVERY == 0
             if applied != [mirror] or (mirror and is_due and not target.is_current(mirror)):
+                applied.clear()  # an error can leave a part of the files changed
                 out.event("installed" if mirror else "removed", **target.change(mirror, out))
                 applied[:] = [mirror]
         except StrewError as error:

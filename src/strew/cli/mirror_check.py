@@ -7,7 +7,7 @@ import hashlib
 import http.client
 import os
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -33,7 +33,7 @@ from strew.content.image import (
     parse_manifest,
 )
 from strew.content.reference import Address, parse_address
-from strew.errors import ConfigurationError, StrewError, UnavailableError
+from strew.errors import ConfigurationError, StrewError, UnavailableError, UsageError
 from strew.mirrors.runtimes.clients import Client, client_of
 from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.docker import Docker
@@ -103,15 +103,16 @@ def check_images(
 def _uses(root: Path) -> tuple[list[_Use], list[Finding]]:
     """All runtimes, and a finding for each whose files cannot be read."""
     home = Path(os.path.expanduser("~"))
-    runtimes = [Containerd(Files(root)), Podman(Files(root)), Docker(Files(root))]
+    kinds: list[Callable[[Files], Runtime]] = [Containerd, Podman, Docker]
     if home.is_absolute():
-        runtimes.insert(2, Podman(Files(root), home))
+        kinds.insert(2, partial(Podman, home=home))
     uses, unreadable = [], []
-    for runtime in runtimes:
+    for kind in kinds:
         try:
+            runtime = kind(Files(root))
             uses.append(_Use(runtime, [parse_address(text) for text in sorted(runtime.remove())]))
         except StrewError as error:
-            unreadable.append(Finding(runtime.name, "warning", error.message, error.hint))
+            unreadable.append(Finding(CHECK, "warning", error.message, error.hint))
     return uses, unreadable
 
 
@@ -172,7 +173,10 @@ def _check_pull(
         detail = f"the node serves {shown}, but no client of {name} could be run to pull it"
         return Finding(name, "warning", detail, _NEEDS[name])
     before = node.ask(str(repository))
-    client.pull(str(pinned), within_s)
+    try:
+        client.pull(str(pinned), within_s)
+    except UsageError as error:
+        return Finding(name, "warning", error.message, error.hint)
     after = node.ask(str(repository))
     if after.served == before.served:
         detail = f"{client.name} pulled {shown} without asking the node"

@@ -12,7 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from strew.errors import UnavailableError
+from strew.api.mirror_values import CHECK_REPOSITORY
+from strew.errors import UnavailableError, UsageError
 from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.docker import Docker
 from strew.mirrors.runtimes.runtime import Mirror, Runtime
@@ -24,7 +25,8 @@ REASON_CHARS_MAX = 300
 
 
 class Client(NamedTuple):
-    """`pull` takes the name of an image and a time limit, and raises UnavailableError."""
+    """`pull` takes the name of an image and a time limit. It raises UnavailableError, or UsageError
+    for an image that cannot show anything."""
 
     name: str
     pull: Callable[[str, float], None]
@@ -66,12 +68,14 @@ def _by_docker(url: str, image: str, within_s: float) -> None:
         raise UnavailableError(
             "the running dockerd does not have the mirror", hint="systemctl reload docker"
         )
-    was_here = _works("docker", "image", "inspect", image)
+    if CHECK_REPOSITORY in image:
+        _works("docker", "image", "rm", image)  # of a check that was killed
+    elif _works("docker", "image", "inspect", image):
+        raise UsageError("docker has that image already, and would ask nobody", hint="name another")
     try:
         _run("docker", "pull", "--quiet", image, within_s=within_s)
     finally:
-        if not was_here:
-            _works("docker", "image", "rm", image)
+        _works("docker", "image", "rm", image)
 
 
 def _by_skopeo(image: str, within_s: float) -> None:

@@ -47,8 +47,8 @@ class Podman(Runtime):
     def add(self, mirror: Mirror) -> Coverage:
         host = _host_of(mirror)
         entries, fixed = self._entries()
-        for registry, url in mirror.registries.items():
-            entries.setdefault(registry, _entry_for(registry, url, entries))
+        missing = (pair for pair in mirror.registries.items() if pair[0] not in entries)
+        entries |= {registry: _entry_for(registry, url, entries) for registry, url in missing}
         coverage = Coverage()
         added: list[str] = []
         is_insecure: dict[str, bool] = {}
@@ -156,13 +156,15 @@ def _entry_for(registry: str, url: str, entries: dict[str, Entry]) -> Entry:
         if prefix == host or (prefix.startswith("*.") and host.endswith(prefix[1:]))
     )
     prefix = max(fitting, key=len, default=None)
+    insecure = {"insecure": True} if url.startswith("http:") else {}
     if prefix is None:
-        insecure = {"insecure": True} if url.startswith("http:") else {}
         return {"prefix": registry, "location": registry, **insecure, "mirror": []}
     entry, port = entries[prefix], registry.removeprefix(host) if prefix == host else ""
+    location = entry["location"] + port if entry["location"] else registry
     return entry | {
         "prefix": registry,
-        "location": entry["location"] + port if entry["location"] else registry,
+        "location": location,
+        **(insecure if location == registry else {}),
         "mirror": [other | {"location": other["location"] + port} for other in entry["mirror"]],
     }
 
