@@ -122,6 +122,7 @@ def test_the_chart_passes_helms_own_check() -> None:
         {"node": {"settings": {"join": ["10.0.0.1"]}}},
         {"node": {"seLinuxOptions": {"kind": "spc_t"}}},
         {"networkPolicy": {"enabled": True}},
+        {"networkPolicy": {"enabled": True, "from": None}},
         {"mirror": {"hostsDir": "/etc/containerd"}},
         {"mirror": {"registries": ["registry.example/team"]}},
     ],

@@ -2,7 +2,6 @@
 have the usual paths, in a mount namespace of their own."""
 
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -21,17 +20,19 @@ from strew.settings.config import load
 from tests.cli.processes import PATIENCE_S, Done, run, until
 from tests.members import Members
 from tests.mirrors.registry import Front, Registry, image, layer
-from tests.programs import program
+from tests.programs import SEARCHED, program
 from tests.security.certificates.issued import Issuer
 
-FOLDERS = (
-    "etc/containerd",
-    "etc/containers",
-    "etc/docker",
-    "etc/strew",
-    "run",
-    "var/lib/containers",
-)
+OWN = ("containerd", "containers", "docker", "strew")
+
+MOUNTS = """
+mount --rbind -o ro /etc "$0/outer"
+mount --bind "$0/etc" /etc
+mount --bind "$0/run" /run
+test ! -d /var/lib/containers || mount --bind "$0/var" /var/lib/containers
+echo ready
+exec cat
+"""
 
 CONTAINERD = """version = 2
 root = "/run/data"
@@ -45,24 +46,24 @@ conf_dir = "/run/cni"
 
 
 class Host:
-    """A machine whose FOLDERS are empty ones below `root`."""
+    """A machine whose /run, and whose OWN folders in /etc, are empty ones below `root`."""
 
     def __init__(self, fleet: Members, stack: ExitStack, *namespaces: str) -> None:
         self.fleet, self._stack = fleet, stack
         self.root = fleet.folder / "root"
-        script = "ip link set lo up; " if "--net" in namespaces else ""
-        for name in FOLDERS:
+        for name in ("outer", "run", "var", *(f"etc/{name}" for name in OWN)):
             (self.root / name).mkdir(parents=True)
-            if Path("/", name).is_dir():
-                script += f'mount --bind "$0/{name}" /{name}; '
-        words = ["unshare", "--mount", *namespaces, "sh", "-ec", f"{script} echo ready; exec cat"]
+        for name in set(os.listdir("/etc")) - set(OWN):
+            (self.root / "etc" / name).symlink_to(self.root / "outer" / name)
+        script = "ip link set lo up" * ("--net" in namespaces) + MOUNTS
+        words = ["unshare", "--mount", *namespaces, "sh", "-ec", script]
         holder = subprocess.Popen(
             [*words, self.root], stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )
         stack.enter_context(holder)
         assert holder.stdout is not None and holder.stdout.readline() == b"ready\n"
         self.wrapped = ("nsenter", f"--target={holder.pid}", "--mount", *namespaces)
-        self.env = fleet.env | {"PATH": f"{fleet.env['PATH']}:/usr/sbin:/sbin"}
+        self.env = fleet.env | {"PATH": SEARCHED}
         self.env = {key: text for key, text in self.env.items() if not key.startswith("DOCKER_")}
 
     def run(self, *words: str | Path, data: bytes = b"") -> bytes:
@@ -219,14 +220,12 @@ def test_doctor_pulls_by_podman_where_skopeo_is_missing(tmp_path: Path, front: F
         (host.root / "etc/containers/containers.conf").write_text('[engine]\nlock_type = "file"\n')
         host.run("mount", "--bind", "/etc/passwd", program("skopeo"))
         assert host.doctor()["podman"].startswith("ok: podman pulled a test image through")
-        assert not list(host.root.glob("var/lib/containers/storage/*-images/*/"))
+        assert not list(host.root.glob("var/storage/*-images/*/"))
 
 
 @pytest.mark.long
 def test_docker_pulls_through_the_node_after_a_reload(tmp_path: Path) -> None:
-    dockerd = shutil.which("dockerd")
-    if dockerd is None:
-        pytest.skip("dockerd is not installed")
+    dockerd = program("dockerd")
     settings = '{"bridge": "none", "iptables": false, "data-root": "/run/d",\n'
     settings += '"storage-driver": "vfs"}\n'
     with machine(tmp_path, "--net") as host:
