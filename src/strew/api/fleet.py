@@ -42,6 +42,9 @@ from strew.telemetry.steps import Steps
 PIECE_WITHIN_S = 30.0
 """A node that does not take a piece of a manifest in this time is cut off: it holds memory."""
 
+REASON_ROUNDS = 3
+"""How often a report is made again for the reasons of members that have failed meanwhile."""
+
 
 class Fleet(Protocol):
     """One process's view of the fleet. Methods about one artifact or name raise NotFoundError if it
@@ -54,8 +57,9 @@ class Fleet(Protocol):
         """All living nodes, with what is installed on each. Those that do not announce it are
         asked."""
 
-    async def ask_reasons(self, artifact: ArtifactId, clients: Clients) -> None:
-        """Ask some members that have failed with a container image why, for the next report."""
+    async def ask_reasons(self, artifact: ArtifactId, clients: Clients) -> bool:
+        """Ask some members that have failed with a container image why, for the next report.
+        Returns whether there were any that had not been asked."""
 
     def away(self) -> list[NodeReport]:
         """The machines that follow names and are away."""
@@ -209,9 +213,11 @@ class FleetHandlers:
 
     async def _swarm(self, request: web.Request) -> web.StreamResponse:
         artifact = parse_artifact_id(request.match_info["id"])
-        if self._clients is not None:
-            await self._fleet.ask_reasons(artifact, self._clients)
         report = await self._swarm_report(artifact)
+        for _ in range(REASON_ROUNDS):
+            if self._clients is None or not await self._fleet.ask_reasons(artifact, self._clients):
+                break
+            report = await self._swarm_report(artifact)
         return await send_json(request, await self._turns.take(encoding_with(report, "nodes")))
 
     async def _report(self, request: web.Request) -> web.Response:

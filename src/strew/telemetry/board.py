@@ -36,7 +36,7 @@ from strew.telemetry.protocol import LinkTelemetry, SwarmTelemetry
 from strew.telemetry.rows import CountedState, MachineAnnounce, Row, rounded
 from strew.telemetry.series import ZONES_MAX, Series
 from strew.telemetry.steps import ROWS, Steps
-from strew.telemetry.stragglers import FINE, Diagnosis, Observation, Probe, diagnose
+from strew.telemetry.stragglers import FAILED, FINE, Diagnosis, Observation, Probe, diagnose
 from strew.telemetry.view import (
     FLOWS_MAX,
     BoardView,
@@ -337,7 +337,9 @@ class Board:
     def has_new_reason(self) -> bool:
         """Whether a machine reported a reason that `diagnose` has not processed yet."""
         return any(
-            row.reason and not row.verdict.why and row.state in ("seeding", "paused", "failed")
+            row.reason
+            and row.verdict.why in ("", FAILED)
+            and row.state in ("seeding", "paused", "failed")
             for row in self.rows
         )
 

@@ -70,6 +70,9 @@ STILL_S: Final = 20.0
 MIB: Final = 1 << 20
 
 VERIFYING: Final = "verifying the data on its disk"
+FAILED: Final = "its download failed"
+"""Stands for the reason of a failure until that is known."""
+
 INSTALLING: Final = "installing the files"
 """What a machine does that needs no other one, instead of a cause."""
 
@@ -138,7 +141,7 @@ def diagnose(machine: Observation, medians: FleetMedians) -> Diagnosis:
         again = "it tries again every few seconds"
         return Diagnosis("paused", why, f"{remedy or _for_disk(why)}; {again}")
     if machine.state == "failed":
-        why, remedy = parted(machine.reason or "its download failed")
+        why, remedy = parted(machine.reason or FAILED)
         return Diagnosis(
             "failed", why, remedy or "see its log; it tries again when the name is pushed"
         )

@@ -398,10 +398,10 @@ class FleetView:
             else:
                 yield None
 
-    async def ask_reasons(self, artifact: ArtifactId, clients: Clients) -> None:
+    async def ask_reasons(self, artifact: ArtifactId, clients: Clients) -> bool:
         facts, gossip = self.facts(artifact), self.gossip
         if facts is None or not facts.is_image or gossip is None:
-            return
+            return False
         failed = [
             (held, member)
             for held in gossip.holdings(facts.reported_as)
@@ -415,6 +415,7 @@ class FleetView:
             self._reasons[held] = str(report.get("reason", ""))[:REASON_CHARS_MAX]
 
         await asyncio.gather(*starmap(ask, failed[:AT_ONCE]))
+        return bool(failed)
 
     def replaced(self, artifact: ArtifactId, references: Iterable[str]) -> Callable[[PeerId], bool]:
         """A function that returns whether a node announced that it does not have an artifact that
