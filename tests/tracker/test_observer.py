@@ -115,6 +115,7 @@ async def test_times_and_curves_count_from_the_beginning_of_the_upload(
     on: Served, clock: Clock
 ) -> None:
     """Also when the push activates what it has published."""
+    clock.stop()
     made, begun_s = manifest("app.bin"), clock()
     await on.client.put_manifest(made.id, made.raw)
     await on.client.announce(announce(1, whole(made)))
