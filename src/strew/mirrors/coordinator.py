@@ -21,6 +21,7 @@ from strew.api.client import NodeClient
 from strew.api.gate import source_of
 from strew.api.mirror_values import (
     ANSWER_CHARS_MAX,
+    LOST_MAX,
     ContentState,
     ReadingReport,
     ReadingRequest,
@@ -36,6 +37,7 @@ from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.mirrors.leases import POLL_S, Leases
 from strew.protocol.addresses import is_dialable
+from strew.protocol.messages import PeerId
 from strew.security.certificates.identity import require_certified
 
 MEMBERS_ASKED_MAX = 4
@@ -45,7 +47,10 @@ UNABLE_S = 60.0
 """For so long a process is not asked that is no tracker, or of an earlier release."""
 
 SILENT_S = 20.0
-"""The same for one that has not answered in time."""
+"""The same for one that has not answered in time. Nor is it asked for contents."""
+
+BACK_WITHIN_S = 1.0
+"""After that it has this time to show that it answers again, before a request waits there."""
 
 ANSWER_WITHIN_S = 3.0
 """Besides the time that a request may wait for news."""
@@ -81,6 +86,8 @@ class Coordinator:
         self._table = ""
         self._unable: BoundedMap[tuple[Address, bool], float] = BoundedMap(UNABLE_MAX)
         """Until when a process is not asked as a tracker (True), or as a member."""
+        self._silent: BoundedMap[Address, None] = BoundedMap(UNABLE_MAX)
+        self._silent_holders: BoundedMap[PeerId, float] = BoundedMap(LOST_MAX)
         self._older: list[Member] = []
         self._sorted_s = -math.inf
 
@@ -98,6 +105,15 @@ class Coordinator:
         if trackers.addresses or not self._process.settings.mirror:
             return trackers.streams_opened
         return list(map(_age, self._older_members()[:1]))
+
+    def on_silent(self, holder: PeerId) -> None:
+        """A node that has a content has not answered."""
+        self._silent_holders[holder] = self._process.now() + SILENT_S
+
+    def silent_holders(self) -> list[PeerId]:
+        """Those that are not to be waited for again: an image has many contents."""
+        now = self._process.now()
+        return [holder for holder, until_s in self._silent_holders.items() if until_s > now]
 
     async def ask(self, request: ReadingRequest) -> Answer:
         """The answer of the first that gives one; this process itself does."""
@@ -172,11 +188,16 @@ class Coordinator:
         if self._is_unable(address, as_tracker=request.of_tracker):
             return None
         try:
+            if address in self._silent:
+                async with asyncio.timeout(BACK_WITHIN_S):
+                    await client.reading(ReadingRequest(request.node, "have"))
+                self._silent.pop(address, None)
             async with asyncio.timeout(ANSWER_WITHIN_S + POLL_S * waits):
                 return await client.reading(request)
         except NotFoundError:
             self._unable[address, request.of_tracker] = self._process.now() + UNABLE_S
         except TimeoutError:
+            self._silent[address] = None
             for as_tracker in (True, False):
                 self._unable[address, as_tracker] = self._process.now() + SILENT_S
         except StrewError as error:

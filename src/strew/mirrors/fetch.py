@@ -60,7 +60,7 @@ class Fetch:
         self._held = held
         self._seen = 0
         """The revision of the last answer; 0 if the next request is not to wait for another."""
-        self._lost: dict[PeerId, None] = {}
+        self._lost: dict[PeerId, None] = dict.fromkeys(coordinator.silent_holders())
         """Holders that did not send the content."""
         self._named: tuple[Peer, ...] = ()
         """By the last answer."""
@@ -243,10 +243,13 @@ class Fetch:
     async def _first_manifest(self, artifact: ArtifactId, peers: list[Peer]) -> bytes | None:
         async def request(peer: Peer) -> bytes | None:
             client = self._process.clients.at(Address(peer.host, peer.port))
+            began_s = self._process.now()
             try:
                 return await client.held_manifest(artifact, MANIFEST_SILENCE_S)
             except StrewError as error:
                 _log.debug("a peer did not return a manifest", peer=peer.id, reason=error.message)
+                if peer.complete and self._process.now() - began_s >= MANIFEST_SILENCE_S:
+                    self._coordinator.on_silent(peer.id)
                 return None
 
         waiting, running = peers[::-1], set[asyncio.Task[bytes | None]]()

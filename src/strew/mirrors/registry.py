@@ -11,6 +11,7 @@ import asyncio
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from urllib.parse import urlencode
 
 import aiohttp
@@ -39,7 +40,7 @@ from strew.mirrors.sending import INERT, Sender, cut, response_to
 from strew.mirrors.sources.description import VERSION_CHARS
 from strew.mirrors.sources.logins import login_in
 from strew.mirrors.sources.registries import ANY_MANIFEST, CONTENT_DIGEST, Session, same_origin
-from strew.mirrors.sources.retries import HIDDEN, SourceRefused
+from strew.mirrors.sources.retries import HIDDEN, ONCE, Patience, SourceRefused, retried
 from strew.mirrors.sources.upstream import read_body, url_from
 from strew.mirrors.sources.web import next_query_in, refusal_in
 
@@ -48,6 +49,9 @@ MANIFEST_WITHIN_S, BLOB_WITHIN_S = 10.0, 20.0
 wait longer for one that does not work."""
 
 TAGS_BYTES_MAX = 16 << 20
+
+_DURING_PULL = Patience(2, 60.0)
+"""For a blob that is passed through: podman itself would wait so long for a rate limit."""
 
 _ROUTE = re.compile(r"(?P<name>.+)/(?P<kind>manifests|blobs|tags|referrers)/(?P<reference>[^/]+)")
 _MEDIA_TYPE = re.compile(r"[ -~]{1,255}")
@@ -188,21 +192,22 @@ class Registry:
         return response
 
     async def _blob(self, pull: _Pull) -> web.StreamResponse:
+        end_s, patience = asyncio.get_running_loop().time() + BLOB_WITHIN_S, ONCE
         try:
-            return await self._blob_of_fleet(pull)
+            async with asyncio.timeout_at(end_s):
+                found = await self._images.find(pull.image, "blobs", pull.rights)
+            patience = ONCE if found.session.is_away else _DURING_PULL
+            return await self._blob_of_fleet(pull, found, end_s)
         except (StrewError, TimeoutError) as error:
-            status = error.status if isinstance(error, SourceRefused) else None
-            if status == 404 or "ns" in pull.request.query:
+            if "ns" in pull.request.query:
                 raise
-            if status != 401:
+            if not isinstance(error, SourceRefused) or error.status not in (401, 404):
                 reason = str(error) or "the fleet has not answered in time"
                 _log.warning("a layer cannot come from the fleet", reason=reason)
-        return await self._pass_through(pull, "blobs")
+        return await retried(partial(self._pass_through, pull, "blobs"), patience)
 
-    async def _blob_of_fleet(self, pull: _Pull) -> web.StreamResponse:
-        request, end_s = pull.request, asyncio.get_running_loop().time() + BLOB_WITHIN_S
-        async with asyncio.timeout_at(end_s):
-            found = await self._images.find(pull.image, "blobs", pull.rights)
+    async def _blob_of_fleet(self, pull: _Pull, found: Found, end_s: float) -> web.StreamResponse:
+        request = pull.request
         size_bytes, location = found.descriptor.size, found.location()
         if request.method == hdrs.METH_HEAD and size_bytes is not None:
             return response_to(request, _record(pull, found, size_bytes))[0]
