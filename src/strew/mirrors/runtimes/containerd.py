@@ -1,6 +1,6 @@
 """containerd: a `hosts.toml` for each registry, and `config_path`, without which it reads none.
 
-The rules are those of docs/hosts.md and docs/cri/config.md in containerd's repository."""
+The rules are those of hosts.md and cri/config.md in containerd's documentation."""
 
 from __future__ import annotations
 
