@@ -14,13 +14,14 @@ from strew_experiments.demo.source import SourceFile, held_source
 from strew_experiments.lab.config import LabConfig, goodput
 from strew_experiments.lab.contender import Contender, FinishedTransfer
 from strew_experiments.lab.disks import disks
+from strew_experiments.lab.image import layers_in
 from strew_experiments.lab.leftovers import WHAT, sweep
 from strew_experiments.lab.network import Bench, open_bench
 from strew_experiments.lab.programs.race import missing_program
 from strew_experiments.lab.result import LabResult, Spent, lab_result
 from strew_experiments.lab.strew_contender import Strew
 from strew_experiments.lab.strips import LinkSamples, sampled
-from strew_experiments.lab.ways import PUBLISHED
+from strew_experiments.lab.ways import IMAGE, PUBLISHED
 
 TOOLS = ("ip", "bridge", "tc", "mount", "umount", "sh")
 
@@ -120,6 +121,8 @@ async def measured(
 
 
 def _parts(copy: Path) -> list[Path]:
+    if copy.name == IMAGE:
+        return layers_in(copy)
     return sorted(copy.iterdir()) if copy.is_dir() else [copy]
 
 

@@ -1,4 +1,5 @@
-"""The source outside a lab's fleet: a web server, an S3 bucket and a Hugging Face hub on one port.
+"""The source outside a lab's fleet: a web server, an S3 bucket, a Hugging Face hub and a container
+registry on one port.
 
 It counts what it sends. It runs in the lab's own process, on a socket of the outside machine, so
 its traffic crosses that machine's link and its CPU time is not counted.
@@ -24,8 +25,9 @@ from strew.agent.stoppable import Step, stoppable
 from strew.transfer.linux import TCP_NOTSENT_LOWAT
 from strew_experiments.demo.source import STEP_BYTES
 from strew_experiments.lab import namespaces
+from strew_experiments.lab.image import Documents, digest_of, layer_ranges
 from strew_experiments.lab.network import Host
-from strew_experiments.lab.ways import MODEL, OWNER, SHARDS
+from strew_experiments.lab.ways import IMAGE, MODEL, OWNER, SHARDS
 
 PORT = 8080
 
@@ -50,15 +52,18 @@ class SourceServer:
 
     def __init__(self, host: Host, name: str, content: mmap.mmap) -> None:
         self.address = host.address
-        self.url = f"http://{host.address}:{PORT}"
+        self.registry = f"{host.address}:{PORT}"
+        self.url = f"http://{self.registry}"
         self.sent_bytes: Counter[str] = Counter()
         """Payload of files, by the client's address."""
         self.api_requests = 0
-        """Requests for revisions and lists of files."""
+        """Requests for revisions, lists of files, and an image's manifests and configuration."""
         self.half_sent = asyncio.Event()
         self._name = name
         self._content = content
         self._parts: dict[str, _Part] = {}
+        self._layers: dict[str, _Part] = {}
+        self._documents = Documents(())
 
     @property
     def variables(self) -> dict[str, str]:
@@ -70,16 +75,28 @@ class SourceServer:
         }
 
     def hash_parts(self, step: Step) -> None:
-        """Compute the digests of the file and of the model's shards."""
+        """Compute the digests of the file, of the model's shards and of the image's layers."""
         size_bytes = len(self._content)
         ends = pairwise(size_bytes * number // SHARDS for number in range(SHARDS + 1))
         ranges = {f"part-{number}.bin": pair for number, pair in enumerate(ends, 1)}
         for name, (start, end) in {self._name: (0, size_bytes), **ranges}.items():
-            hasher = hashlib.sha256()
-            for offset in range(start, end, STEP_BYTES):
-                step()
-                hasher.update(self._content[offset : min(offset + STEP_BYTES, end)])
-            self._parts[name] = _Part(start, end - start, hasher.hexdigest())
+            self._parts[name] = self._hashed(start, end, step)
+        layers = [self._hashed(start, end, step) for start, end in layer_ranges(size_bytes)]
+        self._layers = {f"sha256:{layer.sha256}": layer for layer in layers}
+        self._documents = Documents([(layer.sha256, layer.size_bytes) for layer in layers])
+
+    def _hashed(self, start: int, end: int, step: Step) -> _Part:
+        hasher = hashlib.sha256()
+        for offset in range(start, end, STEP_BYTES):
+            step()
+            hasher.update(self._content[offset : min(offset + STEP_BYTES, end)])
+        return _Part(start, end - start, hasher.hexdigest())
+
+    def count_anew(self) -> None:
+        """Forget what was sent so far."""
+        self.sent_bytes.clear()
+        self.api_requests = 0
+        self.half_sent.clear()
 
     def application(self) -> web.Application:
         app = web.Application()
@@ -90,6 +107,8 @@ class SourceServer:
         app.router.add_get(f"{api}/revision/{{revision}}", self._revision)
         app.router.add_get(f"{api}/tree/{{revision}}", self._tree)
         app.router.add_post(f"{api}/paths-info/{{revision}}", self._paths)
+        app.router.add_get("/v2/", _registry_root)
+        app.router.add_get(f"/v2/{OWNER}/{IMAGE}/{{kind:manifests|blobs}}/{{name}}", self._image)
         return app
 
     def _entries(self) -> list[dict[str, Any]]:
@@ -125,8 +144,19 @@ class SourceServer:
             paths = (await request.post()).getall("paths", [])
         return self._api_response([entry for entry in self._entries() if entry["path"] in paths])
 
+    async def _image(self, request: web.Request) -> web.StreamResponse:
+        name = request.match_info["name"]
+        if name not in self._documents.found:
+            return await self._answer(request, self._layers.get(name))
+        self.api_requests += 1
+        media_type, body = self._documents.found[name]
+        headers = {"Docker-Content-Digest": digest_of(body)}
+        return web.Response(body=body, content_type=media_type, headers=headers)
+
     async def _file(self, request: web.Request) -> web.StreamResponse:
-        part = self._parts.get(request.match_info["name"])
+        return await self._answer(request, self._parts.get(request.match_info["name"]))
+
+    async def _answer(self, request: web.Request, part: _Part | None) -> web.StreamResponse:
         if part is None:
             raise web.HTTPNotFound
         response = web.StreamResponse(
@@ -157,6 +187,10 @@ class SourceServer:
             self.sent_bytes[client] += len(piece)
             if 2 * self.sent_bytes.total() >= len(self._content):
                 self.half_sent.set()
+
+
+async def _registry_root(request: web.Request) -> web.Response:
+    return web.json_response({})
 
 
 @asynccontextmanager

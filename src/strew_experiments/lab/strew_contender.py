@@ -17,6 +17,7 @@ import aiohttp
 
 from strew.api.client import NodeClient
 from strew.content.digest import ArtifactId
+from strew.content.image import as_path
 from strew.content.reference import Address
 from strew.errors import PartialError, StrewError
 from strew.fleet import SECRET_BYTES, FleetKey
@@ -38,7 +39,7 @@ from strew_experiments.lab.contender import FinishedTransfer, FirstByte
 from strew_experiments.lab.network import Bench, Host
 from strew_experiments.lab.programs.race import succeeded
 from strew_experiments.lab.source_server import SourceServer, serving
-from strew_experiments.lab.ways import PUBLISHED
+from strew_experiments.lab.ways import IMAGE, PUBLISHED
 
 FOLLOWED = "lab:*"
 
@@ -118,6 +119,10 @@ class _Fleet:
         bench, way = self._bench, self._way
         tracker = await self._tracker_started()
         await self._start_early_hosts()
+        if way.before and self._source is not None:
+            early = [host for host in bench.machines if not host.late_s]
+            await concurrently(self._run(host, way.before) for host in early)
+            self._source.count_anew()
         bench.count_traffic()  # payload moves before this process learns of the publication
         if way != PUBLISHED:
             bench.mark()
@@ -157,7 +162,7 @@ class _Fleet:
     async def _pushed(self, transfer: FinishedTransfer) -> Child:
         """Start the push. If the clock starts with the publication, wait for that."""
         host = self._publisher
-        push = await self._process(host, "push", self._command(host)[1:])
+        push = await self._process(host, "push", self._command(host, self._way.command)[1:])
         if self._way == PUBLISHED:
             artifact = await _artifact(push)
             self._bench.mark()
@@ -172,17 +177,21 @@ class _Fleet:
         assert host is not None
         return host
 
-    def _command(self, host: Host) -> list[str]:
-        """The way's command for a host."""
+    def _command(self, host: Host, template: tuple[str, ...]) -> list[str]:
+        """A command of the way for a host."""
+        registry = "" if self._source is None else self._source.registry
+        if self._way.mirror:
+            registry = f"{self._address(host)}/{as_path(registry)}"
         fields = {
             "file": self._file,
             "at": self._origin,
             "source": "" if self._source is None else self._source.url,
             "mirror": f"http://{self._address(host)}",
+            "registry": registry,
             "into": _into(host),
             "data": host.folder / "command",
         }
-        return [word.format_map(fields) for word in self._way.command]
+        return [word.format_map(fields) for word in template]
 
     async def _recording(self, origin: NodeClient, artifact: ArtifactId) -> Recording | None:
         """The tracker's recording of the transfer, once it is complete; None after a timeout."""
@@ -223,12 +232,10 @@ class _Fleet:
 
     async def _downloaded(self, host: Host, transfer: FinishedTransfer) -> float:
         """Run the way's command on a machine; returns when it was done."""
-        program, *words = self._command(host)
-        name = f"{program} on host {host.number}"
-        if program == "strew":
-            return (await (await self._process(host, name, words)).event("result")).at_s
-        process = await self._bench.spawn(host, [program, *words], stderr=asyncio.subprocess.PIPE)
-        ending = asyncio.ensure_future(succeeded(process, name))
+        command = self._way.command
+        if command[0] == "strew" or self._way.output == IMAGE:
+            return await self._run(host, command)
+        ending = asyncio.ensure_future(self._run(host, command))
         try:
             while not ending.done() and not _has_bytes(_into(host)):
                 await asyncio.wait([ending], timeout=FIRST_BYTE_LOOK_S)
@@ -239,6 +246,19 @@ class _Fleet:
             return await ending
         finally:
             ending.cancel()
+
+    async def _run(self, host: Host, template: tuple[str, ...]) -> float:
+        """Run a command of the way on a machine; returns when it was done."""
+        program, *words = self._command(host, template)
+        name = f"{program} on host {host.number}"
+        if program == "strew":
+            return (await (await self._process(host, name, words)).event("result")).at_s
+        _into(host).mkdir(exist_ok=True)
+        # as root, skopeo would have the machines share one cache in /var/lib/containers
+        own = ["env", "_CONTAINERS_ROOTLESS_UID=1", f"XDG_DATA_HOME={host.folder}", "NO_PROXY=*"]
+        command = [*own, program, *words]
+        process = await self._bench.spawn(host, command, stderr=asyncio.subprocess.PIPE)
+        return await succeeded(process, name)
 
     async def _kill_reader(self, transfer: FinishedTransfer) -> None:
         """With `config.kills_reader`, kill the node that has read most, at half of the file."""
@@ -304,7 +324,8 @@ class _Fleet:
         if self._source is None:
             return []
         mirror = self._build.mirror_flag
-        words = [f"{mirror}-upstream", self._source.address, "--hf-upstream", self._source.url]
+        upstream = self._source.url if self._way.mirror == "oci" else self._source.address
+        words = [f"{mirror}-upstream", upstream, "--hf-upstream", self._source.url]
         if self._way.mirror and host.number:
             words += [mirror, self._way.mirror, f"{mirror}-allow", host.address]
         return words

@@ -2,12 +2,13 @@
 
 A command is a template with these fields:
 
-    {file}    path of the file
-    {at}      HOST:PORT of the origin
-    {source}  URL of the source outside the fleet (source_server.py)
-    {mirror}  URL of the node on the command's machine
-    {into}    folder in which a machine's copy must appear
-    {data}    data folder for the command
+    {file}      path of the file
+    {at}        HOST:PORT of the origin
+    {source}    URL of the source outside the fleet (source_server.py)
+    {mirror}    URL of the node on the command's machine
+    {registry}  how the names of the source's images begin: through the way's mirror, if it has one
+    {into}      folder in which a machine's copy must appear
+    {data}      data folder for the command
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from strew_experiments.demo.source import NAME
+from strew_experiments.lab.image import ARCHITECTURE, EARLIER_TAG, TAG
 
 REFERENCE = "lab:input"
 
@@ -26,6 +28,9 @@ MODEL = "model"
 """The source's model: a folder with the file in SHARDS parts."""
 
 SHARDS = 4
+
+IMAGE = "image"
+"""The source's container image (image.py)."""
 
 CURL = ("curl", "--disable", "--silent", "--show-error", "--fail", "--noproxy", "*")
 
@@ -45,11 +50,13 @@ class Way:
     runs_on: Literal["origin", "node", "outside", "all"]
     command: tuple[str, ...]
     output: str = NAME
-    """The copy in {into}: a file, or a folder with its parts."""
+    """The copy in {into}: a file, a folder with its parts, or IMAGE."""
     has_source: bool = False
     """Whether the file comes from the source, which has a machine and a link of its own."""
     mirror: str = ""
     """The mirror that each node offers."""
+    before: tuple[str, ...] = ()
+    """A command that runs on all machines before the clock starts."""
 
     @property
     def is_push(self) -> bool:
@@ -63,13 +70,21 @@ class Way:
     @property
     def copies(self) -> int:
         """Copies on each machine: a download can leave another one in the node's store."""
-        return 1 if self.is_push else 2
+        return 1 if self.is_push else 2 + bool(self.before)
 
 
 def _push(what: str) -> tuple[str, ...]:
     return ("strew", "push", what, REFERENCE, "--at", "{at}")
 
 
+def _pull(tag: str, destination: str) -> tuple[str, ...]:
+    """skopeo gets 6 layers at once for an `oci:` folder, and one at a time for `dir:`."""
+    words = ("skopeo", "--insecure-policy", "--override-arch", ARCHITECTURE, "copy", "--quiet")
+    flags = ("--src-tls-verify=false", "--src-no-creds", "--dest-oci-accept-uncompressed-layers")
+    return (*words, *flags, f"docker://{{registry}}/{OWNER}/{IMAGE}:{tag}", destination)
+
+
+_PULL = _pull(TAG, f"oci:{{into}}/{IMAGE}")
 _URL = f"{{source}}/{OWNER}/{NAME}"
 _MODEL = f"hf://{OWNER}/{MODEL}"
 _SHARDS = f"{{mirror}}/hf/{OWNER}/{MODEL}/resolve/main/part-[1-{SHARDS}].bin"
@@ -123,6 +138,42 @@ WAYS = {
             MODEL,
             has_source=True,
             mirror="hf",
+        ),
+        Way(
+            "mirror-oci",
+            "skopeo for an image on all machines, each through its node's mirror",
+            "all",
+            _PULL,
+            IMAGE,
+            has_source=True,
+            mirror="oci",
+        ),
+        Way(
+            "serial-oci",
+            "skopeo for an image, layer by layer, on all machines, each through its node's mirror",
+            "all",
+            _pull(TAG, f"dir:{{into}}/{IMAGE}"),
+            IMAGE,
+            has_source=True,
+            mirror="oci",
+        ),
+        Way(
+            "update-oci",
+            "skopeo for an image on all machines, whose nodes have all of it but the last layer",
+            "all",
+            _PULL,
+            IMAGE,
+            has_source=True,
+            mirror="oci",
+            before=_pull(EARLIER_TAG, "oci:{data}"),
+        ),
+        Way(
+            "direct-oci",
+            "skopeo for an image on all machines, without a mirror",
+            "all",
+            _PULL,
+            IMAGE,
+            has_source=True,
         ),
     )
 }

@@ -11,17 +11,19 @@ import pytest
 from strew.settings.quantity import MIB
 from strew_experiments.lab.builds import find_build
 from strew_experiments.lab.config import Kill, LabConfig, Late
+from strew_experiments.lab.image import layer_ranges
 from strew_experiments.lab.result import LabResult
 from strew_experiments.lab.run import lab_source, measured
 from strew_experiments.lab.strew_contender import Strew
-from strew_experiments.lab.ways import PUBLISHED, WAYS, Way
+from strew_experiments.lab.ways import IMAGE, PUBLISHED, WAYS, Way
 from tests.experiments.lab.root import left_of, needs_root, processes_below
+from tests.programs import program
 
 pytestmark = needs_root
 
 needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="needs curl")
 
-QUICK = ("push-outside", "mirror-hf")
+QUICK = ("push-outside", "mirror-hf", "update-oci")
 
 
 @pytest.fixture(autouse=True)
@@ -73,7 +75,7 @@ async def test_one_killed_one_late_and_one_like_most(temporary: Path) -> None:
     [
         pytest.param(way, id=name, marks=() if name in QUICK else pytest.mark.long)
         for name, way in WAYS.items()
-        if way != PUBLISHED
+        if way != PUBLISHED and way.output != IMAGE
     ],
 )
 async def test_each_way_delivers_the_file(temporary: Path, way: Way) -> None:
@@ -92,6 +94,23 @@ async def test_each_way_delivers_the_file(temporary: Path, way: Way) -> None:
         assert result.seconds_first_byte > 0
     else:
         assert result.seconds_first_byte is None
+
+
+@pytest.mark.parametrize(
+    "way",
+    [
+        pytest.param(way, id=name, marks=() if name in QUICK else pytest.mark.long)
+        for name, way in WAYS.items()
+        if way.output == IMAGE
+    ],
+)
+async def test_the_registry_sends_what_is_new(temporary: Path, way: Way) -> None:
+    program("skopeo")
+    config = LabConfig(nodes=2, size_bytes=4 * MIB, way=way)
+    result = await run(config, temporary)
+    start, end = layer_ranges(config.size_bytes)[-1]
+    new_bytes = end - start if way.before else config.size_bytes
+    assert result.source_sent_ratio == (1 if way.mirror else 2) * new_bytes / config.size_bytes
 
 
 @needs_curl
