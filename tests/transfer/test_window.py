@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import select
 import socket
+from collections.abc import Callable
 
 import pytest
 from hypothesis import given
@@ -14,10 +15,12 @@ from strew.transfer.limits import MEASURE_S, Buckets
 from strew.transfer.receiving import BufferPool
 from strew.transfer.window import (
     FAST_BYTES_PER_S,
+    FIT_EVERY_BYTES,
     SLACK_S,
     SO_BUF_LOCK,
     WIDE_BYTES,
     WINDOW_BYTES_MIN,
+    SourceWindows,
     Window,
     minimum_bytes,
     window_bytes,
@@ -73,6 +76,30 @@ async def test_the_kernel_offers_no_more_until_the_machine_moves_much() -> None:
         now_s += 4 * MEASURE_S
         window.fit()
         assert two.getsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP) > WIDE_BYTES
+
+
+async def test_connections_to_sources_share_one_window() -> None:
+    now_s = 100.0
+    windows = SourceWindows(lambda: now_s)
+    one, two = socket_pair(segment_bytes=8000)
+
+    def clamp_after(count: Callable[[int], None], length_bytes: int = FIT_EVERY_BYTES) -> int:
+        count(length_bytes)
+        return two.getsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP)
+
+    with one, two:
+        with windows.reading(two) as count:
+            alone = clamp_after(count)
+            with windows.reading(None), windows.reading(None):
+                assert clamp_after(count) < alone / 2 < WIDE_BYTES / 2
+            assert clamp_after(count) > alone / 2
+            count(FAST_BYTES_PER_S)
+        now_s += 2 * MEASURE_S
+        with windows.reading(two) as count:  # the next request, when the source is fast
+            assert clamp_after(count, 0) > WIDE_BYTES
+            two.close()
+            count(FIT_EVERY_BYTES)
+    assert windows.in_use == 0
 
 
 async def test_what_is_offered_holds_while_much_comes() -> None:

@@ -38,6 +38,7 @@ from strew.protocol.messages import (
     MessageReceived,
     PeerFault,
     Recheck,
+    Role,
     Send,
     SendChunk,
     Wire,
@@ -218,7 +219,9 @@ class Agent:
     def chunk_begins(self, link: PeerLink, header: ChunkHeader) -> bool:
         manifest = self._swarms.manifests.get(header.swarm)
         transfer = self._transfers.get(manifest.id) if manifest is not None else None
-        link.is_upload = transfer is not None and transfer.is_upload
+        link.is_filling = transfer is not None and (
+            transfer.is_upload or (transfer.is_provisional and header.role == Role.OWNED)
+        )
         return self._arrivals.begins(link, header)
 
     def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None:

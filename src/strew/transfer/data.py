@@ -30,8 +30,8 @@ class DataOwner(Protocol):
     """Gets the events of a data connection. `chunk_begins`, `on_slice` and `chunk_broken` are
     called on its own event loop, the others on the main loop."""
 
-    is_upload: bool
-    """Whether the last chunk came from a publisher."""
+    is_filling: bool
+    """Whether the last chunk came from a publisher, or from the reader of a source."""
 
     def chunk_begins(self, header: ChunkHeader) -> bool: ...
 
@@ -214,7 +214,7 @@ class DataConnection:
 
     def chunk_begins(self, header: ChunkHeader) -> bool:
         if self._window is not None:
-            self._window.fit(is_upload=self._owner.is_upload)
+            self._window.fit(is_filling=self._owner.is_filling)
         return self._owner.chunk_begins(header)
 
     def on_slice(self, header: ChunkHeader, buffer: SliceBuffer) -> None:

@@ -137,7 +137,7 @@ class PeerLink:
         self.since_s = asyncio.get_running_loop().time()
         self.owner = owner
         self.closed = False
-        self.is_upload = False
+        self.is_filling = False
         self._encoder = encoder
         self._on_close = on_close
         self._control: ControlConnection | None = None

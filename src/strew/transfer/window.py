@@ -15,6 +15,8 @@ import fcntl
 import socket
 import struct
 import termios
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Protocol
 
 from strew.transfer.limits import Buckets
@@ -26,9 +28,12 @@ higher: the windows of two dozen senders overflow a link."""
 SLACK_S = 0.002
 """Data in flight allowed in addition to two round trips, in seconds at the node's rate."""
 
-UPLOAD_SLACK_S = 0.008
-"""The same for the one sender of an upload. Its acknowledgements wait behind the chunks that this
-node sends out meanwhile, and no other sender fills a gap."""
+FILLING_SLACK_S = 0.008
+"""The same on connections to and from a filling origin. Both of its links are full, so
+acknowledgements wait behind payload, and no other sender fills a gap."""
+
+FIT_EVERY_BYTES = 128 << 10
+"""How often the window of a connection to a source is set again."""
 
 WIDE_BYTES = 128 << 10
 """Windows of this size and above are left to the kernel."""
@@ -101,7 +106,8 @@ class Window:
         self._senders = senders
         segment_bytes = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
         self._minimum = minimum_bytes(max(1, segment_bytes))
-        self._is_buffer_locked = False
+        self._is_buffer_locked: bool | None = None
+        """None at first: a connection to a source may have had another Window."""
 
     @property
     def unread_bytes(self) -> int:
@@ -117,18 +123,18 @@ class Window:
             self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, low_watermark)
             self._low_watermark = low_watermark
 
-    def fit(self, *, is_upload: bool = False) -> None:
+    def fit(self, *, is_filling: bool = False) -> None:
         """Set the window to this connection's share, and find how much may wait in the kernel.
 
         Half of a receive buffer is for payload. What waits must leave room there for the window.
         With more than that half the kernel would enlarge the buffer, and forget the clamp.
         """
-        clamp = self._clamp(is_upload)
+        clamp = self._clamp(is_filling)
         if not self._buckets.down.limited:
             room_bytes = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 2
             self._low_watermark_max = min(room_bytes // 2, room_bytes - (clamp or 0))
 
-    def _clamp(self, is_upload: bool) -> int | None:
+    def _clamp(self, is_filling: bool) -> int | None:
         """Set the window; None if it is left to the kernel.
 
         It is a multiple of the window scale. Otherwise the kernel rounds up, and the rest beyond
@@ -141,7 +147,7 @@ class Window:
             return None
         scales, min_rtt_us = _TCP_INFO.unpack(info)
         rate = self._buckets.pace_bytes_per_s
-        slack_s = UPLOAD_SLACK_S if is_upload else SLACK_S
+        slack_s = FILLING_SLACK_S if is_filling else SLACK_S
         wanted = window_bytes(rate, 1e-6 * min_rtt_us, self._senders.in_use, self._minimum, slack_s)
         scale = scales >> 4
         clamp = _UNLIMITED_BYTES if wanted is None else wanted >> scale << scale
@@ -162,3 +168,38 @@ class Window:
         self._is_buffer_locked = lock
         if lock and self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) < 2 * WIDE_BYTES:
             self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, WIDE_BYTES)
+
+
+class SourceWindows:
+    """Divides one window among the connections on which a node reads from sources outside the
+    fleet. Else these fill the queue of its downlink. The acknowledgements of its peers wait there,
+    and with their small windows the node passes on less than half of what it reads."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._buckets = Buckets.limited(None, None, clock)
+        self.in_use = 0
+        """Connections that are being read."""
+
+    @contextmanager
+    def reading(self, sock: socket.socket | None) -> Iterator[Callable[[int], None]]:
+        """While an answer is read from a socket, which may be closed at any time; None if all of it
+        has arrived. The function takes the length of each piece."""
+        window: Window | None = None
+        unfitted_bytes = FIT_EVERY_BYTES
+
+        def count(length_bytes: int) -> None:
+            nonlocal window, unfitted_bytes
+            self._buckets.down.take(length_bytes)
+            unfitted_bytes += length_bytes
+            if sock is not None and unfitted_bytes >= FIT_EVERY_BYTES:
+                unfitted_bytes = 0
+                with suppress(OSError):
+                    window = window or Window(sock, self._buckets, self)
+                    window.fit(is_filling=True)
+
+        self.in_use += 1
+        try:
+            count(0)
+            yield count
+        finally:
+            self.in_use -= 1

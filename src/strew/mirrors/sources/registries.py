@@ -39,6 +39,7 @@ from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.retries import SourceRefused
 from strew.mirrors.sources.upstream import Allowed, Follows, Upstream, always, read_body, url_from
 from strew.mirrors.sources.web import Location, refusal_in
+from strew.transfer.window import SourceWindows
 
 Kind = Literal["manifests", "blobs"]
 
@@ -235,6 +236,10 @@ class Session:
     @property
     def on_bytes(self) -> Callable[[int], None]:
         return self.registries.upstream.on_bytes
+
+    @property
+    def windows(self) -> SourceWindows:
+        return self.registries.upstream.windows
 
     def url(self, below: str) -> URL:
         """Of /v2/NAME/BELOW, whose parts were checked."""

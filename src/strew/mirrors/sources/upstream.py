@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import ipaddress
 import socket
+import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from urllib.parse import quote, urlsplit, urlunsplit
@@ -21,6 +22,7 @@ from yarl import URL
 
 from strew import __version__
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError, UsageError
+from strew.transfer.window import SourceWindows
 
 REDIRECTS_MAX = 10
 
@@ -144,6 +146,7 @@ class Upstream:
     def __init__(self, allowed: Allowed, on_bytes: Callable[[int], None] = lambda _: None) -> None:
         self.allowed = allowed
         self.on_bytes = on_bytes
+        self.windows = SourceWindows(time.monotonic)
         self._session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(resolver=_CheckedResolver(self.allowed), limit=0),
             cookie_jar=aiohttp.DummyCookieJar(),

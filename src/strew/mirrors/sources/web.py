@@ -20,6 +20,7 @@ from strew.mirrors.sources.held import FindHeld, HeldFirst
 from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, Patience, SourceRefused
 from strew.mirrors.sources.source import Answer, Endpoint, Source
 from strew.mirrors.sources.upstream import unreadable
+from strew.transfer.window import SourceWindows
 
 DESCRIBING = (
     hdrs.CONTENT_TYPE,
@@ -52,6 +53,9 @@ class Opener(Protocol):
 
     @property
     def on_bytes(self) -> Callable[[int], None]: ...
+
+    @property
+    def windows(self) -> SourceWindows: ...
 
     def open(
         self, url: URL, headers: Mapping[str, str], *, method: str = ...
@@ -171,11 +175,17 @@ class _Web:
         is_chunked = "chunked" in response.headers.get(hdrs.TRANSFER_ENCODING, "").lower()
         has_framing = is_chunked or response.content_length is not None
         description = _described(response, size_bytes)
-        return Answer(description, span, self._body(response), stack.pop_all().aclose, has_framing)
+        transport = response.connection.transport if response.connection is not None else None
+        sock = transport.get_extra_info("socket") if transport is not None else None
+        body = self._body(response, stack.enter_context(self._upstream.windows.reading(sock)))
+        return Answer(description, span, body, stack.pop_all().aclose, has_framing)
 
-    async def _body(self, response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
+    async def _body(
+        self, response: aiohttp.ClientResponse, count: Callable[[int], None]
+    ) -> AsyncIterator[bytes]:
         try:
             while piece := await response.content.readany():
+                count(len(piece))
                 yield piece
         except (aiohttp.ClientError, OSError) as error:
             raise unreadable(self.name, error) from None
