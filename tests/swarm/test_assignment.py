@@ -339,6 +339,14 @@ def test_few_chunks_are_sent_at_once_until_each_entry_had_one() -> None:
     assert board.slots.pushing == 8, "from then on all of them"
 
 
+def test_pushes_of_other_swarms_do_not_delay_the_first_chunks() -> None:
+    board = Board(60, origin=True)
+    board.slots.pushing = 2 * FIRST_OWNERS_MAX
+    board.names(*"abcdefgh")
+    lines = [line for name in "abcdefgh" for line in board.joins(name)]
+    assert len({owner for owner, _ in assigned(lines)}) == FIRST_OWNERS_MAX
+
+
 def test_a_skipped_stripe_catches_up_on_few_chunks() -> None:
     board, lines = planned("abc", slots=1)
     board.neighbour("c").pause_pushes(board.now)

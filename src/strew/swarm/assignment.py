@@ -226,7 +226,7 @@ class Assignment:
         if self._none_free or now < self._begins_s:
             return False
         first_round = self._turns < self._routes.current.stripes
-        if first_round and self._state.slots.pushing >= self._first_owners:
+        if first_round and self._state.push_count >= self._first_owners:
             return False
         # while chunks come one by one most queues are empty: each goes to its own stripe if it can
         for any_stripe in (True,) if self._state.have.complete else (False, True):

@@ -19,7 +19,7 @@ from strew.protocol.messages import Action, CancelSend, PeerId, Role, Send, Send
 from strew.swarm.frontier import Frontier
 from strew.swarm.incoming import Incoming
 from strew.swarm.neighbour import Neighbour, by_joining
-from strew.swarm.slots import Slot, UploadSlots
+from strew.swarm.slots import OWN_PUSH_SLOTS, Slot, UploadSlots
 from strew.swarm.states import ChunkState
 from strew.swarm.timing import MEMORY, SEND, SLOW_SHARES, UNTIMED_S, Pace, UplinkRate
 
@@ -59,6 +59,8 @@ class SwarmState:
         self.lengths = lengths
         self.average_bytes = sum(lengths) / max(1, len(lengths))
         self.slots = slots
+        self.push_count = 0
+        """The push slots that this swarm occupies."""
         self.rng = rng
         self.origin = origin
         self.invites = False
@@ -285,10 +287,17 @@ class SwarmState:
 
     # --- sending ---------------------------------------------------------------------------------
 
+    @property
+    def may_push(self) -> bool:
+        """Whether this swarm may push to one more neighbour."""
+        slots = self.slots
+        return slots.free_to_push > 0 or self.push_count < min(OWN_PUSH_SLOTS, slots.pushing)
+
     def send_chunk(self, receiver: Neighbour, index: int, now: float, role: int) -> None:
         if receiver.slot is Slot.NONE:
             receiver.slot = Slot.SERVING if role == Role.SERVED else Slot.PUSHING
             self.slots.take(receiver.slot)
+            self.push_count += receiver.slot is Slot.PUSHING
         self.uplink.at_once = max(self.uplink.at_once, self.slots.pushing)
         receiver.sending[index] = now
         self._receivers[receiver.id] = receiver
@@ -326,6 +335,7 @@ class SwarmState:
 
     def _release_slot(self, receiver: Neighbour) -> None:
         self.slots.give_back(receiver.slot)
+        self.push_count -= receiver.slot is Slot.PUSHING
         receiver.slot = Slot.NONE
         self.unoffered[receiver.id] = receiver
 
@@ -358,6 +368,7 @@ class SwarmState:
                         neighbour.pause_pushes(now)
                     neighbour.socket_full = full and not slow
                     if self.slots.detach(neighbour.slot):
+                        self.push_count -= neighbour.slot is Slot.PUSHING
                         neighbour.slot = Slot.DETACHED
             elif slow and neighbour.no_push_until_s <= now:
                 neighbour.pause_pushes(now)
