@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from strew.agent import retention
+from strew.agent.feeding import long_chunk_bytes
 from strew.agent.process import Process, open_process
 from strew.agent.transfer import GivenPath, Transfer
 from strew.api.values import NoticeRequest
@@ -114,6 +115,14 @@ async def test_programs_get_bytes_in_order_while_they_are_read(
         again = late.cached.fetch(final.artifact, [peer(two, complete=True)])
         assert await Program(late, again).ended == DATA
         assert await Program(one, final.artifact, 5, 10).ended == DATA[5:10]
+
+
+@pytest.mark.parametrize(
+    ("machines", "size_mib", "chunk_kib"),
+    [(9, 0, 0), (9, 32, 128), (9, 5000, 256), (24, 32, 64), (25, 5000, 0), (1, 5000, 0)],
+)
+def test_only_small_fleets_get_long_chunks(machines: int, size_mib: int, chunk_kib: int) -> None:
+    assert long_chunk_bytes(machines, size_mib << 20) == chunk_kib << 10
 
 
 async def test_another_reader_goes_on_where_the_first_one_died(tmp_path: Path) -> None:

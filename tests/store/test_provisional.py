@@ -176,6 +176,21 @@ class TestIntake:
         assert store.begin(pushed, None, provisional=early.id).complete
         assert portrait(store.finish(pushed.id)) == portrait(tree)
 
+    def test_longer_chunks_lead_to_the_same_artifact(
+        self, store: DiskStore, reader: DiskStore, origin: DiskStore, tmp_path: Path
+    ) -> None:
+        pushed = origin.ingest(write_bytes(tmp_path / "file", CONTENT))
+        sealer = Sealer()
+        early = Manifest.provisional(
+            pushed.entries[0], (), sealer.key, lambda size_bytes: 4 * CHUNK
+        )
+        assert early.length(0) == 4 * CHUNK and early.has_files_of(pushed)
+        assert read_all(reader, early, sealer, CONTENT).id == pushed.id
+        store.begin(early, None)
+        fill(store, sealer, early)
+        assert store.begin(pushed, None, provisional=early.id).complete
+        assert store.finish(pushed.id).read_bytes() == CONTENT
+
     def test_the_reader_hashes_nothing_again(
         self, store: DiskStore, monkeypatch: pytest.MonkeyPatch
     ) -> None:

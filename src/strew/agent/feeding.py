@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 
 from strew.agent.driver import Driver
 from strew.agent.fetches import Fetches
@@ -21,16 +22,30 @@ from strew.protocol.messages import BecameOrigin, ChunksFound, swarm_key_of
 from strew.store.intake import Intake
 from strew.store.seals import Sealer
 from strew.store.store import ChunkStore
+from strew.swarm.layout import STAR_MAX
 
 PEER_WITHIN_S = 2.0
 """A reader that takes over waits this long for each chunk that a peer has. Lower: the source sends
 more twice; higher: a slow peer delays all others."""
+
+LONG_CHUNK_BYTES_MAX, CHUNKS_PER_MACHINE = 256 << 10, 16
+"""In a small fleet, provisional chunks are up to this long while there are so many for each
+machine. Fewer chunks: less processor time, but the last machine is further behind the reader."""
 
 Read = Callable[[int], AsyncGenerator[bytes, None]]
 """Gives the content from an offset to its end: the data of all files, in the order of the
 manifest's entries."""
 
 OnData = Callable[[bytes], object]
+
+
+def long_chunk_bytes(machines: int, size_bytes: int) -> int:
+    """The longest provisional chunks that suit a fleet. 0 for one that needs trees, where a chunk
+    waits at each level, and for a node that knows no other."""
+    if not 1 < machines <= STAR_MAX:
+        return 0
+    wanted_bytes = min(size_bytes // (CHUNKS_PER_MACHINE * machines), LONG_CHUNK_BYTES_MAX)
+    return 1 << wanted_bytes.bit_length() >> 1
 
 
 class Feeds:
@@ -57,8 +72,11 @@ class Feeds:
         Content that is not `cached` is to be published, and is kept like an upload. Chunks whose
         bytes `earlier` has are not sent: machines reuse them after converting. UsageError,
         DiskError."""
-        sealer = Sealer()
-        manifest = await asyncio.to_thread(Manifest.provisional, root, entries, sealer.key)
+        sealer, node = Sealer(), self._driver.node
+        machines = 1 + node.gossip.living if node is not None and node.gossip is not None else 1
+        manifest = await asyncio.to_thread(
+            Manifest.provisional, root, entries, sealer.key, partial(long_chunk_bytes, machines)
+        )
         transfer = Transfer(manifest.id, manifest=manifest, is_cached=cached, is_read=True)
         async with self._feeding(
             self._fetches.start(transfer, manifest.raw), sealer, earlier

@@ -87,10 +87,12 @@ class ChunkerParams(msgspec.Struct, frozen=True, gc=False):
         return ""
 
 
-def params_for(size_bytes: int) -> ChunkerParams:
-    """Choose parameters for an artifact of `size_bytes`, by `AVERAGE_BYTES_BY_SIZE`."""
+def params_for(size_bytes: int, at_least_bytes: int = 0) -> ChunkerParams:
+    """Choose parameters for an artifact of `size_bytes`, by `AVERAGE_BYTES_BY_SIZE`. The average is
+    `at_least_bytes`, a power of two, if that is more."""
     assert size_bytes >= 0, size_bytes
     average_bytes = max(average for least, average in AVERAGE_BYTES_BY_SIZE if least <= size_bytes)
+    average_bytes = max(average_bytes, at_least_bytes)
     return ChunkerParams(
         average_bytes=average_bytes,
         min_bytes=average_bytes // MIN_UNDER_AVERAGE,

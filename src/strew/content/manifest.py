@@ -23,7 +23,7 @@ chunk (lengths and offsets) and, in format 1, 8 bytes a file and the entries.
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate
 from typing import Annotated, Literal
 
@@ -257,19 +257,26 @@ class Manifest:
         return cls.parse(raw, is_checked=True)
 
     @classmethod
-    def provisional(cls, root: Entry, entries: Iterable[Entry], reader_key: bytes) -> "Manifest":
+    def provisional(
+        cls,
+        root: Entry,
+        entries: Iterable[Entry],
+        reader_key: bytes,
+        chunk_bytes_for: Callable[[int], int] = lambda size_bytes: 0,
+    ) -> "Manifest":
         """Make a provisional manifest; UsageError names the rule that the input breaks.
 
         `root`: the file or folder, with its name as path. `entries`: what is in the folder, in any
         order; missing folders are added. Format and order are those of a push of these files, and
-        the content must be read in the order of the result's `entries`."""
+        the content must be read in the order of the result's `entries`. Its chunks are longer than
+        those of the push if `chunk_bytes_for` its size is: a power of two."""
         assert len(reader_key) == READER_KEY_BYTES, len(reader_key)
         is_tree = root.kind == "dir"
         found = _with_folders(entries) if is_tree else [root]
         size_bytes = sum(entry.data_bytes for entry in found if entry.kind == "file")
         if not 0 <= size_bytes <= SIZE_BYTES_MAX or any(entry.size_bytes < 0 for entry in found):
             raise unpublishable(root.path, f"size must be 0 to {SIZE_BYTES_MAX} bytes")
-        params, none = params_for(size_bytes), memoryview(b"")
+        params, none = params_for(size_bytes, chunk_bytes_for(size_bytes)), memoryview(b"")
         body: _Body1 | _Body2
         if rule_against_format_1(root, found):
             found.sort(key=lambda entry: listing.order_of(entry.path))
@@ -283,9 +290,11 @@ class Manifest:
         return cls._parse_built(_MAGIC + bytes((version,)) + reader_key, body)
 
     def final(self, lengths: Sequence[int], digests: bytes | bytearray) -> "Manifest":
-        """The ordinary manifest of a provisional one's files with these chunks. UsageError."""
+        """The ordinary manifest of a provisional one's files with these chunks, which were cut
+        by `params_for` its size. UsageError."""
         body = msgspec.structs.replace(
             _body_of(self.raw),
+            params=params_for(self.size_bytes),
             lengths=memoryview(_to_little_endian(array("I", lengths)).tobytes()),
             digests=memoryview(digests),
         )
@@ -346,7 +355,9 @@ class Manifest:
         """Whether two manifests differ at most in their chunks."""
         none = memoryview(b"")
         one, two = (
-            msgspec.structs.replace(_body_of(manifest.raw), lengths=none, digests=none)
+            msgspec.structs.replace(
+                _body_of(manifest.raw), params=self.params, lengths=none, digests=none
+            )
             for manifest in (self, other)
         )
         return one == two

@@ -5,7 +5,7 @@ length, which are sealed and written, and into the content-defined chunks of the
 
 from array import array
 
-from strew.content.chunker import first_cut
+from strew.content.chunker import first_cut, params_for
 from strew.content.digest import digest_of
 from strew.content.manifest import Manifest
 from strew.errors import InputChangedError
@@ -25,8 +25,10 @@ class Intake:
         self._copy = copy
         self._manifest = manifest = copy.manifest
         self._sealer = sealer
-        self._first_cut = first_cut(manifest.params)
-        buffer_bytes = min(manifest.size_bytes, _BUFFERED_CHUNKS * manifest.params.max_bytes)
+        self._params = params_for(manifest.size_bytes)
+        self._first_cut = first_cut(self._params)
+        longest_bytes = max(self._params.max_bytes, manifest.params.average_bytes)
+        buffer_bytes = min(manifest.size_bytes, _BUFFERED_CHUNKS * longest_bytes)
         self._buffer = memoryview(bytearray(buffer_bytes))
         self._buffer_offset_bytes = 0
         """Where in the content the buffer starts."""
@@ -101,7 +103,7 @@ class Intake:
     def _cut_chunks(self) -> None:
         """Where a chunk ends is certain once the longest one would be here, or all content is."""
         manifest = self._manifest
-        least_bytes = 1 if self.offset_bytes == manifest.size_bytes else manifest.params.max_bytes
+        least_bytes = 1 if self.offset_bytes == manifest.size_bytes else self._params.max_bytes
         while self.offset_bytes - self._cut_bytes >= least_bytes:
             ahead = self._view(self._cut_bytes, self.offset_bytes)
             length_bytes = self._first_cut(ahead)
