@@ -201,6 +201,11 @@ def test_the_mirror_writes_to_one_folder_of_the_runtime(runtime: str, folder: st
     assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}
 
 
+def test_settings_may_be_left_empty() -> None:
+    empty = {"serve": {"settings": None}, "node": {"settings": None}, "mirror": {"enabled": True}}
+    assert 'mirror = ["oci"]' in rendered(empty)["ConfigMap", "strew"]["data"]["config.toml"]
+
+
 def test_logins_for_registries_and_the_mirror_are_there_only_on_request() -> None:
     for pod in pods(EVERYTHING):
         file = {"name": "REGISTRY_AUTH_FILE", "value": "/etc/strew/registries.json"}

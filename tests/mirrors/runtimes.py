@@ -255,10 +255,15 @@ registry.config_path = "{self.hosts}"
 """
 
     def __enter__(self) -> Self:
-        self._curl = program("curl")
+        program("curl")  # it skips the test before the daemon runs
         super().__enter__()
-        until(lambda: not self._call("ListImages", b""), "CRI to start")
+        self.connect(self.socket)
         return self
+
+    def connect(self, socket: Path) -> None:
+        """Use the daemon at this socket, which has booted. Its CRI starts a moment later."""
+        self.socket = socket
+        until(lambda: not self._call("ListImages", b""), "CRI to start")
 
     def pull(self, name: str, login: Login | None = None) -> set[str]:
         self.empty()
@@ -276,7 +281,7 @@ registry.config_path = "{self.hosts}"
         request = self.folder / "request"
         request.write_bytes(b"\0" + len(message).to_bytes(4) + message)
         headers = self._run(
-            *(self._curl, "--silent", "--show-error", "--http2-prior-knowledge"),
+            *(program("curl"), "--silent", "--show-error", "--http2-prior-knowledge"),
             *("--unix-socket", self.socket, "--header", "Content-Type: application/grpc"),
             *("--data-binary", f"@{request}", "--dump-header", "-", "--output", os.devnull),
             f"http://localhost/runtime.v1.ImageService/{method}",

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from strew.content.reference import Address
-from strew.errors import ConfigurationError, InputChangedError
+from strew.errors import ConfigurationError, DiskError, InputChangedError
 from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.docker import Docker
 from strew.mirrors.runtimes.files import Files
@@ -226,6 +226,13 @@ def test_new_files_can_be_read_by_all_whatever_the_umask(tmp_path: Path) -> None
     assert {stat.S_IMODE(path.stat().st_mode) for path in tmp_path.rglob("*")} == {0o644, 0o755}
 
 
+def test_an_error_says_that_other_files_are_changed(tmp_path: Path) -> None:
+    write(tmp_path, {f"{CERTS}/a.corp:5000": "a file instead of a folder"})
+    with pytest.raises(DiskError, match="other files are changed already"):
+        install(Containerd, tmp_path)
+    assert remove(Containerd, tmp_path) and os.listdir(tmp_path / CERTS) == ["a.corp:5000"]
+
+
 def test_an_edit_during_the_installation_is_not_overwritten(tmp_path: Path) -> None:
     docker = Docker(Files(tmp_path))
     docker.add(MIRROR)
@@ -345,7 +352,9 @@ def test_k3s_keeps_its_configuration_and_its_first_line(tmp_path: Path) -> None:
 
 
 def tables(root: Path, name: str = OURS) -> dict[str, Any]:
-    return {table.pop("prefix"): table for table in read(root, name)["registry"]}
+    """Without those for port 443."""
+    found = {table.pop("prefix"): table for table in read(root, name)["registry"]}
+    return {prefix: table for prefix, table in found.items() if not prefix.endswith(":443")}
 
 
 def mirror_of(path: str) -> dict[str, Any]:
@@ -402,6 +411,35 @@ def test_podman_keeps_a_block_or_a_detour(
     assert len(coverage.warnings) == warnings
 
 
+SIGNED, ANY = [{"type": "sigstoreSigned"}], [{"type": "insecureAcceptAnything"}]
+
+
+@pytest.mark.parametrize(
+    ("default", "scopes", "mirrored"),
+    [
+        (ANY, {"docker.io/team": SIGNED, "other.example": SIGNED}, ["a.corp:5000"]),
+        (ANY, {"*.corp": [{"type": "signedBy"}]}, ["docker.io"]),
+        (SIGNED, {"a.corp:5000": ANY}, ["a.corp:5000"]),
+        (SIGNED, {"": ANY}, list(REGISTRIES)),
+    ],
+)
+def test_a_registry_whose_images_need_signatures_is_left_out(
+    tmp_path: Path, default: object, scopes: object, mirrored: list[str]
+) -> None:
+    policy = {"default": default, "transports": {"docker": scopes}}
+    write(tmp_path, {"etc/containers/policy.json": json.dumps(policy)})
+    coverage = install(Podman, tmp_path)
+    assert coverage.registries == list(tables(tmp_path)) == mirrored
+    causes = ["policy.json requires signatures" in warning for warning in coverage.warnings]
+    assert causes == [True] * (len(REGISTRIES) - len(mirrored))
+
+
+def test_podman_reaches_a_node_on_ipv6_by_name(tmp_path: Path) -> None:
+    install(Podman, tmp_path, MIRROR._replace(address=Address("::1", 7301)))
+    assert tables(tmp_path)["docker.io"]["mirror"][0]["location"] == "localhost:7301/docker.io"
+    assert remove(Podman, tmp_path) == {"[::1]:7301"}
+
+
 def test_each_port_of_a_host_has_tls_as_it_was_listed(tmp_path: Path) -> None:
     urls = {
         "a.corp": "http://a.corp",
@@ -447,6 +485,11 @@ def test_later_edits_of_daemon_json_stay(tmp_path: Path, mirrors: list[str], ind
     expected = {"debug": True, "mtu": 1400} | ({"registry-mirrors": mirrors} if mirrors else {})
     assert (tmp_path / DAEMON).read_text() == json.dumps(expected, indent=indent)
     assert os.listdir((tmp_path / DAEMON).parent) == ["daemon.json"]
+
+
+def test_docker_names_the_registries_that_it_cannot_mirror(tmp_path: Path) -> None:
+    (warning,) = install(Docker, tmp_path).warnings
+    assert warning == "docker uses mirrors only for docker.io, not for a.corp:5000"
 
 
 def test_docker_is_refused_in_profile_strict(tmp_path: Path) -> None:

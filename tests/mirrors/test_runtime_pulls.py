@@ -20,6 +20,7 @@ from strew.settings.config import load
 from tests.cli.processes import PATIENCE_S, Done, run, until
 from tests.members import Members
 from tests.mirrors.registry import Front, Registry, image, layer
+from tests.mirrors.runtimes import Cri
 from tests.programs import SEARCHED, program
 from tests.security.certificates.issued import Issuer
 
@@ -66,10 +67,10 @@ class Host:
         self.env = fleet.env | {"PATH": SEARCHED}
         self.env = {key: text for key, text in self.env.items() if not key.startswith("DOCKER_")}
 
-    def run(self, *words: str | Path, data: bytes = b"") -> bytes:
+    def run(self, *words: str | Path) -> bytes:
         done = subprocess.run(
             [*self.wrapped, *words],
-            input=data,
+            stdin=subprocess.DEVNULL,
             env=self.env,
             capture_output=True,
             timeout=PATIENCE_S,
@@ -109,21 +110,12 @@ class Host:
         assert process.poll() is None, log.read_text()
         return process
 
-    def containerd(self) -> None:
-        self.daemon(program("containerd"), ready="Start streaming server")
-
-    def pull_as_kubelet(self, name: str) -> None:
-        """PullImage of the Container Runtime Interface: gRPC, with an ImageSpec that has a name."""
-        spec = bytes((0x0A, len(name))) + name.encode()
-        message = bytes((0x0A, len(spec))) + spec
-        answer = self.run(
-            *(program("curl"), "-sSi", "--http2-prior-knowledge", "--data-binary", "@-"),
-            *("--unix-socket", "/run/containerd/containerd.sock"),
-            *("-H", "Content-Type: application/grpc", "-H", "TE: trailers"),
-            "http://localhost/runtime.v1.ImageService/PullImage",
-            data=b"\0" + len(message).to_bytes(4) + message,
-        )
-        assert b"sha256:" in answer and b"grpc-status: 0" in answer, answer
+    def containerd(self) -> Cri:
+        """Start it with the machine's configuration. Returns a client like the kubelet."""
+        self.daemon(program("containerd"), ready="successfully booted")
+        kubelet = Cri(self.fleet.folder / "kubelet", self.wrapped)
+        kubelet.connect(Path("/run/containerd/containerd.sock"))
+        return kubelet
 
     def pull_by_skopeo(self, name: str) -> None:
         copy = f"dir:{self.root}/copy"
@@ -164,7 +156,7 @@ def strict_flags(folder: Path) -> tuple[str, ...]:
     )
 
 
-@pytest.mark.parametrize("profile", ["lab", "strict"])
+@pytest.mark.parametrize("profile", ["lab", pytest.param("strict", marks=pytest.mark.long)])
 def test_runtimes_pull_through_the_node_and_without_it(
     tmp_path: Path, front: Front, profile: str
 ) -> None:
@@ -177,8 +169,8 @@ def test_runtimes_pull_through_the_node_and_without_it(
             assert refused.code == 9 and "profile strict" in refused.final["message"]
         for runtime in ("containerd", "podman"):
             assert front.at in host.mirror("install", runtime, *flags[:-2])["registries"]
-        host.containerd()
-        host.pull_as_kubelet(f"{front.at}/app:1")
+        kubelet = host.containerd()
+        kubelet.pull(f"{front.at}/app:1")
         host.pull_by_skopeo(f"{front.at}/app:2")
         found = host.doctor(*flags)
         assert found["containerd"].startswith("ok: ctr pulled a test image through"), found
@@ -188,8 +180,32 @@ def test_runtimes_pull_through_the_node_and_without_it(
         assert len(front.sent) == 4 and all(request.is_from_strew for request in front.requests)
 
         node.kill()
-        host.pull_as_kubelet(f"{front.at}/app:3")
+        kubelet.pull(f"{front.at}/app:3")
         host.pull_by_skopeo(f"{front.at}/app:4")
+
+
+def test_podman_still_finds_a_registry_by_port_443(tmp_path: Path) -> None:
+    """Nothing listens there, in a network of its own: it is enough that podman tries."""
+    with machine(tmp_path, "--net") as host:
+        words = ("install", "podman", "--mirror-upstream", "localhost")
+        assert "localhost" in host.strew("mirror", *words).final["registries"]
+        with pytest.raises(AssertionError, match=r"registry localhost:443: .* connection refused"):
+            host.pull_by_skopeo("localhost:443/app:1")
+
+
+@pytest.mark.long
+def test_doctor_finds_the_second_folder_of_config_path(tmp_path: Path, front: Front) -> None:
+    with machine(tmp_path) as host:
+        table = '[plugins."io.containerd.grpc.v1.cri".registry]\n'
+        table += 'config_path = "/etc/containerd/certs.d:/etc/docker/certs.d"\n'
+        (host.root / "etc/containerd/config.toml").write_text(CONTAINERD + table)
+        (host.root / "etc/docker/certs.d" / front.at).mkdir(parents=True)
+        host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url)
+        host.mirror("install", "containerd")
+        kubelet = host.containerd()
+        kubelet.pull(f"{front.at}/app:1")
+        assert all(request.is_from_strew for request in front.requests)
+        assert host.doctor()["containerd"].startswith("ok: ctr pulled a test image through")
 
 
 def test_doctor_sees_a_pull_that_went_past_the_node(tmp_path: Path, front: Front) -> None:
@@ -207,7 +223,7 @@ def test_doctor_sees_a_pull_that_went_past_the_node(tmp_path: Path, front: Front
         found = host.doctor("--image", name)
         assert f"failed: skopeo pulled {name} without asking the node" in found["podman"]
         assert f"ok: ctr pulled {name} through" in found["containerd"]
-        assert "warning: it was started before config_path was set" in found["containerd"]
+        assert "warning: its settings changed since it started" in found["containerd"]
         (blobs,) = host.root.glob("run/data/*content*/blobs/sha256")
         until(lambda: not os.listdir(blobs), "containerd to delete the image")
 
@@ -273,10 +289,13 @@ def test_doctor_says_which_half_is_missing(
     install = ("mirror", "install", "podman", "--root", str(fleet.folder))
     fleet.call(*install, "--listen", node.at)
     node.kill()
-    assert "failed: it asks a mirror, but no node answers" in findings(fleet, monkeypatch)
+    fleet.member("without")
+    assert f"but no node answers at {node.at}" in findings(fleet, monkeypatch)
     other = fleet.member("other", *on)
     assert f"it asks {node.at}, but the node is at {other.at}" in findings(fleet, monkeypatch)
     fleet.call(*install)
+    fleet.member("later", *on)
+    assert "failed" not in findings(fleet, monkeypatch)
     (fleet.folder / "etc/containers/registries.conf").write_text(
         '[[registry]]\nlocation = "quay.io"\nblocked = true\n'
     )

@@ -52,12 +52,14 @@ node:
 mirror:
   # All machines pull images through their node, and from the registry if it is away or refuses.
   # The runtime has the mirror only while the node answers: switching this off, an upgrade and
-  # uninstalling restore its files. strew's own image always comes from its registry.
+  # uninstalling restore its files. CRI-O reads them only when it is reloaded.
+  # strew's own image always comes from its registry.
   enabled: false
   runtime: containerd # or cri-o
   # containerd must have it as config_path. k3s: /var/lib/rancher/k3s/agent/etc/containerd/certs.d
   hostsDir: /etc/containerd/certs.d
-  # Besides the public ones: HOST, HOST:PORT, or http://HOST:PORT without TLS.
+  # Besides the public ones: HOST, HOST:PORT, or http://HOST:PORT without TLS. For the time
+  # when a node is away, the runtime needs its own settings for a registry without TLS.
   registries: []
   # Private images. skip: they come from their registry. challenge: with each pod's pull secret
   # (containerd only). own: every pod gets what the Secret below can read, without a pull secret.

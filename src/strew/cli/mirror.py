@@ -31,7 +31,7 @@ WATCH_EVERY_S = 2.0
 """Higher: more pulls begin at a node that hangs."""
 
 REPAIR_EVERY = 30
-"""After so many looks at the node the files are compared too, as k3s rewrites them."""
+"""After so many checks of the node, the files are compared too, as k3s rewrites them."""
 
 app = command_app(
     "mirror",
@@ -131,7 +131,8 @@ class _Target:
         for path, exists in changes.items():
             out.line(f"{'wrote' if exists else 'deleted'} {path}")
         if mirror and coverage.registries:
-            out.line(f"{self.name} asks {mirror.url} first for {', '.join(coverage.registries)}")
+            names = ", ".join(coverage.registries)
+            out.line(f"{self.name} has {mirror.url} as its first mirror for {names}")
         elif not mirror and not changes:
             out.note(f"{self.name}: nothing to remove")
         for warning in coverage.warnings:
@@ -173,7 +174,10 @@ def _mirror_in(found: Configuration, warn: Callable[[str], None]) -> Mirror:
         raise ConfigurationError(node.problem.message, hint=node.problem.hint)
     if node.problem is not None:
         _require_admission(found, node.address)
-        warn(f"{node.problem}; until then, images come from their registries")
+        warn(
+            f"{node.problem}; until then, images come from their registries. Install again if the "
+            "node gets another --listen or --mirror-upstream"
+        )
     return node.for_runtimes()
 
 

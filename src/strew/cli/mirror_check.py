@@ -19,12 +19,7 @@ import msgspec
 from strew.api.mirror_values import CHECK_REPOSITORY
 from strew.cli.machine_check import Finding
 from strew.cli.mirror_node import Answer, LocalMirror, looked_at
-from strew.client.datafolders import (
-    IMAGES_FILE,
-    from_this_machine,
-    is_loopback,
-    listening_processes,
-)
+from strew.client.datafolders import IMAGES_FILE, from_this_machine, listening_processes
 from strew.content.image import (
     DOCKER_HUB,
     PUBLIC_REGISTRIES,
@@ -52,6 +47,8 @@ PULL_WITHIN_S, NAMED_PULL_WITHIN_S = 30.0, 600.0
 REGISTRIES_MAX = 16
 """So many are checked, at the same time."""
 
+_AGAIN = "run 'strew mirror install {}' again"
+
 
 class _Use(NamedTuple):
     """A runtime without strew's lines, and the addresses in these."""
@@ -75,29 +72,35 @@ def check_images(
     uses, unreadable = _uses(root)
     running = listening_processes()
     known = (*(address for _, address in running), from_this_machine(found.settings.listen))
-    named = [address for use in uses for address in use.installed]
-    named += (address for address in known if any(use.runtime.names(address) for use in uses))
+    users = [
+        (use.runtime, addresses[0])
+        for use in uses
+        if (addresses := use.installed or list(filter(use.runtime.names, known)))
+    ]
     is_wanted = "oci" in found.settings.mirror or image is not None
-    if not (is_wanted or named or any(os.path.exists(data / IMAGES_FILE) for data, _ in running)):
+    if not (is_wanted or users or any(os.path.exists(data / IMAGES_FILE) for data, _ in running)):
         return
     try:
-        nodes = looked_at(found, named, tries_default=is_wanted)
+        nodes = {node.address: node for node in looked_at(found, tries_default=is_wanted)}
+        for address in {address for _, address in users} - set(nodes):
+            nodes[address] = LocalMirror(found.settings, address)
+            nodes[address].look()
     except ConfigurationError:
         return  # reported with the certificate
-    has_user = False
-    for use in uses:
-        by_hand = (node for node in nodes if use.runtime.names(node.address))
-        node = nodes[0] if use.installed else next(by_hand, None)
-        if node is not None:
-            has_user = True
-            yield from _check_runtime(use, node, image)
-    is_on = bool(nodes and nodes[0].report)
-    if not has_user and (is_on or is_wanted):
+    in_order = (*(nodes[address] for _, address in users), *nodes.values())
+    serving = next((node for node in in_order if node.report), None)
+    if users or serving or is_wanted:
         yield from unreadable
-        remedy = "sudo strew mirror install containerd, podman or docker"
+    for runtime, address in users:
+        if nodes[address].report:
+            yield from _check_runtime(runtime, nodes[address], image)
+        else:
+            yield _without_node(runtime.name, nodes[address], serving)
+    if users and serving:
+        yield from _check_registries(serving)
+    elif not users and (serving or is_wanted):
+        remedy = "run 'sudo strew mirror install RUNTIME' for containerd, podman or docker"
         yield Finding(CHECK, "warning", "no container runtime here pulls through the node", remedy)
-    elif is_on:
-        yield from _check_registries(nodes[0])
 
 
 def _uses(root: Path) -> tuple[list[_Use], list[Finding]]:
@@ -116,29 +119,28 @@ def _uses(root: Path) -> tuple[list[_Use], list[Finding]]:
     return uses, unreadable
 
 
-def _check_runtime(use: _Use, node: LocalMirror, image: Image | None) -> Iterator[Finding]:
-    runtime, name = use.runtime, use.runtime.name
-    again = f"run 'strew mirror install {name}' again"
-    others = [address for address in use.installed if not _is_same(address, node.address)]
-    if others:
-        yield Finding(
-            name, "failed", f"it asks {others[0]}, but the node is at {node.address}", again
-        )
-        return
-    if node.report is None:
-        assert node.problem is not None
-        remedy = f"{node.problem.hint}; or 'strew mirror remove {name}'"
-        yield Finding(name, "failed", f"it asks a mirror, but {node.problem.message}", remedy)
-        return
+def _without_node(name: str, named: LocalMirror, serving: LocalMirror | None) -> Finding:
+    """For a runtime that names an address at which nothing serves images."""
+    assert named.problem is not None
+    if serving is not None:
+        detail = f"it asks {named.address}, but the node is at {serving.address}"
+        return Finding(name, "failed", detail, _AGAIN.format(name))
+    remedy = f"{named.problem.hint}; or 'strew mirror remove {name}'"
+    return Finding(name, "failed", f"it asks a mirror, but {named.problem.message}", remedy)
+
+
+def _check_runtime(runtime: Runtime, node: LocalMirror, image: Image | None) -> Iterator[Finding]:
+    assert node.report is not None
+    name = runtime.name
     mirror = node.for_runtimes()
     try:
         coverage = runtime.add(mirror)
         yield from (Finding(name, "warning", warning) for warning in coverage.warnings)
         if changes := runtime.files.changes():
             detail = f"{next(iter(changes))} does not fit the present settings of node and runtime"
-            yield Finding(name, "warning", detail, again)
+            yield Finding(name, "warning", detail, _AGAIN.format(name))
         if isinstance(runtime, Containerd) and runtime.is_outdated():
-            detail = "it was started before config_path was set: Kubernetes does not use the mirror"
+            detail = "its settings changed since it started: Kubernetes may not use the mirror yet"
             yield Finding(name, "warning", detail, "systemctl restart containerd")
         if image is not None and image.repository.registry not in coverage.registries:
             yield Finding(name, "warning", f"it has no mirror for {image.repository.registry}")
@@ -203,7 +205,7 @@ def _check_registries(node: LocalMirror) -> Iterator[Finding]:
         reasons = dict(zip(registries, pool.map(partial(_outage, node), registries), strict=True))
     for registry, reason in reasons.items():
         if reason:
-            remedy = "its images come past the fleet; the node uses no proxy"
+            remedy = "the node needs a route without a proxy; until then, runtimes pull directly"
             yield Finding(CHECK, "warning", f"the node cannot read {registry}: {reason}", remedy)
     if reached := [registry for registry, reason in reasons.items() if not reason]:
         yield Finding(CHECK, "ok", f"the node reaches {', '.join(reached)}")
@@ -238,8 +240,3 @@ def _reason_in(answer: Answer) -> str:
         first = msgspec.json.decode(answer.body, type=_Errors).errors[0]
         return first.message.removeprefix("strew: ")
     return f"status {answer.status}"
-
-
-def _is_same(one: Address, other: Address) -> bool:
-    is_local = is_loopback(one) and is_loopback(other) and "localhost" in (one.host, other.host)
-    return one == other or (is_local and one.port == other.port)

@@ -4,7 +4,6 @@ runtime does: without a key."""
 import http.client
 import os
 import ssl
-from collections.abc import Iterable
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
@@ -133,17 +132,15 @@ def node_configuration(root: Path, file: ConfigFlags, *groups: FlagGroup) -> Con
     return found
 
 
-def looked_at(
-    found: Configuration, others: Iterable[Address] = (), *, tries_default: bool = True
-) -> list[LocalMirror]:
+def looked_at(found: Configuration, *, tries_default: bool = True) -> list[LocalMirror]:
     """The addresses at which the node may be, the most probable first: the one in the settings,
-    else those of running processes, and `others`. It stops at one that serves images."""
+    else those of running processes. It stops at one that serves images."""
     listen = from_this_machine(found.settings.listen)
     is_set = found.origins["listen"].source is not Source.DEFAULT and listen.port != 0
     usual = [listen] if listen.port and (is_set or tries_default) else []
     running = [address for _, address in listening_processes()]
     mirrors: list[LocalMirror] = []
-    for address in dict.fromkeys(usual if is_set else (*running, *others, *usual)):
+    for address in dict.fromkeys(usual if is_set else (*running, *usual)):
         mirrors.append(mirror := LocalMirror(found.settings, address))
         mirror.look()
         if mirror.report is not None:

@@ -1,8 +1,8 @@
 {{- $name := include "strew.name" . }}
 {{- $serve := dict "allow-host" (list (include "strew.serveHost" .) (printf "%s-serve" $name)) }}
 {{- $node := dict "join" (list (printf "%s:%v" (include "strew.serveHost" .) .Values.serve.port)) "follow" .Values.node.follow }}
-{{- $ofServe := deepCopy .Values.serve.settings }}
-{{- $ofNode := deepCopy .Values.node.settings }}
+{{- $ofServe := deepCopy (.Values.serve.settings | default dict) }}
+{{- $ofNode := deepCopy (.Values.node.settings | default dict) }}
 {{- if (.Values.mirror).enabled }}
 {{- include "strew.extend" (list $ofNode "mirror" (list "oci")) }}
 {{- include "strew.extend" (list $ofNode "oci-skip" (list .Values.image.repository)) }}

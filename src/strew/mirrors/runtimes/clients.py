@@ -39,7 +39,7 @@ def client_of(runtime: Runtime, mirror: Mirror) -> Client | None:
         ctr = shutil.which("ctr") or shutil.which("ctr", path=f"/var/lib/rancher/{name}/bin")
         words = (ctr or "", "--address", str(socket), "--namespace", f"strew-doctor-{os.getpid()}")
         if ctr and os.access(socket, os.W_OK) and _works(*words, "version"):
-            return Client("ctr", partial(_by_ctr, words, runtime.hosts_dirs[0]))
+            return Client("ctr", partial(_by_ctr, words, runtime))
     elif isinstance(runtime, Docker):
         if _works("docker", "version"):
             return Client("docker", partial(_by_docker, mirror.url))
@@ -50,8 +50,9 @@ def client_of(runtime: Runtime, mirror: Mirror) -> Client | None:
     return None
 
 
-def _by_ctr(ctr: tuple[str, ...], hosts_dir: Path, image: str, within_s: float) -> None:
-    """The namespace is one of its own; nothing is unpacked."""
+def _by_ctr(ctr: tuple[str, ...], runtime: Containerd, image: str, within_s: float) -> None:
+    """The namespace is one of its own; nothing is unpacked. ctr takes only one folder of hosts."""
+    hosts_dir = runtime.folder_of(image.partition("/")[0]).parent
     try:
         _run(*ctr, "content", "fetch", "--hosts-dir", str(hosts_dir), image, within_s=within_s)
     finally:
@@ -71,7 +72,7 @@ def _by_docker(url: str, image: str, within_s: float) -> None:
     if CHECK_REPOSITORY in image:
         _works("docker", "image", "rm", image)  # of a check that was killed
     elif _works("docker", "image", "inspect", image):
-        raise UsageError("docker has that image already, and would ask nobody", hint="name another")
+        raise UsageError("docker has that image already, and would not pull", hint="name another")
     try:
         _run("docker", "pull", "--quiet", image, within_s=within_s)
     finally:
@@ -90,14 +91,10 @@ def _by_podman(image: str, within_s: float) -> None:
     with tempfile.TemporaryDirectory(prefix="strew-", ignore_cleanup_errors=True) as folder:
         policy = Path(folder, "policy.json")
         policy.write_text('{"default": [{"type": "insecureAcceptAnything"}]}')
-        podman: tuple[str, ...] = (
-            "podman",
-            "--root",
-            f"{folder}/root",
-            "--runroot",
-            f"{folder}/run",
+        podman = (
+            *("podman", "--root", f"{folder}/root", "--runroot", f"{folder}/run"),
+            *("--storage-driver", "vfs", "--events-backend", "none"),
         )
-        podman += ("--storage-driver", "vfs", "--events-backend", "none")
         try:
             words = ("pull", "--quiet", "--signature-policy", str(policy), image)
             _run(*podman, *words, within_s=within_s)

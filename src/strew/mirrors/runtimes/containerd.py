@@ -118,12 +118,15 @@ class Containerd(Runtime):
             if self._edited and left:
                 return [f"set config_path again if containerd is to read {self.hosts_dirs[0]}"]
             return []
+        steps = [f"if you pull with ctr, give it --hosts-dir {self.hosts_dirs[0]}"]
         if any(map(self.files.is_changed, self._edited)) or self.is_outdated():
-            return ["restart containerd (systemctl restart containerd); containers keep running"]
-        return []
+            steps[:0] = [
+                "restart containerd (systemctl restart containerd); containers keep running"
+            ]
+        return steps
 
     def is_outdated(self) -> bool:
-        """Whether containerd was started before strew set `config_path`."""
+        """Whether a file in which strew has set `config_path` is newer than the process."""
         try:
             started_s = self.files.real(self.installation.socket).stat().st_mtime
             return any(self.files.real(path).stat().st_mtime > started_s for path in self._edited)
@@ -132,7 +135,7 @@ class Containerd(Runtime):
 
     def _add_host(self, mirror: Mirror, registry: str, url: str) -> str:
         """Add the mirror to the file that containerd reads for a registry. Returns why not."""
-        folder = self._folder_of(registry)
+        folder = self.folder_of(registry)
         path, is_own = folder / _HOSTS, folder.name != "_default"
         values = marked.parsed(self.files, path)
         hosts, server = table_at(values, "host"), str(values.get("server", ""))
@@ -152,7 +155,7 @@ class Containerd(Runtime):
         marked.prepend(self.files, path, marked.lines("", top) + table)
         return ""
 
-    def _folder_of(self, registry: str) -> Path:
+    def folder_of(self, registry: str) -> Path:
         """containerd takes the first of these folders that exists, and ignores the others. So a new
         one is made only if there is none."""
         host, colon, port = registry.rpartition(":")

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from strew.content.image import DOCKER_HUB
+from strew.content.image import DOCKER_HUB, PUBLIC_REGISTRIES
 from strew.errors import ConfigurationError
 from strew.mirrors.runtimes.files import Files
 from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime
@@ -105,16 +105,23 @@ class Docker(Runtime):
             edits = [*edits, _Edit(mirror.url, text[start:end], new, folders)][-EDITS_MAX:]
             self.files.put(self._record, msgspec.json.encode(edits).decode() + "\n")
             self.files.put(self._path, text[:start] + new + text[end:])
-        return Coverage([DOCKER_HUB])
+        coverage = Coverage([DOCKER_HUB])
+        if listed := [name for name in mirror.registries if name not in PUBLIC_REGISTRIES]:
+            names = ", ".join(listed)
+            coverage.warnings.append(f"docker uses mirrors only for {DOCKER_HUB}, not for {names}")
+        return coverage
 
     def steps(self, *, is_removal: bool) -> list[str]:
         if not self.files.is_changed(self._path):
             return []
-        if is_removal and _KEY not in self._values():  # older releases reload only present keys
-            return ["reload docker; if 'docker info' still lists the mirror, restart it some time"]
+        step = "reload docker (systemctl reload docker); containers keep running"
         if "insecure-registries" in self._values():  # pull request 45552 of moby
-            return ["reload docker, or before 24.0.3 restart it: it would lose insecure-registries"]
-        return ["reload docker (systemctl reload docker); containers keep running"]
+            return [
+                f"{step}. Before 24.0.3, restart it instead: a reload loses insecure-registries"
+            ]
+        if is_removal and _KEY not in self._values():  # older releases reload only present keys
+            return [f"{step}. Older releases keep the mirror until their next restart"]
+        return [step]
 
     def paths(self) -> list[Path]:
         return [self._path]

@@ -176,9 +176,9 @@ class Files:
         for real in changes:
             if real in self._read and _content_of(real) != self._read[real]:
                 raise InputChangedError(f"{real} was changed meanwhile", hint="try again")
-        for real in changes:
+        for number, real in enumerate(changes):
             content = self._new[real]
-            with _errors("delete" if content is None else "write", real):
+            with _errors("delete" if content is None else "write", real, changed=number):
                 if content is None:
                     _delete(real, with_folder=self._created[real] > 0)
                 else:
@@ -217,13 +217,17 @@ def _try_lock(fd: int) -> bool:
 
 
 @contextlib.contextmanager
-def _errors(doing: str, real: Path) -> Iterator[None]:
+def _errors(doing: str, real: Path, changed: int = 0) -> Iterator[None]:
+    """`changed` counts the files that were written or deleted before this one."""
     try:
         yield
     except OSError as error:
         found = disk_error(error, doing, real)
         if isinstance(error, PermissionError) and os.geteuid() != 0:
             raise DiskError(found.message, hint="run this as root: sudo strew ...") from None
+        if changed:
+            hint = "other files are changed already: correct this and repeat, or remove the mirror"
+            raise DiskError(found.message, hint=hint) from None
         raise found from None
 
 

@@ -5,7 +5,9 @@ shorter one. So it repeats what these say."""
 
 from __future__ import annotations
 
+import json
 import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -16,10 +18,15 @@ from strew.mirrors.runtimes.files import Files
 from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime
 
 _SYSTEM = Path("/etc/containers")
+_CRIO = Path("/etc/crio")
 _MAIN = "registries.conf"
 _DROP_INS = "registries.conf.d"
 _LINKS = ("strew-ca.crt", "strew-client.cert", "strew-client.key")
 """To the `Certificates`, which the node renews. The endings are those of containers-certs.d(5)."""
+
+_NO_NAME = "podman has no name for it at a mirror"
+_NO_SIGNATURES = "requires signatures, which podman does not find for images of a mirror"
+_SIGNED = re.compile(r'"type": "(signedBy|sigstoreSigned)"')
 
 Entry = dict[str, Any]
 """A `[[registry]]` table."""
@@ -42,13 +49,13 @@ class Podman(Runtime):
         for name in _LINKS:
             for path in self.files.matching(self._folder / "certs.d/*" / name):
                 self.files.unlink(path)
-        return found
+        return {re.sub("^localhost:", "[::1]:", address) for address in found}  # see `_host_of`
 
     def add(self, mirror: Mirror) -> Coverage:
         host = _host_of(mirror)
-        entries, fixed = self._entries()
-        missing = (pair for pair in mirror.registries.items() if pair[0] not in entries)
-        entries |= {registry: _entry_for(registry, url, entries) for registry, url in missing}
+        given, fixed = self._entries()
+        missing = (pair for pair in mirror.registries.items() if pair[0] not in given)
+        entries = given | {registry: _entry_for(registry, url, given) for registry, url in missing}
         coverage = Coverage()
         added: list[str] = []
         is_insecure: dict[str, bool] = {}
@@ -60,15 +67,19 @@ class Podman(Runtime):
             ours = {"location": f"{host}/{source}", "insecure": not mirror.certificates}
             if not source:
                 if prefix in mirror.registries:
-                    coverage.warnings.append(f"{prefix} is left out: it stands for {location}")
+                    cause = f"it stands for {location}" if location != prefix else _NO_NAME
+                    coverage.warnings.append(f"{prefix} is left out: {cause}")
                 continue
             if all(other.get("location") != ours["location"] for other in entry["mirror"]):
+                if policy := self._policy_with_signatures(prefix):
+                    coverage.warnings.append(f"{prefix} is left out: {policy} {_NO_SIGNATURES}")
+                    continue
                 # one file cannot have a location both with and without `insecure`
                 if prefix in fixed or is_insecure.setdefault(location, insecure) != insecure:
                     where = fixed.get(prefix, f"another table for {location}")
                     coverage.warnings.append(f"{prefix} is left out: {where} takes precedence")
                     continue
-                added += _lines(entry, ours)
+                added += _lines(entry, ours) + _lines_for_port_443(prefix, given)
             if prefix in mirror.registries:
                 coverage.registries.append(prefix)
         if added:
@@ -81,7 +92,7 @@ class Podman(Runtime):
 
     def steps(self, *, is_removal: bool) -> list[str]:
         steps = []
-        may_have_crio = self.files.is_folder(Path("/etc/crio")) or not self.files.is_this_machine
+        may_have_crio = self.files.is_folder(_CRIO) or not self.files.is_this_machine
         if self._folder != _SYSTEM:
             if is_removal and self.files.has(_SYSTEM / _DROP_INS / self._path.name, marked.MARK):
                 steps.append(
@@ -89,7 +100,7 @@ class Podman(Runtime):
                 )
         elif may_have_crio and self.files.is_changed(self._path):
             steps.append("if CRI-O runs here, reload it (systemctl reload crio)")
-        if self._without_port:  # a prefix HOST also matches HOST:PORT, which gives an invalid name
+        if self._without_port:  # see `_lines_for_port_443`
             steps.append(
                 f"if {' or '.join(self._without_port)} has a registry at another port too, add "
                 "--mirror-upstream HOST:PORT: podman cannot pull from that otherwise"
@@ -98,6 +109,16 @@ class Podman(Runtime):
 
     def paths(self) -> list[Path]:
         return [self._folder / _MAIN, *self.files.matching(self._folder / _DROP_INS / "*.conf")]
+
+    def _policy_with_signatures(self, prefix: str) -> Path | None:
+        """A containers-policy.json(5) that requires signatures for images of this registry. podman
+        would take such an image from the mirror, and then reject it."""
+        for folder in (self._folder, _SYSTEM, _CRIO):
+            with suppress(ValueError, RecursionError):  # podman reports that itself
+                policy = json.loads(self.files.text(folder / "policy.json") or "{}")
+                if _SIGNED.search(json.dumps(_requirements(policy, prefix.partition("/")[0]))):
+                    return self.files.real(folder / "policy.json")
+        return None
 
     def _entries(self) -> tuple[dict[str, Entry], dict[str, Path]]:
         """The tables that are in force by their prefixes, and the files of those that strew's file
@@ -169,6 +190,16 @@ def _entry_for(registry: str, url: str, entries: dict[str, Entry]) -> Entry:
     }
 
 
+def _requirements(policy: Any, registry: str) -> list[Any]:
+    """Those of a policy for a registry as a whole, and for its parts."""
+    scopes = marked.table_at(policy, "transports", "docker")
+    labels = registry.partition(":")[0].split(".")
+    wider = (registry, *(".".join(("*", *labels[at:])) for at in range(1, len(labels))), "")
+    default = marked.table_at(policy).get("default")
+    whole = next((scopes[scope] for scope in wider if scope in scopes), default)
+    return [whole, *(scopes[scope] for scope in scopes if scope.startswith(f"{registry}/"))]
+
+
 def _at_mirror(location: str, mirror: Mirror) -> str:
     """The name of a registry, or of a part of it, at the mirror; empty if it has none. With an
     invalid one, podman would try neither the mirror nor the registry."""
@@ -190,9 +221,17 @@ def _host_of(mirror: Mirror) -> str:
     return f"localhost:{port}" if host == "::1" else str(mirror.address)
 
 
-def _lines(entry: Entry, ours: Entry) -> list[str]:
+def _lines_for_port_443(prefix: str, given: dict[str, Entry]) -> list[str]:
+    """A prefix HOST also matches HOST:PORT, whose name at the mirror is invalid then, and the pull
+    fails. A table of its own prevents that for the one port that is known."""
+    if ":" in prefix or "/" in prefix or f"{prefix}:443" in given:
+        return []
+    return _lines(_entry_for(f"{prefix}:443", f"https://{prefix}", given))
+
+
+def _lines(entry: Entry, ours: Entry | None = None) -> list[str]:
     lines = marked.lines("[[registry]]", _plain(entry))
-    for other in (ours, *entry["mirror"]):
+    for other in filter(None, (ours, *entry["mirror"])):
         lines += marked.lines("[[registry.mirror]]", _plain(other), is_mirror=other is ours)
     return lines
 
