@@ -15,6 +15,8 @@ from strew.transfer.limits import MEASURE_S, Buckets
 from strew.transfer.receiving import BufferPool
 from strew.transfer.window import (
     FAST_BYTES_PER_S,
+    FILLING_SENDERS_MAX,
+    FILLING_SLACK_S,
     FIT_EVERY_BYTES,
     SLACK_S,
     SO_BUF_LOCK,
@@ -72,6 +74,8 @@ async def test_the_kernel_offers_no_more_until_the_machine_moves_much() -> None:
         segment_bytes = two.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG)
         offered = two.getsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP)
         assert segment_bytes < offered <= 2 * segment_bytes
+        window.fit(FILLING_SLACK_S, FILLING_SENDERS_MAX)
+        assert two.getsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP) > 2 * offered
         buckets.down.take(FAST_BYTES_PER_S)
         now_s += 4 * MEASURE_S
         window.fit()

@@ -21,7 +21,7 @@ from strew.transfer.receiving import ChunkReceiver, SliceBuffer
 from strew.transfer.secured import HELD_BYTES_MAX, SecuredTransport
 from strew.transfer.secured_sending import SecuredChunkSender
 from strew.transfer.sending import ChunkSender, Outgoing
-from strew.transfer.window import Window
+from strew.transfer.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
 
 _log = Logger(__name__)
 
@@ -213,8 +213,10 @@ class DataConnection:
     # --- events (ChunkSink) ----------------------------------------------------------------------
 
     def chunk_begins(self, header: ChunkHeader) -> bool:
-        if self._window is not None:
-            self._window.fit(is_filling=self._owner.is_filling)
+        if self._window is not None and self._owner.is_filling:
+            self._window.fit(FILLING_SLACK_S, FILLING_SENDERS_MAX)
+        elif self._window is not None:
+            self._window.fit()
         return self._owner.chunk_begins(header)
 
     def on_slice(self, header: ChunkHeader, buffer: SliceBuffer) -> None:

@@ -14,6 +14,7 @@ from __future__ import annotations
 import fcntl
 import socket
 import struct
+import sys
 import termios
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -31,6 +32,10 @@ SLACK_S = 0.002
 FILLING_SLACK_S = 0.008
 """The same on connections to and from a filling origin. Both of its links are full, so
 acknowledgements wait behind payload, and no other sender fills a gap."""
+
+FILLING_SENDERS_MAX = 2
+"""Such a connection between two nodes shares its window with at most so many senders. A reader that
+passes on the chunks of other readers has more on their way in than out, and would fall behind."""
 
 FIT_EVERY_BYTES = 128 << 10
 """How often the window of a connection to a source is set again."""
@@ -123,18 +128,18 @@ class Window:
             self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, low_watermark)
             self._low_watermark = low_watermark
 
-    def fit(self, *, is_filling: bool = False) -> None:
+    def fit(self, slack_s: float = SLACK_S, senders_max: int = sys.maxsize) -> None:
         """Set the window to this connection's share, and find how much may wait in the kernel.
 
         Half of a receive buffer is for payload. What waits must leave room there for the window.
         With more than that half the kernel would enlarge the buffer, and forget the clamp.
         """
-        clamp = self._clamp(is_filling)
+        clamp = self._clamp(slack_s, min(self._senders.in_use, senders_max))
         if not self._buckets.down.limited:
             room_bytes = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 2
             self._low_watermark_max = min(room_bytes // 2, room_bytes - (clamp or 0))
 
-    def _clamp(self, is_filling: bool) -> int | None:
+    def _clamp(self, slack_s: float, senders: int) -> int | None:
         """Set the window; None if it is left to the kernel.
 
         It is a multiple of the window scale. Otherwise the kernel rounds up, and the rest beyond
@@ -147,8 +152,7 @@ class Window:
             return None
         scales, min_rtt_us = _TCP_INFO.unpack(info)
         rate = self._buckets.pace_bytes_per_s
-        slack_s = FILLING_SLACK_S if is_filling else SLACK_S
-        wanted = window_bytes(rate, 1e-6 * min_rtt_us, self._senders.in_use, self._minimum, slack_s)
+        wanted = window_bytes(rate, 1e-6 * min_rtt_us, senders, self._minimum, slack_s)
         scale = scales >> 4
         clamp = _UNLIMITED_BYTES if wanted is None else wanted >> scale << scale
         self._lock_buffer(wanted is not None)
@@ -195,7 +199,7 @@ class SourceWindows:
                 unfitted_bytes = 0
                 with suppress(OSError):
                     window = window or Window(sock, self._buckets, self)
-                    window.fit(is_filling=True)
+                    window.fit(FILLING_SLACK_S)
 
         self.in_use += 1
         try:
