@@ -6,7 +6,7 @@ from strew.protocol.messages import ChunkArriving, PeerId, Plan, Role
 from strew.swarm.backlog import LOOKAHEAD_MAX, SLOWEST_RATIO
 from strew.swarm.layout import FANOUT
 from strew.swarm.push import BUSY_MIN
-from strew.swarm.slots import OWN_PUSH_SLOTS, PIPELINE_MAX
+from strew.swarm.slots import PIPELINE_MAX
 from strew.swarm.state import PUSHING_MAX_S
 from tests.swarm.board import KEY, Board, plan
 
@@ -36,17 +36,6 @@ def test_an_owner_passes_its_chunk_to_all_and_returns_credit_near_the_end() -> N
         lines += board.sent(pushed(lines)[-1][0], 5)
     assert sorted(line[0] for line in pushed(lines)) == list("abcdefgh")
     assert lines.count("o: Passed 5") == 1, "not: when each has it"
-
-
-def test_an_owner_goes_on_while_other_swarms_have_all_slots() -> None:
-    board = owner_of("abcd", slots=8)
-    board.slots.pushing = 8
-    lines = pushed(board.brings("o", 5, Role.OWNED))
-    assert len(lines) == OWN_PUSH_SLOTS
-    for copy in range(4):
-        lines += pushed(board.sent(lines[copy][0], 5))
-    assert sorted(line[0] for line in lines) == list("abcd")
-    assert board.slots.pushing == 8
 
 
 def test_each_chunk_starts_with_another_receiver() -> None:

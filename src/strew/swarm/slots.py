@@ -12,10 +12,6 @@ PUSH_SLOTS_MIN = 24
 """Neighbours that are pushed to at once. Many share the uplink evenly, and so the downlinks at the
 other ends. With few slots, receivers that several senders chose hold these up."""
 
-OWN_PUSH_SLOTS = 2
-"""A swarm gets so many even if other swarms have all. A slot that becomes free is taken again by
-the same swarm, so a later one would wait until these have ended."""
-
 PIPELINE_MAX = 2
 """Pushed chunks on one connection. The second fills the gap after the first."""
 

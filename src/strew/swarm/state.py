@@ -19,7 +19,7 @@ from strew.protocol.messages import Action, CancelSend, PeerId, Role, Send, Send
 from strew.swarm.frontier import Frontier
 from strew.swarm.incoming import Incoming
 from strew.swarm.neighbour import Neighbour, by_joining
-from strew.swarm.slots import OWN_PUSH_SLOTS, Slot, UploadSlots
+from strew.swarm.slots import Slot, UploadSlots
 from strew.swarm.states import ChunkState
 from strew.swarm.timing import MEMORY, SEND, SLOW_SHARES, UNTIMED_S, Pace, UplinkRate
 
@@ -286,12 +286,6 @@ class SwarmState:
         return self.have.bits ^ (self.have.bits & kept)
 
     # --- sending ---------------------------------------------------------------------------------
-
-    @property
-    def may_push(self) -> bool:
-        """Whether this swarm may push to one more neighbour."""
-        slots = self.slots
-        return slots.free_to_push > 0 or self.push_count < min(OWN_PUSH_SLOTS, slots.pushing)
 
     def send_chunk(self, receiver: Neighbour, index: int, now: float, role: int) -> None:
         if receiver.slot is Slot.NONE:

@@ -216,7 +216,7 @@ class Swarm:
         """Push first: pass chunks on, then assign new ones. Free slots are offered, and offers
         answered."""
         state, slots = self._state, self._state.slots
-        while state.may_push:
+        while slots.free_to_push > 0:
             if not (
                 self._push.backlog.send_one(now)
                 or (state.origin and self._assignment.assign_one(now))
