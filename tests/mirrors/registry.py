@@ -449,9 +449,13 @@ class Front:
 
     @contextlib.contextmanager
     def away(self) -> Iterator[None]:
+        """Stopped for the block. Other tests do not get its port meanwhile."""
         self.stop()
         try:
-            yield
+            with socket.socket() as placeholder:
+                placeholder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                placeholder.bind((self.host, self.port))
+                yield
         finally:
             self.start()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -206,9 +207,36 @@ def test_tags_are_listed(site: Site, skopeo: Skopeo) -> None:
     assert sorted(listed["Tags"]) == ["1", "2"]
 
 
+def test_tags_are_listed_in_pages(site: Site) -> None:
+    """docker-registry itself ignores `n` and `last`."""
+    app = site.app(image(site.layer(1000)))
+    for tag in "dbca":
+        site.push(app._replace(tag=tag))
+    pages, path = [], f"{app.path('tags/list')}&n=2&last=1"
+    while path:
+        answer = request(site.nodes[0], path)
+        pages.append(json.loads(answer.body)["tags"])
+        path = answer.headers.get("Link", "").partition(">")[0].removeprefix("<")
+    assert pages == [["a", "b"], ["c", "d"]]
+
+
+def test_a_blob_may_have_a_digest_of_sha512(site: Site) -> None:
+    class Sha512(Blob):
+        @property
+        def digest(self) -> str:
+            return f"sha512:{hashlib.sha512(self.data).hexdigest()}"
+
+    app, blob = site.app(image(site.layer(1000))), Sha512(site.layer().data)
+    site.registry.upload(app.repository, blob)
+    for node in site.nodes[:2]:
+        answer = request(node, app.path(f"blobs/{blob.digest}"))
+        assert (answer.body, answer.headers["Docker-Content-Digest"]) == (blob.data, blob.digest)
+    assert site.front.sent == {blob.digest: len(blob.data)}
+
+
 def test_a_moved_tag_is_followed_after_its_time(site: Site, tmp_path: Path) -> None:
     with site_in(tmp_path) as brief:
-        nodes = [brief.node(name, "--oci-tag-ttl", "1s") for name in ("one", "two")]
+        nodes = [brief.node(name, "--oci-tag-ttl", "0.2s") for name in ("one", "two")]
         brief.fleet.all_know()
         moves = []
         for each, mirrors in ((site, site.nodes[:2]), (brief, nodes)):

@@ -18,7 +18,7 @@ from tests.faults.disks import SmallDisk, fill
 from tests.members import Process
 from tests.mirrors.pulls import App, Site, pull, request, site_in, statuses
 from tests.mirrors.pulls import client as client
-from tests.mirrors.registry import image, index
+from tests.mirrors.registry import POD, image, index
 from tests.mirrors.runtimes import Containerd, Cri, PullFailed, Runtime, Skopeo
 from tests.mirrors.test_url import CUT
 
@@ -118,6 +118,25 @@ def test_a_client_is_not_told_to_repeat_its_request(site: Site, status: int) -> 
     assert statuses(site.nodes[0], app) <= {404, 503}
 
 
+def test_a_layer_that_one_repository_lacks_comes_from_another(site: Site, tmp_path: Path) -> None:
+    app = site.app()
+    broken = site.app(app.manifest)
+    site.registry.delete(broken.repository, app.layer)
+    assert request(site.nodes[0], broken.paths[0]).status == 200
+    assert request(site.nodes[0], broken.path(f"blobs/{app.layer.digest}")).status == 404
+    pull(Skopeo(tmp_path), site.nodes[1], app)
+
+
+@pytest.mark.long
+def test_skopeo_outlasts_a_rate_limit_as_it_does_without_a_mirror(
+    site: Site, tmp_path: Path
+) -> None:
+    app, skopeo = site.app(image(site.layer())), Skopeo(tmp_path)
+    assert request(site.nodes[0], app.paths[0]).status == 200
+    site.front.limited, site.front.limiting = 3, (429, {"Retry-After": "1"})
+    pull(skopeo, site.nodes[0], app)
+
+
 @pytest.mark.parametrize("has_tracker", [pytest.param(True, marks=pytest.mark.long), False])
 def test_images_start_everywhere_while_the_registry_is_away(
     own: Site, tmp_path: Path, has_tracker: bool
@@ -149,6 +168,25 @@ def test_images_start_everywhere_while_the_registry_is_away(
         pull(containerd, late, app)
 
 
+def test_a_tag_that_was_deleted_or_made_private_does_not_come_back_in_an_outage(own: Site) -> None:
+    node, deleted, hidden = own.node("node", "--oci-tag-ttl", "0"), own.app(), own.app()
+    tags = [app.paths[0] for app in (deleted, hidden)]
+
+    def answers() -> set[int]:
+        return {request(node, tag).status for tag in tags}
+
+    assert answers() == {200}
+    own.registry.delete(deleted.repository, deleted.manifest)
+    own.front.private[hidden.repository] = {POD}
+    own.front.tokens.clear()
+    until(lambda: answers() == {404}, "the tags to be refused")
+    own.front.stop()
+    assert answers() <= {404, 503}
+    node.running.stop()
+    node.start()
+    assert answers() <= {404, 503}
+
+
 def test_a_tag_keeps_its_digest_while_the_registry_limits_the_rate(own: Site) -> None:
     node, app = own.node("node", "--oci-tag-ttl", "0"), own.app()
     assert statuses(node, app) == {200}
@@ -158,14 +196,18 @@ def test_a_tag_keeps_its_digest_while_the_registry_limits_the_rate(own: Site) ->
 
 
 @pytest.mark.long
-def test_an_image_starts_while_the_registry_hangs(own: Site, client: Runtime) -> None:
+def test_an_image_starts_while_the_registry_hangs(own: Site, tmp_path: Path) -> None:
+    """After one timeout a node asks that registry nothing for a while."""
     first, other = (own.node(name, "--oci-tag-ttl", "0") for name in ("first", "other"))
     own.fleet.all_know()
-    app = own.app()
-    pull(client, first, app)
+    app, unknown, skopeo = own.app(), own.app(), Skopeo(tmp_path / "skopeo")
+    pull(skopeo, first, app)
     with own.registry.frozen():
-        pull(client, other, app)
-    assert not own.bypasses()
+        pull(skopeo, other, app)
+        assert request(other, unknown.paths[0]).status == 503
+        own.front.reset()
+        assert statuses(other, unknown) == {503}
+        assert not own.front.requests
 
 
 # --- nodes ----------------------------------------------------------------------------------------
@@ -222,6 +264,14 @@ def test_a_wrong_byte_on_a_peer_reaches_no_client(site: Site, tmp_path: Path) ->
     damage(stored(holder, app))
     pull(Skopeo(tmp_path), other, app)
     assert not site.bypasses()
+
+
+def test_a_wrong_byte_on_the_node_itself_reaches_no_client(site: Site, client: Runtime) -> None:
+    app, holder = large(site), site.nodes[0]
+    assert statuses(holder, app) == {200}
+    damage(stored(holder, app))
+    pull(client, holder, app)
+    pull(client, holder, app)
 
 
 # --- room -----------------------------------------------------------------------------------------

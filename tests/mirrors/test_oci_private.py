@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from strew.content.image import as_path
-from tests.cli.processes import until
 from tests.members import Process
 from tests.mirrors.pulls import App, Site, pull, request, site_in, statuses
 from tests.mirrors.pulls import client as client
@@ -195,20 +194,6 @@ def test_a_manifest_that_names_a_private_layer_does_not_get_it(
         assert status == 200 or only
         for path in (lying.paths[-1], f"/v2/{lying.registry}/{lying.paths[-1][4:].split('?')[0]}"):
             assert request(node, path, **headers).status in (401, 404, 503), (node.name, login)
-
-
-def test_a_tag_that_became_private_stays_so_while_the_registry_is_away(tmp_path: Path) -> None:
-    with site_in(tmp_path) as site:
-        node, app = site.node("node", "--oci-tag-ttl", "1s"), site.app()
-        assert statuses(node, app) == {200}
-        site.front.private[app.repository] = {POD}
-        site.front.tokens.clear()
-        until(lambda: request(node, app.paths[0]).status == 404, "the tag to be refused")
-        site.front.stop()
-        assert request(node, app.paths[0]).status in (404, 503)
-        node.running.stop()
-        node.start()
-        assert request(node, app.paths[0]).status in (404, 503)
 
 
 def test_a_node_logs_in_to_a_registry_with_htpasswd(tmp_path: Path) -> None:
