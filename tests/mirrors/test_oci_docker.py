@@ -7,6 +7,8 @@ import itertools
 import os
 import subprocess
 import sys
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -63,6 +65,20 @@ def pull_with_docker(site: Site, docker: Docker) -> None:
     assert site.front.sent == public.manifest.sizes
 
 
+def ask_from_other_addresses(site: Site, app: App) -> None:
+    """Only here has loopback the addresses of other machines."""
+    closed = site.nodes[0]
+    opened = site.node("opened", "--mirror-upstream", "127.0.0.1", "--mirror-allow", "192.0.2.0/25")
+    for caller, expected in (("192.0.2.7", [403, 200]), ("192.0.2.200", [403, 403])):
+        subprocess.run(["ip", "address", "add", caller, "dev", "lo"], check=True)
+        found = []
+        for node in (closed, opened):
+            with closing(HTTPConnection(node.at, source_address=(caller, 0))) as connection:
+                connection.request("GET", app.paths[0], headers={"X-Forwarded-For": "127.0.0.1"})
+                found.append(connection.getresponse().status)
+        assert found == expected
+
+
 def on_hub(site: Site, repository: str) -> App:
     manifest = image(site.layer(), site.layer(1000), types=DOCKER)
     return site.push(App(DOCKER_HUB, repository, manifest))
@@ -94,6 +110,7 @@ def main(folder: Path) -> None:
         docker.env["SSL_CERT_FILE"] = str(issuer.ca)
         with docker:
             pull_with_docker(site, docker)
+        ask_from_other_addresses(site, app)
 
 
 if __name__ == "__main__":

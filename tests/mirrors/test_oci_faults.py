@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 import socket
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from strew.content.image import MANIFEST_BYTES_MAX
 from tests.cli.processes import until
 from tests.faults.disks import SmallDisk, fill
 from tests.members import Process
 from tests.mirrors.pulls import App, Site, pull, request, site_in, statuses
 from tests.mirrors.pulls import client as client
-from tests.mirrors.registry import POD, image, index
+from tests.mirrors.registry import OCI, POD, digest_of, image, index
 from tests.mirrors.runtimes import Containerd, Cri, PullFailed, Runtime, Skopeo
+from tests.mirrors.sources import Source
 from tests.mirrors.test_url import CUT
 
 HALF_BYTES = 2_000_000
@@ -125,6 +129,46 @@ def test_a_layer_that_one_repository_lacks_comes_from_another(site: Site, tmp_pa
     assert request(site.nodes[0], broken.paths[0]).status == 200
     assert request(site.nodes[0], broken.path(f"blobs/{app.layer.digest}")).status == 404
     pull(Skopeo(tmp_path), site.nodes[1], app)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("error_bytes", [-1, 1, 1 << 50])
+def test_a_wrong_size_in_one_manifest_does_not_harm_other_images(
+    site: Site, client: Runtime, error_bytes: int
+) -> None:
+    app = site.app(image(site.layer()))
+    document = json.loads(app.manifest.data)
+    document["layers"][0]["size"] += error_bytes
+    lying = site.app(replace(app.manifest, data=json.dumps(document).encode()))
+    assert request(site.nodes[0], lying.paths[0]).status == 200
+    with contextlib.suppress(*CUT):
+        answer = request(site.nodes[0], lying.paths[-1])
+        assert answer.status in (404, 503) or answer.body == app.layer.data
+    for node in site.nodes[:2]:
+        pull(client, node, app)
+
+
+def test_manifests_that_are_wrong_or_too_large_are_refused(own: Site) -> None:
+    right = image().data
+    padded = right[:-1] + b" " * MANIFEST_BYTES_MAX + b"}"
+    cases = {
+        "right": (right, right),
+        "wrong": (right + b" ", right + b"\n"),
+        "large": (padded, padded),
+    }
+    with Source({}) as source:
+        node = own.node("node", "--mirror-upstream", source.url(""))
+        for tag, (promised, sent) in cases.items():
+            for reference in (tag, digest_of(promised)):
+                path = f"/v2/app/manifests/{reference}"
+                source.files[path] = sent
+                source.more[path] = {
+                    "Content-Type": OCI.manifest,
+                    "Docker-Content-Digest": digest_of(promised),
+                }
+            answer = request(node, f"/v2/app/manifests/{tag}?ns=127.0.0.1:{source.port}")
+            assert answer.status == (200 if tag == "right" else 503), tag
+        assert source.sent_bytes < MANIFEST_BYTES_MAX
 
 
 @pytest.mark.long
@@ -297,6 +341,7 @@ def test_a_node_without_room_does_not_hinder_others(site: Site, tmp_path: Path) 
     assert len(site.front.seen(app.layer.digest, "GET")) == 1
 
 
+@pytest.mark.long
 @pytest.mark.faults
 def test_pulls_work_at_a_node_whose_disk_is_full(own: Site, tmp_path: Path) -> None:
     disk = SmallDisk(own.fleet.folder / "node.data", 3_000_000)
