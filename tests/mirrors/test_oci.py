@@ -91,7 +91,9 @@ def test_with_a_tracker_too_and_status_lists_the_image(tmp_path: Path) -> None:
         assert f"oci://{app.name}" in site.fleet.call("status", "--at", tracker.at).out
 
 
-@pytest.mark.parametrize("kind", [Skopeo, Podman, Containerd, Cri])
+@pytest.mark.parametrize(
+    "kind", [Skopeo, Podman, Cri, pytest.param(Containerd, marks=pytest.mark.long)]
+)
 def test_clients_pull_for_their_platform_by_tag_and_by_digest(
     site: Site, tmp_path: Path, kind: type[Runtime]
 ) -> None:

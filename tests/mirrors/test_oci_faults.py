@@ -266,7 +266,9 @@ def test_without_strew_a_runtime_goes_to_the_registry(site: Site, client: Runtim
     assert site.front.sent == app.manifest.sizes
 
 
-@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM], ids=["killed", "stopped"])
+@pytest.mark.parametrize(
+    "number", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.long)]
+)
 def test_a_pull_of_containerd_outlasts_its_node(
     own: Site, tmp_path: Path, number: signal.Signals
 ) -> None:
@@ -302,6 +304,7 @@ def test_another_node_takes_over_from_a_dead_reader(own: Site, tmp_path: Path) -
         pulling.result()
 
 
+@pytest.mark.long
 def test_a_wrong_byte_on_a_peer_reaches_no_client(site: Site, tmp_path: Path) -> None:
     app, (holder, other) = large(site), site.nodes[:2]
     assert statuses(holder, app) == {200}
@@ -327,6 +330,7 @@ def test_a_layer_larger_than_the_mirror_comes_from_the_registry(
     pull(client, site.fleet.machines["small"], large(site))
 
 
+@pytest.mark.long
 def test_layers_that_fit_only_one_by_one_all_arrive(site: Site, client: Runtime) -> None:
     app = site.app(image(*(site.layer() for _ in range(4))))
     pull(client, site.fleet.machines["small"], app)

@@ -105,7 +105,7 @@ def test_with_own_the_login_of_a_program_is_not_used(site: Site, nodes: dict[str
     assert users(site) == {NODE.user}
 
 
-@pytest.mark.parametrize("kind", [Cri, Containerd])
+@pytest.mark.parametrize("kind", [Cri, pytest.param(Containerd, marks=pytest.mark.long)])
 def test_with_challenge_containerd_shows_the_pull_secret(
     site: Site, nodes: dict[str, Process], tmp_path: Path, kind: type[Containerd]
 ) -> None:
@@ -122,6 +122,7 @@ def test_with_challenge_containerd_shows_the_pull_secret(
             assert not containerd.held()
 
 
+@pytest.mark.long
 def test_with_challenge_every_client_gets_what_it_may_read(
     site: Site, nodes: dict[str, Process], client: Runtime
 ) -> None:
