@@ -128,7 +128,7 @@ test-tools: TOOLS := $(LAB_TOOLS) $(FAULT_TOOLS) $(SIGHT_TOOLS) $(BUILD_TOOLS) $
 test-tools: PACKAGES := $(LAB_PACKAGES) $(FAULT_PACKAGES) $(SIGHT_PACKAGES) $(BUILD_PACKAGES) \
 	$(INSTALL_PACKAGES) $(DATABASE_PACKAGES) $(CONTAINER_PACKAGES)
 test-tools: TO_UNPACK = $(UNPACKED)
-test-faults: UNPACKED += dockerd:docker.io
+test-faults: UNPACKED += dockerd:docker.io runc:runc
 package-tools: TOOLS := $(BUILD_TOOLS)
 package-tools: PACKAGES := $(BUILD_PACKAGES)
 

@@ -30,7 +30,16 @@ PREPARE = 'ip link set lo up && mount -t tmpfs none /run && mount --bind "$0" /e
 def test_images_of_docker_hub_come_from_the_fleet(tmp_path: Path) -> None:
     if os.geteuid() != 0:
         pytest.skip("container runtimes need root")
-    for name in ("dockerd", "docker", "containerd", "podman", "docker-registry", "curl", "ip"):
+    for name in (
+        "dockerd",
+        "docker",
+        "runc",
+        "containerd",
+        "podman",
+        "docker-registry",
+        "curl",
+        "ip",
+    ):
         program(name)
     (tmp_path / "hosts").write_text(f"127.0.0.1 localhost {HOST}\n")
     apart = [*OWN_MOUNTS, "--net", "sh", "-c", PREPARE, tmp_path / "hosts"]
