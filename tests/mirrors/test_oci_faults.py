@@ -92,16 +92,20 @@ def test_a_layer_that_the_registry_cuts_is_continued(site: Site, client: Runtime
     assert not site.bypasses()
 
 
-def test_a_wrong_byte_from_the_registry_is_not_kept(site: Site, client: Runtime) -> None:
-    """The pull that gets it may fail, as it would without a mirror."""
+def test_a_wrong_byte_from_the_registry_is_not_kept(
+    site: Site, client: Runtime, tmp_path: Path
+) -> None:
+    """The pull that gets it may fail, as it would without a mirror. Another client pulls then:
+    containerd reuses its own wrong bytes until it has collected its garbage."""
     app = large(site)
     site.front.corrupt[app.layer.digest] = 1
     with contextlib.suppress(PullFailed):
         pull(client, site.nodes[0], app)
     assert not site.front.corrupt[app.layer.digest]
     site.front.requests.clear()
-    for node in site.nodes[:2]:
-        pull(client, node, app)
+    with type(client)(tmp_path / "other") as other:
+        for node in site.nodes[:2]:
+            pull(other, node, app)
     assert not site.bypasses()
 
 
