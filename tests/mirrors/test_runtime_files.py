@@ -440,6 +440,13 @@ def test_podman_reaches_a_node_on_ipv6_by_name(tmp_path: Path) -> None:
     assert remove(Podman, tmp_path) == {"[::1]:7301"}
 
 
+def test_another_name_of_docker_hub_is_no_detour(tmp_path: Path) -> None:
+    write(tmp_path, {MAIN: "[[registry]]\nprefix = 'docker.io'\nlocation = 'registry-1.docker.io'"})
+    assert not install(Podman, tmp_path).warnings
+    kept = {"location": "registry-1.docker.io", "mirror": [mirror_of("docker.io")]}
+    assert tables(tmp_path)["docker.io"] == kept
+
+
 def test_each_port_of_a_host_has_tls_as_it_was_listed(tmp_path: Path) -> None:
     urls = {
         "a.corp": "http://a.corp",

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from strew.content.image import PUBLIC_REGISTRIES, as_path, repository_at
+from strew.content.image import PUBLIC_REGISTRIES, as_path, parse_registry, repository_at
 from strew.errors import ConfigurationError, UsageError
 from strew.mirrors.runtimes import marked
 from strew.mirrors.runtimes.files import Files
@@ -153,6 +153,7 @@ def _complete(entry: Entry) -> Entry:
     """With the keys that may be left out."""
     location = entry.get("location", "").rstrip("/")
     prefix = entry.get("prefix", "").rstrip("/") or location
+    location = location or ("" if prefix.startswith("*.") else prefix)
     mirrors = [
         {**other, "location": other["location"].rstrip("/")} for other in entry.get("mirror", ())
     ]
@@ -205,6 +206,7 @@ def _at_mirror(location: str, mirror: Mirror) -> str:
     invalid one, podman would try neither the mirror nor the registry."""
     registry, slash, rest = location.partition("/")
     try:
+        registry = parse_registry(registry)
         found = repository_at("", as_path(registry) + slash + rest)
     except UsageError:
         return ""
