@@ -1,7 +1,9 @@
 """Which registries are read, and registries that differ from the reference implementation."""
 
+import gzip
 import hashlib
-from contextlib import asynccontextmanager
+import secrets
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 from aiohttp import web
@@ -110,6 +112,19 @@ async def test_a_blob_is_found_where_its_address_is_signed_for_get_alone():
             assert await session.describe("blobs", DIGEST, ANY_MANIFEST) == FOUND
 
 
+@pytest.mark.parametrize("head_status", [200, 401])
+async def test_a_layer_is_found_as_at_google_and_amazon(head_status):
+    """Storage may call it text/html, and ECR Public refuses HEAD."""
+    layer = gzip.compress(BODY)
+
+    async def handler(request):
+        status = head_status if request.method == "HEAD" else 200
+        return web.Response(status=status, body=layer, content_type="text/html")
+
+    async with session_at(handler) as session:
+        assert await session.describe("blobs", DIGEST, "") == Descriptor(DIGEST, len(layer))
+
+
 async def test_a_page_to_log_in_is_no_permission():
     async def handler(request):
         return web.Response(text="<html>", content_type="text/html")
@@ -140,6 +155,46 @@ async def test_a_token_is_used_until_it_is_rejected(login):
     fields = {"a": "1", "service": "test", "scope": "repository:org/app:pull"}
     assert fields.items() <= requests[0].items()
     assert requests[0].get("refresh_token") == (login and login.secret)
+
+
+@pytest.mark.parametrize("status", [400, 401])
+async def test_an_expired_token_is_renewed_where_it_came_from(status):
+    """ECR Public answers it with 400; nvcr.io names a server that gives no anonymous tokens."""
+    valid = []
+
+    async def handler(request):
+        if request.path == "/token":
+            valid.append(secrets.token_hex())
+            return web.json_response({"token": valid[-1]})
+        shown = request.headers.get("Authorization", "").removeprefix("Bearer ")
+        if shown in valid:
+            return content(**{"Docker-Content-Digest": DIGEST})
+        other = {"WWW-Authenticate": f'Bearer realm="http://{request.host}/other"'}
+        return web.Response(status=status, headers=other) if shown else challenge(request)
+
+    async with session_at(handler) as session:
+        for _ in range(2):
+            assert await session.describe("manifests", "1", ANY_MANIFEST) == FOUND
+            valid.clear()
+
+
+async def test_a_token_server_that_has_moved_is_found_again():
+    path = "/old"
+
+    async def handler(request):
+        if not request.path.startswith("/v2/"):
+            return web.json_response({"token": path}, status=200 if request.path == path else 404)
+        if request.headers.get("Authorization") == f"Bearer {path}":
+            return content(**{"Docker-Content-Digest": DIGEST})
+        header = f'Bearer realm="http://{request.host}{path}"'
+        return web.Response(status=401, headers={"WWW-Authenticate": header})
+
+    async with session_at(handler) as session:
+        await session.describe("manifests", "1", ANY_MANIFEST)
+        path = "/new"
+        with suppress(SourceRefused):
+            await session.describe("manifests", "1", ANY_MANIFEST)
+        assert await session.describe("manifests", "1", ANY_MANIFEST) == FOUND
 
 
 async def test_a_registry_without_tls_is_named_as_the_cause():

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Literal, NamedTuple
@@ -32,11 +32,11 @@ from strew.content.image import (
     parse_registry,
     registry_urls,
 )
-from strew.errors import DeniedError, ProtocolError, UnavailableError
+from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.sources.logins import REFRESH_USER, Login
 from strew.mirrors.sources.recent import Recent
-from strew.mirrors.sources.retries import SourceRefused
+from strew.mirrors.sources.retries import ONCE, SourceRefused
 from strew.mirrors.sources.upstream import Allowed, Follows, Upstream, always, read_body, url_from
 from strew.mirrors.sources.web import Location, refusal_in
 from strew.transfer.window import SourceWindows
@@ -64,6 +64,8 @@ Once = Callable[[str, Callable[[], Awaitable[tuple[str, float]]]], Awaitable[str
 _PARAMETER = re.compile(r'([\w-]+)\s*=\s*(?:"([^"]*)"|([^\s,]*))', re.ASCII)
 _BEARER = re.compile(r"(?:^|,)\s*bearer\s", re.IGNORECASE)
 _TOKEN = re.compile(r"[!-~]+")
+_BLOB_STARTS, _START_BYTES = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"{"), 4
+"""Of gzip, zstd and JSON."""
 
 
 class _Challenge(NamedTuple):
@@ -163,7 +165,11 @@ class Registries:
         if rejected:
             self._tokens.forget(key)
         request = partial(self._token, session, challenge, is_own=rejected)
-        token, _ = await self._tokens.get(key, request, lambda found: found[1])
+        try:
+            token, _ = await self._tokens.get(key, request, lambda found: found[1])
+        except StrewError:
+            self.forget_challenge(session.repository)
+            raise
         return {hdrs.AUTHORIZATION: f"Bearer {token}"}
 
     def challenged(self, repository: Repository, response: aiohttp.ClientResponse) -> None:
@@ -176,6 +182,10 @@ class Registries:
                 scope = values.get("scope") or f"repository:{repository.name}:pull"
                 challenge = _Challenge(values.get("realm", ""), values.get("service", ""), scope)
         self._challenges[repository] = challenge
+
+    def forget_challenge(self, repository: Repository) -> None:
+        """Ask without credentials next time: the registry may have another token server by now."""
+        self._challenges.pop(repository, None)
 
     async def _token(
         self, session: Session, challenge: _Challenge, *, is_own: bool
@@ -264,32 +274,32 @@ class Session:
             async with AsyncExitStack() as stack:
                 opening = registries.upstream.open(url, sent, method=method, follows=follows)
                 response = await stack.enter_async_context(opening)
-                if tries_left and is_own and self._is_challenge(response, shown):
-                    registries.challenged(self.repository, response)
-                    before, shown = (
-                        shown,
-                        await registries.authorization(self, rejected=bool(shown)),
-                    )
+                if is_own and self._is_challenge(response, shown):
+                    before = shown
+                    if not shown:  # after an expired token nvcr.io names a server that gives none
+                        registries.challenged(self.repository, response)
+                    if tries_left:
+                        shown = await registries.authorization(self, rejected=bool(shown))
                     if shown != before:
                         continue
+                    registries.forget_challenge(self.repository)
                 yield response
                 return
 
     def _is_challenge(self, response: aiohttp.ClientResponse, shown: Mapping[str, str]) -> bool:
-        """Whether another token may help. One with too few rights has not expired."""
+        """Whether another token may help. One with too few rights has not expired. ECR Public
+        answers an expired one with 400."""
         is_refusal = "insufficient_scope" in response.headers.get(hdrs.WWW_AUTHENTICATE, "")
         is_own = _origin(response.url) == _origin(self.base)
-        return response.status == 401 and is_own and not (shown and is_refusal)
+        is_rejected = response.status == 401 or (response.status == 400 and bool(shown))
+        return is_rejected and is_own and not (shown and is_refusal)
 
     async def describe(self, kind: Kind, reference: str, accept: str) -> Descriptor:
         """What a tag or a digest stands for, if this login may read it. It asks with HEAD, which
         Docker Hub does not count as a pull."""
         url, name = self.url(f"{kind}/{reference}"), self.repository.registry
         async with self.open(url, {hdrs.ACCEPT: accept}, method=hdrs.METH_HEAD) as response:
-            # the address of a redirect may be signed for GET alone
-            needs_get = response.status in (405, 501) or (
-                response.status == 403 and _origin(response.url) != _origin(url)
-            )
+            needs_get = _needs_get(kind, url, response)
             if response.status != 200 and not needs_get:
                 raise refusal_in(response, name)
             digest = reference if is_digest(reference) else response.headers.get(CONTENT_DIGEST, "")
@@ -297,8 +307,7 @@ class Session:
                 size_bytes = response.content_length or None
                 return _described(digest, size_bytes, response.headers, name)
         if kind == "blobs":
-            found = await Location(self, url).first_answer()
-            return _described(reference, found.size_bytes, found.headers, name)
+            return await self._describe_blob(url, reference)
         async with self.open(url, {hdrs.ACCEPT: accept}) as response:
             if response.status != 200:
                 raise refusal_in(response, name)
@@ -306,6 +315,15 @@ class Session:
         self.on_bytes(len(body))
         digest = reference if is_digest(reference) else f"sha256:{hashlib.sha256(body).hexdigest()}"
         return _described(digest, len(body), response.headers, name)
+
+    async def _describe_blob(self, url: URL, digest: str) -> Descriptor:
+        """By its first bytes: some storage calls layers text/html."""
+        async with aclosing(Location(self, url).source()) as source:
+            found = await source.describe(first_bytes=_START_BYTES, patience=ONCE)
+            start = await read_body(source.read_range(0, _START_BYTES, ONCE), _START_BYTES)
+        is_mistyped = _is_web_page(found.headers) and start.startswith(_BLOB_STARTS)
+        headers = {} if is_mistyped else found.headers
+        return _described(digest, found.size_bytes, headers, self.repository.registry)
 
 
 def same_origin(response: aiohttp.ClientResponse, target: URL) -> bool:
@@ -317,13 +335,26 @@ def _origin(url: URL) -> tuple[object, ...]:
     return url.scheme, url.host, url.port
 
 
+def _needs_get(kind: Kind, url: URL, head: aiohttp.ClientResponse) -> bool:
+    """Whether the answer to HEAD proves nothing. The address of a redirect may be signed for GET
+    alone, and ECR Public refuses HEAD for all blobs."""
+    if head.status == 200:
+        return kind == "blobs" and _is_web_page(head.headers)
+    if head.status == 403:
+        return _origin(head.url) != _origin(url)
+    return head.status in (405, 501) or (head.status == 401 and kind == "blobs")
+
+
+def _is_web_page(headers: Mapping[str, str]) -> bool:
+    return headers.get(hdrs.CONTENT_TYPE, "").lower().startswith("text/html")
+
+
 def _described(
     digest: str, size_bytes: int | None, headers: Mapping[str, str], registry: str
 ) -> Descriptor:
-    media_type = headers.get(hdrs.CONTENT_TYPE, "")
-    if media_type.lower().startswith("text/html"):  # a page to log in must not count as permission
+    if _is_web_page(headers):  # a page to log in must not count as permission
         raise SourceRefused(403, f"{registry} answered with a web page")
-    return Descriptor(digest, size_bytes, media_type)
+    return Descriptor(digest, size_bytes, headers.get(hdrs.CONTENT_TYPE, ""))
 
 
 def _token_in(body: bytes) -> _Token:
