@@ -31,13 +31,15 @@ from strew.cli.signers import (
 from strew.cli.tables import table
 from strew.client.connection import Found, connected, display_trust, resolve, trackers_of
 from strew.client.fleetkey import fleet_key
+from strew.client.status import reference_in
 from strew.client.text import counted
 from strew.content.listing import Entry, encoded
 from strew.content.manifest import Manifest
 from strew.content.paths import printable
-from strew.content.reference import Address, Reference, parse_reference
+from strew.content.reference import Address, Reference
 from strew.errors import DiskError
 from strew.fleet import FleetKey
+from strew.protocol.prefetches import image_size_in
 from strew.settings.quantity import format_size
 from strew.settings.settings import Settings
 from strew.telemetry.recording import encode_recording
@@ -73,7 +75,7 @@ async def show(
 ) -> None:
     """Show the artifact, its files' URLs, or the report of its transfer."""
     settings = configuration("client", file, client).settings
-    wanted = parse_reference(reference)
+    wanted = await reference_in(reference, settings)
     if report or recording is not None:
         await _show_report(settings, wanted, recording, out)
         return
@@ -140,9 +142,14 @@ def _print(found: Found, manifest: Manifest, signed: _Signed, out: Output) -> No
         ("manifest", format_size(len(manifest.raw))),
         ("signed by", shown(signed.manifest)),
     ]
+    image_bytes = image_size_in(manifest.name)
+    if image_bytes is not None:
+        facts[2:-1] = [("name", "container image"), ("size", format_size(image_bytes))]
     if found.publication is not None:
         facts.insert(1, ("named by", shown(signed.name)))
     out.lines(table(facts))
+    if image_bytes is not None:
+        return
     out.line()
     rows = [
         (_mode(entry), format_size(entry.size_bytes), _path(entry)) for entry in manifest.entries
@@ -184,7 +191,7 @@ def _facts(found: Found, manifest: Manifest) -> dict[str, Any]:
         "artifact": manifest.id,
         "name": manifest.name,
         "is_tree": manifest.is_tree,
-        "size_bytes": manifest.size_bytes,
+        "size_bytes": image_size_in(manifest.name) or manifest.size_bytes,
         "chunks": manifest.chunk_count,
         "chunk_average_bytes": params.average_bytes,
         "chunk_min_bytes": params.min_bytes,

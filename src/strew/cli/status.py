@@ -34,7 +34,7 @@ from strew.client.status import FleetStatus, find, fleet_status, reference_in, t
 from strew.client.text import counted, one_line, short_id
 from strew.content.reference import Reference
 from strew.protocol.messages import PeerId
-from strew.protocol.prefetches import is_image_name
+from strew.protocol.prefetches import is_image_name, is_mirror_pattern
 from strew.protocol.publication import Publication
 from strew.settings.quantity import format_duration, format_rate, format_size
 from strew.telemetry.view import MachineRow
@@ -178,7 +178,7 @@ def _fleet(nodes: list[NodeReport]) -> list[str]:
             name_of(node) or "-",
             address_of(node),
             node.zone or "-",
-            ",".join(node.follows) or "-",
+            ",".join("images" if is_mirror_pattern(text) else text for text in node.follows) or "-",
             "-" if node.away_s else str(node.complete),
             "-" if node.away_s else str(node.fetching),
             f"away {format_duration(node.away_s)}"

@@ -112,6 +112,8 @@ def parse_reference(text: str, tag: str = LATEST) -> Reference:
         return _parse_link(text, tag)
     if text.lower().startswith(ARTIFACT_ID_PREFIX):
         return _parse_id(text)
+    if text.lower().startswith("oci://"):
+        raise UsageError("oci:// names a container image", hint="pull it with a container runtime")
     if "://" in text:
         raise UsageError(f"{quoted(text)}: not a strew link", hint=_FORMS)
     return parse_name(text, tag)

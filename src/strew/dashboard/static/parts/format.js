@@ -72,6 +72,13 @@ export function decoded(text) {
 
 export const plural = (n, one, many = `${one}s`) => `${count(n)} ${n === 1 ? one : many}`;
 
+// A mirror of images announces a pattern that describes its machine.
+const MIRROR = /^strew\.image\b.*\.node-\d{4}:\*$/;
+
+export const follows = (patterns) => patterns.map((pattern) => (MIRROR.test(pattern) ? "images" : pattern)).join(", ");
+
+export const isImage = (references) => references.some((reference) => /^strew\.image(\.(zone|wave)-[\w-]+)*\//.test(reference));
+
 export function ago(unixS) {
   if (!isNumber(unixS) || unixS <= 0) return DASH;
   const past = Date.now() / 1000 - unixS;

@@ -144,7 +144,7 @@ function List({ machines, count, own }) {
         ["Disk free", (machine) => machine.disk_bytes > 0 && html`<span class=${`tone ${diskTone(machine)}`}>${format.size(machine.free_bytes)}</span>`, "number"],
         ["Version", (machine) => machine.version && html`<${Version} version=${machine.version} />`, "version"],
         ["Zone", (machine) => machine.zone, "named"],
-        ["Follows", (machine) => machine.follows.join(", "), "named"],
+        ["Follows", (machine) => format.follows(machine.follows), "named"],
         ["Started", (machine) => format.ago(machine.since_s), "number"],
       ]}
     />

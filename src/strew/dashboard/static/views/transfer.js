@@ -22,17 +22,20 @@ export function Transfer({ subject, query }) {
   if (!board) return html`<${Waiting} what=${subject} />`;
   const reference = subject.startsWith("blake3:") ? (board.references[0] ?? subject) : subject;
   const before = board.previous ? ` and of ${board.previous.reference || "the one before"}` : "";
+  // machines report only which share of an image they have
+  const isImage = format.isImage(board.references);
   return html`<main>
-    <${Head} board=${board} reference=${reference} />
+    <${Head} board=${board} reference=${reference} isImage=${isImage} />
     <${Figures} board=${board} />
-    <${MapPanel} board=${board} version=${version} query=${query} />
-    <div class="pair">
+    ${!isImage && html`<${MapPanel} board=${board} version=${version} query=${query} />`}
+    <div class=${isImage ? "stacked" : "pair"}>
       <${Panel} title="Machines done" note=${`over time, with the bound${before}`}>
         <${Completion} board=${board} version=${version} />
       <//>
-      <${Panel} title="Throughput" note="of useful bytes, each second">
+      ${!isImage &&
+      html`<${Panel} title="Throughput" note="of useful bytes, each second">
         <${Throughput} board=${board} version=${version} />
-      <//>
+      <//>`}
     </div>
     <div class="pair uneven">
       <div class="stacked">
@@ -45,7 +48,7 @@ export function Transfer({ subject, query }) {
   </main>`;
 }
 
-function Head({ board, reference }) {
+function Head({ board, reference, isImage }) {
   const { progress } = board;
   const state = !progress.total
     ? "no machine follows it"
@@ -58,13 +61,14 @@ function Head({ board, reference }) {
     <div>
       <h1>${reference.startsWith("blake3:") ? format.shortId(reference) : reference}</h1>
       <p class="sub">
-        ${board.name} · ${format.size(board.size_bytes)} in ${format.plural(board.chunk_count, "chunk")} ·
+        ${board.name} · ${format.size(board.size_bytes)}${isImage ? "" : ` in ${format.plural(board.chunk_count, "chunk")}`} ·
         published <${Ago} at=${board.published_unix_s} /> · ${state}
       </p>
-      <nav class="also" aria-label="about this transfer">
+      ${!isImage &&
+      html`<nav class="also" aria-label="about this transfer">
         <a href=${link("artifact", board.artifact)}>artifact <code>${format.shortId(board.artifact)}</code></a>
         <a href=${link("report", board.artifact)}>where the time went</a>
-      </nav>
+      </nav>`}
     </div>
     <${Copy}
       command=${strew("status", reference, "--watch")}
