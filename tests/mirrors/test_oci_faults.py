@@ -235,6 +235,24 @@ def test_a_tag_that_was_deleted_or_made_private_does_not_come_back_in_an_outage(
     assert answers() <= {404, 503}
 
 
+def test_podman_is_not_given_an_index_whose_entry_a_rate_limit_withholds(site: Site) -> None:
+    """It would not go to the registry for the entry, where its login has a higher limit."""
+    app = site.app(index(image(site.layer(1000))))
+    assert request(site.nodes[0], app.paths[0]).status == 200
+    site.front.limited, site.front.limiting = 1000, (429, {"Retry-After": "3600"})
+    path = f"/v2/{app.registry}/{app.repository}/manifests/{app.tag}"
+    assert request(site.nodes[0], path).status == 503
+
+
+def test_an_entry_of_an_index_is_passed_through_if_the_fleet_fails(site: Site) -> None:
+    app = site.app(index(image(site.layer(1000))))
+    entry = app.manifest.native
+    assert request(site.nodes[0], app.paths[0]).status == 200
+    site.front.limited, site.front.limiting = 2, (500, {})
+    path = f"/v2/{app.registry}/{app.repository}/manifests/{entry.digest}"
+    assert request(site.nodes[0], path).body == entry.data
+
+
 def test_a_tag_keeps_its_digest_while_the_registry_limits_the_rate(own: Site) -> None:
     node, app = own.node("node", "--oci-tag-ttl", "0"), own.app()
     assert statuses(node, app) == {200}

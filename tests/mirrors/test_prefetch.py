@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Iterator
 from functools import partial
@@ -11,10 +12,18 @@ from typing import Any
 import pytest
 
 import strew
+from strew.client import images
+from strew.client.connection import connected
+from strew.client.remote_sources import Import
+from strew.content.reference import parse_name
+from strew.errors import DeniedError
+from strew.library.options import settings_of
 from tests.cli.processes import until
 from tests.members import Members, Process
+from tests.mirrors.pulls import request
 from tests.mirrors.registry import NODE, Front, Registry, docker_config, image, index, layer
 from tests.mirrors.runtimes import Skopeo
+from tests.test_strict import Strict
 from tests.upgrade.released import LAST, released
 
 
@@ -121,6 +130,8 @@ def test_all_mirrors_fetch_their_platform_once_and_nothing_is_installed(site: Si
     assert result["seconds_last"] > 0
     status = site.call("status", result["reference"])
     assert (status["done"], status["total"], status["size_bytes"]) == (3, 3, size_bytes)
+    assert site.call("show", site.address("app:1"))["size_bytes"] == size_bytes
+    assert "container runtime" in site.call("get", site.address("app:1"), code=2)["hint"]
     for name in ("canary", "eu", "us"):
         assert site.pull(site.fleet.machines[name], "app:1") >= set(app.sizes)
     assert site.front.sent == app.sizes
@@ -150,7 +161,7 @@ def test_a_moved_tag_brings_only_new_layers_and_is_known_while_the_registry_is_a
     ("seed", "flags", "meant"),
     [
         (20, ("--zone", "EU"), {"canary", "eu"}),
-        (21, ("--zone", "US/East"), {"us"}),
+        pytest.param(21, ("--zone", "US/East"), {"us"}, marks=pytest.mark.long),
         (22, ("--wave", "canary"), {"canary"}),
         (23, ("--zone", "US/East", "--wave", "canary"), set()),
     ],
@@ -172,6 +183,7 @@ def test_zone_and_wave_limit_it(
     assert holders == meant
 
 
+@pytest.mark.long
 def test_the_python_api_pushes_to_a_share_of_a_zone(site: Site) -> None:
     app = site.registry.push("share:1", image(layer(24, 1000)))
     address, key = site.address(f"share@{app.digest}"), site.fleet.key
@@ -196,6 +208,7 @@ def test_a_given_name_shows_and_withdraws_it(site: Site) -> None:
     assert not site.names("given") + site.names("/named:")
 
 
+@pytest.mark.long
 def test_it_is_not_done_before_the_last_layer_and_rm_withdraws_it(site: Site) -> None:
     app = site.registry.push("slow:1", image(layer(40), layer(41)))
     going_on = threading.Event()
@@ -220,14 +233,18 @@ def test_it_is_not_done_before_the_last_layer_and_rm_withdraws_it(site: Site) ->
     assert site.call("status", site.address("slow:1"), code=3)["code"] == "not-found"
 
 
-def test_a_push_withdraws_old_tags(site: Site) -> None:
-    for tag in range(4):
-        site.registry.push(f"many:{tag}", image(layer(50 + tag, 1000)))
+def test_a_push_withdraws_old_tags(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def tags_after(tag: int) -> str:
+        site.registry.push(f"many:{tag}", image(layer(50, 1000)))
         site.push(f"many:{tag}")
-    assert [name.rpartition(":")[2] for name in site.names("/many:")] == ["1", "2", "3"]
+        return "".join(name.rpartition(":")[2] for name in site.names("/many:"))
+
+    assert [tags_after(tag) for tag in range(4)][-1] == "0123"
+    monkeypatch.setattr(images, "TAG_KEPT_S", 0.0)
+    assert tags_after(4) == "234"
 
 
-@pytest.mark.parametrize("is_index", [False, True])
+@pytest.mark.parametrize("is_index", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_another_platform_is_the_reason_of_a_failure(site: Site, is_index: bool) -> None:
     other = image(layer(60), architecture="s390x")
     site.registry.push("other:1", index(other) if is_index else other)
@@ -260,6 +277,37 @@ def test_a_token_publishes_images_within_its_scope(site: Site, tmp_path: Path) -
         site.push("token:1", "--token", str(tmp_path / "token"), code=code)
 
 
+def test_a_name_brings_only_the_image_that_it_names(site: Site) -> None:
+    """Else a token or a key for one repository would have machines fetch any other."""
+    app = site.registry.push("theirs:1", image(layer(76, 1000)))
+    artifact = site.push("theirs:1", "--zone", "nowhere")["artifact"]
+    name = parse_name("strew.image/a.example/ours:1")
+
+    async def misname() -> None:
+        settings = settings_of({"at": site.at, "fleet_key": site.fleet.key})
+        async with connected(settings) as tracker:
+            with pytest.raises(DeniedError, match="not a name of"):
+                await Import(tracker, site.address("theirs:1"), name=name).finish()
+            await tracker.publish(name, artifact, 0.0)
+
+    asyncio.run(misname())
+    until(lambda: site.call("status", str(name))["failed"] == 3, "all machines to refuse")
+    assert not site.front.sent.keys() & app.sizes.keys()
+
+
+@pytest.mark.long
+def test_a_node_with_a_wrong_password_hinders_no_other(empty: Site) -> None:
+    app, nodes = empty.registry.push("secret:1", image(layer(77, 1000))), []
+    empty.front.private["secret"] = {NODE}
+    for login in (NODE._replace(password="expired"), NODE):
+        config = docker_config(empty.fleet.folder / login.password, {empty.front.at: login})
+        empty.fleet.env["DOCKER_CONFIG"] = str(config)
+        nodes.append(empty.mirror(login.password, "--oci-private", "own"))
+    path = f"/v2/secret/manifests/{app.digest}?ns={empty.front.at}"
+    assert [request(node, path).status for node in nodes] == [404, 200]
+
+
+@pytest.mark.long
 def test_each_failure_has_its_reason(empty: Site) -> None:
     app = empty.registry.push("secret:1", image(layer(80)))
     empty.front.private["secret"] = {NODE}
@@ -294,6 +342,8 @@ def test_late_machines_get_it_and_deleted_layers_do_not_come_back(empty: Site) -
     until(lambda: empty.states("first:1") == {late.port: "failed"}, "the first to be deleted")
     assert "deleted" in empty.call("status", empty.address("first:1"))["nodes"][0]["why"]
     assert empty.front.sent == first.sizes | second.sizes
+    (report,) = (node for node in empty.call("status")["nodes"] if node["port"] == late.port)
+    assert (report["complete"], report.get("trouble", "")) == (1, "")
     assert empty.push("first:1", "--wait")["nodes_done"] == 1
     assert empty.front.sent[first.blobs[1].digest] == 2 * len(first.blobs[1].data)
 
@@ -306,6 +356,11 @@ def test_without_a_tracker_a_machine_needs_nobody_afterwards(empty: Site) -> Non
     result = empty.push("app:1", "--wait", code=8)
     assert (result["nodes_done"], result["size_bytes"]) == (2, sum(app.sizes.values()))
     assert "no room" in reasons_in(result)[small.port]
+    assert {node["port"]: node["complete"] for node in empty.call("status")["nodes"]} == {
+        first.port: 1,
+        second.port: 1,
+        small.port: 0,
+    }
     with empty.front.away():
         late = empty.mirror("late")
         until(lambda: empty.states("app:1").get(late.port) == "seeding", "the late machine")
@@ -314,6 +369,7 @@ def test_without_a_tracker_a_machine_needs_nobody_afterwards(empty: Site) -> Non
     assert empty.front.sent == app.sizes
 
 
+@pytest.mark.long
 def test_a_machine_that_does_not_trust_the_publisher_fetches_nothing(empty: Site) -> None:
     empty.registry.push("app:1", image(layer(110, 1000)))
     empty.serve()
@@ -322,6 +378,25 @@ def test_a_machine_that_does_not_trust_the_publisher_fetches_nothing(empty: Site
     empty.fleet.all_know()
     assert "not signed by a key" in reasons_in(empty.push("app:1", "--wait", code=8))[node.port]
     assert not empty.front.sent
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("victim", ["reader", "tracker"])
+def test_a_prefetch_outlasts_a_killed_process(empty: Site, victim: str) -> None:
+    app = empty.registry.push("app:1", image(layer(130, 4_000_000)))
+    digest, going_on = app.blobs[1].digest, threading.Event()
+    empty.front.pauses[digest] = (2_000_000, going_on)
+    tracker, reader = empty.serve(), empty.mirror("reader")
+    empty.push("app:1")
+    until(lambda: empty.front.sent[digest] >= 2_000_000, "half of the layer")
+    other = empty.mirror("other")
+    until(lambda: list(other.data.rglob("*.part")), "the other node to begin")
+    process = reader if victim == "reader" else tracker
+    process.kill()
+    process.start()
+    going_on.set()
+    done = {reader.port: "seeding", other.port: "seeding"}
+    until(lambda: empty.states("app:1") == done, "both machines", 60)
 
 
 @pytest.mark.long
@@ -340,3 +415,24 @@ def test_released_processes_install_nothing(empty: Site, tmp_path: Path) -> None
     file.write_text("after the image")
     assert empty.call("push", str(file), "--wait")["nodes_done"] == 1
     assert [path.name for path in old.into.iterdir()] == ["file"]
+
+
+@pytest.mark.long
+def test_in_profile_strict_a_token_is_limited_to_its_repository(tmp_path: Path) -> None:
+    (tmp_path / "fleet").mkdir()
+    with Registry(tmp_path / "registry") as registry, Front(registry, auth="Bearer") as front:
+        app = registry.push("ours:1", image(layer(140)))
+        registry.push("theirs:1", app)
+        upstream = ("--mirror-upstream", front.url)
+        with Strict(tmp_path / "fleet", *upstream) as fleet:
+            del fleet.env["STREW_TOKEN"]
+            words = ("token", "new", "--role", "publish", "--scope", "strew.image*/ours:*")
+            limited = {"STREW_TOKEN": fleet.result(*words)["token"]}
+            for name in ("one", "two"):
+                fleet.machine(name, "--mirror", "oci", *upstream)
+            fleet.knows("one", "two")
+            fleet.env |= limited
+            pushed = fleet.result("push", f"oci://{front.at}/ours:1", "--wait", "--deadline", "60s")
+            assert pushed["nodes_done"] == 2
+            assert fleet.call("push", f"oci://{front.at}/theirs:1", env=fleet.env).code == 6
+    assert front.sent == app.sizes

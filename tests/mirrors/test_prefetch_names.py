@@ -4,12 +4,11 @@ import pytest
 
 from strew.client.images import outdated
 from strew.content.digest import artifact_id_of
-from strew.content.image import Descriptor, Platform, parse_image, platforms_of
+from strew.content.image import Descriptor, Platform, entries_for, parse_image, platforms_of
 from strew.content.reference import parse_name
 from strew.discovery.announce.patterns import follows, parse_pattern
 from strew.discovery.gossip.protocol import FOLLOWS_CHARS_MAX, encoded_follows
 from strew.errors import NotFoundError
-from strew.mirrors.prefetch import entries_for
 from strew.protocol.prefetches import FETCHED_FOR_S, Group, group_of
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
@@ -79,8 +78,8 @@ def test_images_that_no_machine_fetches_any_more_are_outdated_with_their_other_n
 
     pushed = Group().name_for(APP)
     old = [record("given:1", b"old", 0), record("strew.image/a.io/old:1", b"old", 0)]
-    kept = [record("file:1", b"file", 0, "file"), record(str(pushed), b"new", FETCHED_FOR_S)]
-    assert outdated(old + kept, pushed, FETCHED_FOR_S + 1) == old
+    kept = [record("file:1", b"file", 0, "file"), record(str(pushed), b"new", FETCHED_FOR_S + 1)]
+    assert outdated(old + kept, kept[-1]) == old
 
 
 def entry(text: str) -> Descriptor:

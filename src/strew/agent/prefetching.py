@@ -41,6 +41,7 @@ from strew.node import Obtain
 from strew.protocol.messages import PeerId, StateChanged
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.prefetches import (
+    DELETED,
     STEPS,
     Group,
     Prefetch,
@@ -61,18 +62,19 @@ IMAGES_MAX = 256
 """A machine fetches and reports the images that were pushed last. Each takes two of the holdings of
 an announce."""
 
+FETCHED_MAX = 2 * IMAGES_MAX
+"""Fetched images that are remembered; those that are no longer published go first."""
+
 AT_ONCE = 4
 """Images that are fetched at the same time."""
 
-CHECK_EVERY_S = 3.0
-"""Interval of the look for deleted layers."""
+CHECK_EVERY_S, CHECK_S_PER_PART = 3.0, 0.002
+"""Interval of the look for deleted layers. It grows with their number: each is a query."""
 
 PROGRESS_EVERY_S = ANNOUNCE_EVERY_S
 """Lower: the rate limit of announces delays the report that an image is complete."""
 
 FILE_BYTES_MAX = 4096
-
-DELETED = "the cache has deleted layers of it since (raise --mirror-keep, and push it again)"
 
 _log = Logger(__name__)
 _decoder = msgspec.json.Decoder(Prefetch)
@@ -82,6 +84,7 @@ _decoder = msgspec.json.Decoder(Prefetch)
 class Fetching:
     """One attempt at an image. `ratio` gives the share of it that is here, once that is known."""
 
+    reference: str
     prefetch: Prefetch
     ratio: Callable[[], float] | None = None
 
@@ -94,7 +97,6 @@ UnavailableError it is called again."""
 class _Fetched(msgspec.Struct, frozen=True):
     """An image that was fetched completely."""
 
-    published_s: float
     parts: list[ArtifactText]
 
 
@@ -107,6 +109,8 @@ class _Job:
     task: asyncio.Task[None] | None = None
     attempt: Fetching | None = None
     problem: str = ""
+    is_looked_at: bool = False
+    """Whether its parts were looked for in the cache."""
 
 
 def pattern_of(settings: Settings, peer: PeerId) -> str:
@@ -144,14 +148,17 @@ class Prefetches:
         self._records: dict[str, Publication] = {}
         """The names of images, whichever machines they are meant for."""
         self._jobs: dict[ArtifactId, _Job] = {}
-        self._fetched: dict[ArtifactId, _Fetched] = {}
+        self._fetched: BoundedMap[ArtifactId, _Fetched] = BoundedMap(FETCHED_MAX)
         self._hints: BoundedMap[ArtifactId, Obtain] = BoundedMap(HINTS_MAX)
         self._refused: BoundedMap[str, Publication] = BoundedMap(REFUSED_MAX)
         self._reported: set[ArtifactId] = set()
         self._progress_s = -math.inf
         """When progress was reported last."""
-        self._looked_at: tuple[CacheUsage, set[ArtifactId]] | None = None
-        """The cache and the fetched images at the last look for deleted layers."""
+        self._is_saved = True
+        self._usage: CacheUsage | None = None
+        """Of the cache, at the last look for deleted layers."""
+        self._look_s = -math.inf
+        """The earliest time of the next one."""
 
     def __contains__(self, artifact: object) -> bool:
         return artifact in self._jobs
@@ -184,7 +191,7 @@ class Prefetches:
     async def run(self, fetch: FetchImage) -> None:
         """Fetch what the names say, until cancelled."""
         saved = await asyncio.to_thread(self._file.load)
-        self._fetched |= saved or {}
+        self._fetched.update(saved or {})
         try:
             await run_checks(partial(self._check, fetch), self._due, CHECK_EVERY_S)
         finally:
@@ -209,7 +216,7 @@ class Prefetches:
             self._reported.remove(artifact)
             self._swarms.close(layers_id(artifact))
         self._report_progress(now)
-        await self._report_fetched()
+        await self._report_fetched(now)
         for artifact in replaced:
             await self._delete(artifact)
 
@@ -286,20 +293,14 @@ class Prefetches:
                     return
             await asyncio.sleep(RETRY.pause_s(failures))
         _log.info("image fetched", reference=reference)
-        self._fetched[artifact] = _Fetched(job.record.published_s, parts)
-        now_s = time.time()
-        self._fetched = {
-            known: fetched
-            for known, fetched in self._fetched.items()
-            if not is_too_old(fetched.published_s, now_s)
-        }
-        await asyncio.to_thread(self._file.save, self._fetched.copy())
+        self._fetched[artifact] = _Fetched(parts)
+        self._is_saved = False
         self._due.set()
 
     async def _attempt(self, job: _Job, fetch: FetchImage) -> list[ArtifactId]:
         prefetch = await self._prefetch_in(job.record)
         async with self._turns:
-            job.attempt = Fetching(prefetch)
+            job.attempt = Fetching(job.record.reference, prefetch)
             try:
                 return await fetch(job.attempt)
             finally:
@@ -342,21 +343,27 @@ class Prefetches:
                 steps = int(job.attempt.ratio() * STEPS)
                 self._report(artifact, "fetching", steps=min(max(1, steps), STEPS - 1))
 
-    async def _report_fetched(self) -> None:
-        """Report the images that were fetched, by what the cache has of them now."""
+    async def _report_fetched(self, now: float) -> None:
+        """Save and report the images that were fetched, by what the cache has of them now."""
         fetched = {known: self._fetched[known] for known in self._jobs if known in self._fetched}
         if not fetched:
-            self._looked_at = None
             return
-        state = await asyncio.to_thread(self._store.cache.usage), set(fetched)
-        if state == self._looked_at:
-            return
+        if not self._is_saved:
+            self._is_saved = True
+            self._fetched.update(fetched)  # so that these are forgotten last
+            await asyncio.to_thread(self._file.save, dict(self._fetched))
+        usage = await asyncio.to_thread(self._store.cache.usage)
+        if usage != self._usage and now >= self._look_s:
+            count = sum(len(image.parts) for image in fetched.values())
+            self._usage, self._look_s = usage, now + count * CHECK_S_PER_PART
+        else:
+            fetched = {key: fetched[key] for key in fetched if not self._jobs[key].is_looked_at}
         for artifact, is_here in (await asyncio.to_thread(self._are_here, fetched)).items():
+            self._jobs[artifact].is_looked_at = True
             if is_here:
                 self._report(artifact, "seeding", steps=STEPS)
             else:
                 self._report(artifact, "failed", DELETED)
-        self._looked_at = state
 
     def _are_here(self, fetched: Mapping[ArtifactId, _Fetched]) -> dict[ArtifactId, bool]:
         """Whether the store has all parts of each image. To be called in a thread."""

@@ -1,6 +1,5 @@
 """The names under which container images are published (strew.protocol.prefetches)."""
 
-import time
 from collections.abc import Iterable
 from contextlib import suppress
 
@@ -12,7 +11,14 @@ from strew.content.image import Image
 from strew.content.reference import Name, parse_name
 from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import DeniedError, NotFoundError, UsageError
-from strew.protocol.prefetches import TAGS_KEPT, Group, group_of, is_image_name, is_too_old
+from strew.protocol.prefetches import (
+    TAG_KEPT_S,
+    TAGS_KEPT,
+    Group,
+    is_image_name,
+    is_name_of,
+    is_too_old,
+)
 from strew.protocol.publication import Publication
 from strew.settings.settings import Settings
 
@@ -45,31 +51,32 @@ async def names_of(client: NodeClient, image: Image) -> list[Name]:
     names = [
         parse_name(record.reference)
         for record in await client.names()
-        if (group := group_of(record.reference)) is not None
-        and str(group.name_for(image)) == record.reference
+        if is_name_of(image, record.reference)
     ]
     if not names:
         raise NotFoundError(f"the image {image} is not published", hint="see 'strew ls'")
     return names
 
 
-def outdated(names: Iterable[Publication], pushed: Name, now_s: float) -> list[Publication]:
+def outdated(names: Iterable[Publication], pushed: Publication) -> list[Publication]:
     """The names that a push makes obsolete: older tags of its repository for the same machines, and
     all images that machines no longer fetch. `names` come lowest version first."""
     nameless = [record for record in names if not record.name]
     images = [record for record in nameless if is_image_name(record.reference)]
-    tags = [record for record in images if name_of(record.reference) == pushed.name]
-    old = tags[:-TAGS_KEPT] + [record for record in images if is_too_old(record.published_s, now_s)]
+    repository, now_s = name_of(pushed.reference), pushed.published_s
+    tags = [record for record in images if name_of(record.reference) == repository]
+    old = [record for record in tags[:-TAGS_KEPT] if now_s - record.published_s >= TAG_KEPT_S]
+    old += (record for record in images if is_too_old(record.published_s, now_s))
     artifacts = {record.artifact for record in old[:WITHDRAWN_MAX]}
     return [record for record in nameless if record.artifact in artifacts]
 
 
 async def withdraw_outdated(
-    client: NodeClient, pushed: Name, settings: Settings, out: Listener
+    client: NodeClient, pushed: Publication, settings: Settings, out: Listener
 ) -> None:
     """Withdraw these, as far as the caller may."""
     signatory = own_signatory(settings)
-    for record in outdated(await client.names(), pushed, time.time()):
+    for record in outdated(await client.names(), pushed):
         with suppress(NotFoundError, DeniedError):
             await withdraw(client, record, settings, signatory)
             out.note(f"withdrew the older {record.reference}")

@@ -149,7 +149,7 @@ async def _push_image(
         out.event("published", **facts)
         out.line(f"{facts['reference']} {record.artifact}")
         out.note(f"published {image}: {format_size(record.size_bytes)}, {one_line(digest)}")
-        await withdraw_outdated(tracker, name, settings, out)
+        await withdraw_outdated(tracker, record, settings, out)
         return await _finish(pushing, published, request, facts, limit)
 
 

@@ -4,13 +4,13 @@ and Image Specifications 1.1)."""
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Annotated, NamedTuple
 
 import msgspec
 
 from strew.content.reference import LATEST, PORT_MAX
-from strew.errors import UsageError, quoted
+from strew.errors import NotFoundError, UsageError, quoted
 
 DOCKER_HUB = "docker.io"
 """The registry of names that have none."""
@@ -35,6 +35,11 @@ MANIFEST_BYTES_MAX = 4 << 20
 
 PORT_MARK = "__"
 """Replaces the colon before a port where a registry is part of a repository's name."""
+
+PLATFORMS_SHOWN_MAX = 8
+
+NO_PLATFORM = "unknown"
+"""The architecture of attestations, which no runtime needs."""
 
 _ARCHITECTURES = {
     "x86_64": ("amd64", ("", "v1")),
@@ -205,3 +210,31 @@ def platforms_of(machine: str) -> list[Platform]:
     strew does not."""
     architecture, variants = _ARCHITECTURES.get(machine, (machine, ("",)))
     return [Platform("linux", architecture, variant) for variant in variants]
+
+
+def entries_for(entries: Sequence[Descriptor], platforms: Sequence[Platform]) -> list[Descriptor]:
+    """The entries of an index that a machine needs: the best for one of its platforms, or else all
+    that are for none, as those of artifacts. NotFoundError."""
+    for wanted in platforms:
+        for entry in entries:
+            if entry.platform == wanted:
+                return [entry]
+    neutral = [entry for entry in entries if not (entry.platform and entry.platform.architecture)]
+    if not neutral:
+        raise no_platform(platforms, platforms_in(entries))
+    return neutral
+
+
+def platforms_in(entries: Sequence[Descriptor]) -> list[Platform]:
+    """Those that an index offers."""
+    named = (entry.platform for entry in entries if entry.platform is not None)
+    return [each for each in named if each.architecture != NO_PLATFORM]
+
+
+def no_platform(wanted: Sequence[Platform], offered: Sequence[Platform]) -> NotFoundError:
+    """The error for an image that is not built for a machine."""
+    texts = dict.fromkeys("/".join(filter(None, msgspec.structs.astuple(each))) for each in offered)
+    return NotFoundError(
+        f"the image is not built for {wanted[0].os}/{wanted[0].architecture}",
+        hint=f"it has {', '.join(list(texts)[:PLATFORMS_SHOWN_MAX]) or 'no platform'}",
+    )

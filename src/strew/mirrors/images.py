@@ -13,7 +13,6 @@ differ. For these this node asks the registry about each layer.
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -53,7 +52,7 @@ from strew.mirrors.sources.web import Location
 from strew.settings.settings import Settings
 
 ADMITTED_S = 300.0
-"""For so long it is believed that some rights may read a manifest or a blob."""
+"""How long a permission to read a manifest or a blob is remembered."""
 
 ADMITTED_MAX = 50_000
 """Manifests and blobs for which that is remembered: 25 MB."""
@@ -65,8 +64,8 @@ ANSWER_WITHIN_S = 5.0
 """For a question to a registry, with its token."""
 
 SLOW_S, AWAY_S = 3.0, 30.0
-"""After a question that took the first time to fail, this node asks that registry none for the
-second. A runtime that reaches it by another way, such as a proxy, would wait for each layer."""
+"""After a request that took SLOW_S to fail, this node sends that registry none for AWAY_S. Else a
+runtime that reaches it by another way, such as a proxy, would wait for each layer."""
 
 REPOSITORIES_MAX = 10_000
 
@@ -100,7 +99,8 @@ ANONYMOUS = Rights("public")
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A manifest or a blob that a caller may read. `part_of` names its image for people."""
+    """A manifest or a blob that a caller may read. `part_of` names its image in lists of
+    downloads; without it, it is not counted there."""
 
     session: Session
     rights: Rights
@@ -109,7 +109,7 @@ class Found:
     part_of: str
 
     def child(self, kind: Kind, descriptor: Descriptor) -> Found:
-        """What this manifest names. Not for a program with personal rights."""
+        """What this manifest names. It proves no right of a program with a login of its own."""
         return replace(self, kind=kind, descriptor=descriptor)
 
     def location(self) -> Location:
@@ -123,13 +123,11 @@ class Found:
             else Expected(size_bytes, sha512=value)
         )
         return Location(
-            *(
-                self.session,
-                self.session.url(f"{self.kind}/{digest}"),
-                self.part_of,
-                True,
-                expected,
-            ),
+            self.session,
+            self.session.url(f"{self.kind}/{digest}"),
+            self.part_of,
+            fixed=True,
+            expected=expected,
             identity=f"image {self.rights.group} {digest}",
             patience=ONCE if self.session.is_away else _TWICE,
             is_for_runtimes=True,
@@ -273,15 +271,19 @@ class Images:
             fresh_s = self._settings.oci_tag_ttl_s
         request = partial(_describe_in_time, session, kind, reference, accept)
         name = f"{rights.group} {session.url(f'{kind}/{reference}')} {accept}"
+        key = (name, rights.login.digest if rights.login and rights.is_personal else None)
+        if not fresh_s:
+            self._answers.expire(key)
+        ask_alone = partial(self._answers.get, key, request, fresh_s)
         try:
             if rights.is_personal or self._is_strict:
-                key = (name, rights.login.digest if rights.login and rights.is_personal else None)
-                outlasts = not rights.is_personal
-                if not fresh_s:
-                    self._answers.expire(key)
-                return await self._answers.get(key, request, fresh_s, outlasts_outage=outlasts)
-            key_text = hashlib.sha256(name.encode()).hexdigest()
-            return await look_up(self._contents, key_text, request, fresh_s)
+                return await ask_alone(outlasts_outage=not rights.is_personal)
+            try:
+                return await look_up(self._contents, name, request, fresh_s)
+            except SourceRefused as refused:
+                if rights.login is None or refused.status not in (401, 403):
+                    raise
+            return await ask_alone()  # the password of the node that has asked may have expired
         except UnavailableError as error:
             if is_outage(error) and self._now() - began_s >= SLOW_S:
                 self._away[registry] = self._now() + AWAY_S
@@ -299,9 +301,7 @@ class Images:
             request = partial(
                 _describe_in_time, session, "manifests", image.reference, ANY_MANIFEST
             )
-            return Found(
-                session, rights, "manifests", await retried(request, _TWICE), _part_of(image)
-            )
+            return Found(session, rights, "manifests", await retried(request, _TWICE), "")
 
         try:
             return await describe(ANONYMOUS)
@@ -314,15 +314,9 @@ class Images:
 
     def _admit(self, found: Found) -> None:
         if not found.rights.is_personal:
-            key = (
-                found.rights.group,
-                found.session.repository,
-                found.kind,
-                found.descriptor.digest,
-            )
-            self._admitted[key] = _Admission(
-                self._now() + ADMITTED_S, found.descriptor, found.part_of
-            )
+            descriptor, until_s = found.descriptor, self._now() + ADMITTED_S
+            key = (found.rights.group, found.session.repository, found.kind, descriptor.digest)
+            self._admitted[key] = _Admission(until_s, descriptor, found.part_of)
 
     # --- contents --------------------------------------------------------------------------------
 

@@ -201,7 +201,9 @@ class Imports:
         """What is to be read. Of an image that is only its description."""
         what = job.what
         if what.reference and is_image_address(what.address):
-            remote, prefetch = await self._prefetcher.remote(what.address, what.file_name)
+            remote, prefetch = await self._prefetcher.remote(
+                what.address, what.reference, what.file_name
+            )
             job.update(digest=prefetch.digest)
             return remote
         remote = await self._sources.remote(

@@ -72,10 +72,11 @@ class _Lookup:
 
 
 async def look_up(
-    contents: Contents, key: str, request: Callable[[], Awaitable[Descriptor]], fresh_s: float
+    contents: Contents, name: str, request: Callable[[], Awaitable[Descriptor]], fresh_s: float
 ) -> Descriptor:
     """The result of `request` at this node or at another one, at most `fresh_s` old unless the
-    registry is away. SourceRefused, StrewError."""
+    registry is away. `name` stands for the question. SourceRefused, StrewError."""
+    key = hashlib.sha256(name.encode()).hexdigest()
     with contents.open(_Lookup(key, request, fresh_s)) as content:
         answer = _answer_in(await content.described())
     if answer.found is None:

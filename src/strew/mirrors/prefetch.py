@@ -8,13 +8,24 @@ import hashlib
 import platform
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 
 import msgspec
 
 from strew.agent.prefetching import Fetching
 from strew.agent.swarms import Swarms
 from strew.content.digest import ArtifactId
-from strew.content.image import Descriptor, Image, Platform, is_digest, parse_image, platforms_of
+from strew.content.image import (
+    NO_PLATFORM,
+    Image,
+    Platform,
+    entries_for,
+    is_digest,
+    no_platform,
+    parse_image,
+    platforms_in,
+    platforms_of,
+)
 from strew.errors import (
     DeniedError,
     DiskError,
@@ -33,7 +44,7 @@ from strew.mirrors.reading import first_error
 from strew.mirrors.sources.description import Expected
 from strew.mirrors.sources.remote import Inline, Remote, RemoteFile
 from strew.mirrors.sources.retries import HIDDEN, SourceRefused
-from strew.protocol.prefetches import Prefetch, file_name_for
+from strew.protocol.prefetches import Prefetch, file_name_for, require_name_of
 from strew.settings.quantity import format_size
 from strew.settings.settings import Settings
 
@@ -43,41 +54,10 @@ PARTS_AT_ONCE = 6
 MANIFESTS_MAX = 64
 """Of one image: an index of artifacts may name many, and other indexes."""
 
-PLATFORMS_SHOWN_MAX = 8
-
-_NO_PLATFORM = "unknown"
-"""The architecture of attestations, which no runtime needs."""
-
 _CONFIGURATIONS = (
     "application/vnd.oci.image.config.v1+json",
     "application/vnd.docker.container.image.v1+json",
 )
-
-
-def entries_for(entries: Sequence[Descriptor], platforms: Sequence[Platform]) -> list[Descriptor]:
-    """The entries of an index that a machine needs: the best for one of its platforms, or else all
-    that are for none, as those of artifacts. NotFoundError."""
-    for wanted in platforms:
-        for entry in entries:
-            if entry.platform == wanted:
-                return [entry]
-    neutral = [entry for entry in entries if not (entry.platform and entry.platform.architecture)]
-    if not neutral:
-        raise _no_platform(platforms, _platforms_in(entries))
-    return neutral
-
-
-def _platforms_in(entries: Sequence[Descriptor]) -> list[Platform]:
-    named = (entry.platform for entry in entries if entry.platform is not None)
-    return [each for each in named if each.architecture != _NO_PLATFORM]
-
-
-def _no_platform(wanted: Sequence[Platform], offered: Sequence[Platform]) -> NotFoundError:
-    texts = dict.fromkeys("/".join(filter(None, msgspec.structs.astuple(each))) for each in offered)
-    return NotFoundError(
-        f"the image is not built for {wanted[0].os}/{wanted[0].architecture}",
-        hint=f"it has {', '.join(list(texts)[:PLATFORMS_SHOWN_MAX]) or 'no platform'}",
-    )
 
 
 class Prefetcher:
@@ -92,10 +72,11 @@ class Prefetcher:
         self._swarms = swarms
         self._platforms = platforms_of(platform.machine())
 
-    async def remote(self, address: str, push: str) -> tuple[Remote, Prefetch]:
+    async def remote(self, address: str, reference: str, push: str) -> tuple[Remote, Prefetch]:
         """The file to publish for an image, and its content. Its size is that for this machine's
         platform, or else for the first."""
         image = parse_image(address)
+        require_name_of(image, reference)
         with _reasons(image, "log in on that machine, as with 'docker login'"):
             found = await self._images.resolve(image)
             parts = await self._parts(found, any_platform=True)
@@ -108,6 +89,7 @@ class Prefetcher:
     async def fetch(self, fetching: Fetching) -> list[ArtifactId]:
         """See strew.agent.prefetching.FetchImage."""
         image, digest = parse_image(fetching.prefetch.image), fetching.prefetch.digest
+        require_name_of(image, fetching.reference)
         if not is_digest(digest):
             raise ProtocolError(f"no valid digest was published for {image}")
         is_public_only = self._settings.oci_private == "skip"
@@ -115,9 +97,10 @@ class Prefetcher:
         with _reasons(image, f"{remedy}log in on its machine, as with 'docker login'"):
             rights = await self._images.rights_of_node(image.repository)
             found = await self._find(image, digest, rights)
-            parts = await self._parts(found, any_platform=False)
-            self._require_room(_size_bytes(parts))
-            return await self._store(parts, fetching)
+        # a refusal from here on is worth a retry: it may be that of another node's login
+        parts = await self._parts(found, any_platform=False)
+        self._require_room(_size_bytes(parts))
+        return await self._store(parts, fetching)
 
     async def _find(self, image: Image, digest: str, rights: Sequence[Rights]) -> Found:
         """The image by its digest. Its tag is looked up too, for pulls while the registry is away;
@@ -137,11 +120,13 @@ class Prefetcher:
             if not (parsed.manifests or parsed.blobs):
                 raise ProtocolError("its manifest names no layers, or has a format before 2016")
             if parsed.manifests:
-                others = _platforms_in(parsed.manifests) if any_platform else ()
+                others = platforms_in(parsed.manifests) if any_platform else ()
                 entries = entries_for(parsed.manifests, [*self._platforms, *others])
                 manifests += (found.child("manifests", entry) for entry in entries)
             elif found.descriptor.platform is None and not any_platform:
-                await self._require_platform(found.child("blobs", parsed.blobs[0]))
+                await self._require_platform(
+                    replace(found, part_of="").child("blobs", parsed.blobs[0])
+                )
             if len(manifests) > MANIFESTS_MAX:
                 raise ProtocolError(f"it has more than {MANIFESTS_MAX} manifests for one machine")
             blobs |= {blob.digest: found.child("blobs", blob) for blob in parsed.blobs}
@@ -157,8 +142,8 @@ class Prefetcher:
             return  # the runtime decides
         own = self._platforms[0]
         is_other = named.os not in ("", own.os) or named.architecture != own.architecture
-        if is_other and named.architecture not in ("", _NO_PLATFORM):
-            raise _no_platform(self._platforms, [named])
+        if is_other and named.architecture not in ("", NO_PLATFORM):
+            raise no_platform(self._platforms, [named])
 
     def _require_room(self, size_bytes: int) -> None:
         """The cache would take an image above its limit, and delete it at once."""

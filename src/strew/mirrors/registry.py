@@ -2,12 +2,14 @@
 
 A runtime goes to the real registry if its mirror answers 404 or 503, so these come quickly. 408 and
 429 never do: containerd would repeat the request here. podman and CRI-O choose once for each image,
-by its manifest. For them a blob that the fleet cannot bring is passed through from the registry.
+by its first manifest. For them any later part that the fleet cannot bring is passed through from
+the registry.
 """
 
 from __future__ import annotations
 
 import asyncio
+import platform
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -24,10 +26,13 @@ from strew.api.responses import json_response
 from strew.content.image import (
     DOCKER_HUB,
     MANIFEST_TYPES,
+    Descriptor,
     Image,
+    entries_for,
     is_digest,
     is_tag,
     parse_registry,
+    platforms_of,
     repository_at,
 )
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError, UsageError
@@ -48,10 +53,13 @@ MANIFEST_WITHIN_S, BLOB_WITHIN_S = 10.0, 20.0
 """Until the headers of an answer. Lower: a busy fleet sends runtimes to the registry; higher: they
 wait longer for one that does not work."""
 
+ENTRY_WITHIN_S = 3.0
+"""For the look at a manifest that an index names."""
+
 TAGS_BYTES_MAX = 16 << 20
 
 _DURING_PULL = Patience(2, 60.0)
-"""For a blob that is passed through: podman itself would wait so long for a rate limit."""
+"""For a part that is passed through: podman itself would wait so long for a rate limit."""
 
 _ROUTE = re.compile(r"(?P<name>.+)/(?P<kind>manifests|blobs|tags|referrers)/(?P<reference>[^/]+)")
 _MEDIA_TYPE = re.compile(r"[ -~]{1,255}")
@@ -70,6 +78,11 @@ class _Pull:
     image: Image
     rights: Sequence[Rights]
     headers: dict[str, str]
+
+    @property
+    def can_fall_back(self) -> bool:
+        """Whether the client goes to the registry for each part that fails, as containerd does."""
+        return "ns" in self.request.query
 
 
 class _Tags(msgspec.Struct):
@@ -176,12 +189,20 @@ class Registry:
 
     async def _manifest(self, pull: _Pull) -> web.StreamResponse:
         """Also for HEAD the manifest must be here: a runtime is not told a digest in vain."""
-        request = pull.request
-        async with asyncio.timeout(MANIFEST_WITHIN_S):
-            found = await self._images.find(
-                pull.image, "manifests", pull.rights, _accepted(request)
-            )
-            body, media_type, _ = await self._images.manifest(found)
+        request, found = pull.request, None
+        try:
+            async with asyncio.timeout(MANIFEST_WITHIN_S):
+                found = await self._images.find(
+                    pull.image, "manifests", pull.rights, _accepted(request)
+                )
+                body, media_type, parsed = await self._images.manifest(found)
+        except (StrewError, TimeoutError):
+            is_entry = found is not None and found.descriptor.platform is not None
+            if pull.can_fall_back or not is_entry:
+                raise
+            return await retried(partial(self._pass_through, pull, "manifests"), _DURING_PULL)
+        if parsed.manifests and request.method == hdrs.METH_GET and not pull.can_fall_back:
+            await self._require_quota(found, parsed.manifests)
         record = _record(pull, found, len(body))
         if _MEDIA_TYPE.fullmatch(media_type):
             record.headers[hdrs.CONTENT_TYPE] = media_type
@@ -191,6 +212,18 @@ class Registry:
             await response.write(body[part.first : part.end])
         return response
 
+    async def _require_quota(self, index: Found, entries: Sequence[Descriptor]) -> None:
+        """Refuse an index if the registry's rate limit withholds this machine's entry. Docker Hub
+        counts each manifest, and a client with a login has a higher limit. SourceRefused."""
+        try:
+            async with asyncio.timeout(ENTRY_WITHIN_S):
+                entry = entries_for(entries, platforms_of(platform.machine()))[0]
+                if entry.platform is not None:
+                    await self._images.manifest(index.child("manifests", entry))
+        except (StrewError, TimeoutError) as error:
+            if isinstance(error, SourceRefused) and error.status == 429:
+                raise
+
     async def _blob(self, pull: _Pull) -> web.StreamResponse:
         end_s, patience = asyncio.get_running_loop().time() + BLOB_WITHIN_S, ONCE
         try:
@@ -199,7 +232,7 @@ class Registry:
             patience = ONCE if found.session.is_away else _DURING_PULL
             return await self._blob_of_fleet(pull, found, end_s)
         except (StrewError, TimeoutError) as error:
-            if "ns" in pull.request.query:
+            if pull.can_fall_back:
                 raise
             if not isinstance(error, SourceRefused) or error.status not in (401, 404):
                 reason = str(error) or "the fleet has not answered in time"
@@ -248,15 +281,10 @@ async def _pass_through(pull: _Pull, kind: str, session: Session) -> web.StreamR
                 return web.Response(status=307, headers=pull.headers | {hdrs.LOCATION: target})
             if answer.status not in (200, 206, 416):
                 raise refusal_in(answer, session.repository.registry)
-            if (
-                kind == "tags"
-                and query
-                and answer.status == 200
-                and hdrs.LINK not in answer.headers
-            ):
-                return _page_of_tags(
-                    pull, await read_body(answer.content.iter_any(), TAGS_BYTES_MAX)
-                )
+            is_whole = answer.status == 200 and hdrs.LINK not in answer.headers
+            if kind == "tags" and query and is_whole:
+                body = await read_body(answer.content.iter_any(), TAGS_BYTES_MAX)
+                return _page_of_tags(pull, body)
             _copy_head(request, answer, response)
             await response.prepare(request)
             async for piece in answer.content.iter_any():

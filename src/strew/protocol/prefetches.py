@@ -16,6 +16,7 @@ release 49a1eb0. A node has the file at once, so it reports on the layers under 
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Annotated, NamedTuple
 
 import msgspec
@@ -24,6 +25,8 @@ from blake3 import blake3
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.image import Image, as_path
 from strew.content.reference import NAME_MAX_CHARS, TAG_MAX_CHARS, Name
+from strew.errors import DeniedError
+from strew.protocol.messages import swarm_key_of
 from strew.protocol.releases import applies_to, is_pointer
 
 PREFIX = "strew.image"
@@ -32,11 +35,15 @@ FETCHED_FOR_S = 7 * 86_400.0
 """For so long after its push machines fetch an image and report on it. Higher: new machines fetch
 more images that nobody starts; lower: a machine that was off misses more."""
 
-TAGS_KEPT = 3
-"""A push withdraws the older tags of its repository that are meant for the same machines."""
+TAGS_KEPT, TAG_KEPT_S = 3, 3600.0
+"""A push withdraws the tags of its repository for the same machines, except the last few and the
+recent ones, which machines may still be fetching."""
 
 STEPS = 1000
 """A node reports its progress with the layers as if they were so many chunks."""
+
+DELETED = "the cache has deleted layers of it since (raise --mirror-keep, and push it again)"
+"""The reason of a failure that is no fault of the machine."""
 
 _LABEL_CHARS_MAX = 20
 """Of a zone or a wave in a name. A member's patterns have 128 characters in all."""
@@ -90,6 +97,18 @@ def group_of(reference: str) -> Group | None:
     return Group(found["zone"] or "", found["wave"] or "") if found else None
 
 
+def is_name_of(image: Image, reference: str) -> bool:
+    """Whether this is the name of an image, whichever machines it is meant for."""
+    group = group_of(reference)
+    return group is not None and str(group.name_for(image)) == reference
+
+
+def require_name_of(image: Image, reference: str) -> None:
+    """DeniedError for any other name: tokens and keys are limited by names."""
+    if not is_name_of(image, reference):
+        raise DeniedError(f"{reference} is not a name of the image {image}")
+
+
 def is_image_name(reference: str) -> bool:
     """Whether a name has machines fetch an image."""
     return _NAME.match(reference) is not None
@@ -129,7 +148,17 @@ def image_size_in(file_name: str) -> int | None:
 
 def layers_id(artifact: ArtifactId) -> ArtifactId:
     """The id under which nodes report on the layers of the image that an artifact names."""
-    return artifact_id_of(f"layers of {artifact}".encode())
+    return _layers_id(swarm_key_of(artifact))
+
+
+def layers_key(swarm: int) -> int:
+    """The same for gossip, which knows only the keys of swarms."""
+    return swarm_key_of(_layers_id(swarm))
+
+
+@lru_cache(maxsize=4096)
+def _layers_id(swarm: int) -> ArtifactId:
+    return artifact_id_of(f"layers of {swarm}".encode())
 
 
 def _label(text: str) -> str:

@@ -19,7 +19,15 @@ from strew.discovery.announce.patterns import follows
 from strew.discovery.announce.records import ArtifactFacts, NodeRecord
 from strew.discovery.gossip.protocol import Held, Member
 from strew.protocol.messages import PeerId
-from strew.protocol.prefetches import STEPS, is_image_name, is_too_old
+from strew.protocol.prefetches import (
+    DELETED,
+    STEPS,
+    is_image_name,
+    is_mirror_pattern,
+    is_too_old,
+    layers_id,
+    layers_key,
+)
 from strew.protocol.publication import Publication, named_s
 from strew.telemetry.board import Board
 from strew.telemetry.progress import Facts, superseded_in
@@ -59,6 +67,13 @@ _TROUBLE = ("failed", "paused")
 def node_report(record: NodeRecord, now: float) -> NodeReport:
     """The report of a node that announces."""
     holdings = [tracked.holding for tracked in record.holdings.values()]
+    if any(map(is_mirror_pattern, record.follows)):  # an image counts by its layers alone
+        holdings = [
+            held
+            for held in holdings
+            if held.chunk_count != 1 or layers_id(held.artifact) not in record.holdings
+        ]
+    troubles = (held for held in holdings if held.state in _TROUBLE and held.reason != DELETED)
     return NodeReport(
         id=record.peer.id,
         host=record.peer.host,
@@ -74,14 +89,15 @@ def node_report(record: NodeRecord, now: float) -> NodeReport:
         manifest_format=record.manifest_format,
         deployment=record.deployment,
         machine=record.machine,
-        trouble=next(
-            (held.reason or held.state for held in holdings if held.state in _TROUBLE), ""
-        ),
+        trouble=next((held.reason or held.state for held in troubles), ""),
     )
 
 
 def member_report(member: Member, holdings: Collection[Held], up_s: float) -> NodeReport:
     """The report of a node that is known by gossip."""
+    if any(map(is_mirror_pattern, member.follows)):
+        swarms = {held.swarm for held in holdings}
+        holdings = [held for held in holdings if layers_key(held.swarm) not in swarms]
     return NodeReport(
         id=member.id,
         host=member.host,
