@@ -205,12 +205,15 @@ def _swarm(
 ) -> list[str]:
     summary = report.summary
     size = format_size(summary.size_bytes)
-    if not any(map(is_image_name, report.references)):
+    is_image = any(map(is_image_name, report.references))
+    if not is_image:
         size += f" in {counted(summary.chunk_count, 'chunk')}"
     head = f"{shown}  {size}: {done_of(summary, ' nodes have it')}"
     if summary.done_s_last is not None and summary.done == summary.total:
         head += f"; the last after {format_duration(summary.done_s_last)}"
     rows = [_row(node, summary.chunk_count, machines.get(node.id)) for node in nodes]
+    if is_image:  # machines report no rates of it
+        rows = [(*row[:6], "-", "-", *row[8:]) for row in rows]
     rows += [_away_row(node) for node in away]
     if not rows:
         return [head]

@@ -209,10 +209,14 @@ def figures(board: BoardCopy, shown: str, columns: int) -> list[Line]:
     return [*_head(board, shown, columns), *_figures(board)]
 
 
+def _is_image(board: BoardCopy) -> bool:
+    """Machines report neither chunks nor rates of a container image."""
+    return any(map(is_image_name, board.references))
+
+
 def _head(board: BoardCopy, shown: str, columns: int) -> list[Line]:
     progress = board.progress
-    is_image = any(map(is_image_name, board.references))
-    chunks = "" if is_image else f" in {counted(board.chunk_count, 'chunk')}"
+    chunks = "" if _is_image(board) else f" in {counted(board.chunk_count, 'chunk')}"
     what = f"  {size(board.size_bytes)}{chunks}, to {counted(progress.total, 'machine')}"
     clock = f"  {duration(board.now_s)}" if board.now_s >= 0.0 else ""
     name_columns = max(8, columns - len(what) - len(clock))
@@ -232,6 +236,8 @@ def _head(board: BoardCopy, shown: str, columns: int) -> list[Line]:
 
 def _figures(board: BoardCopy) -> list[Line]:
     progress = board.progress
+    if _is_image(board):
+        return [_counts(progress)]
     lines: list[Line] = [_counts(progress), _rates(board)]
     bound = _bound(board)
     if bound:
@@ -391,13 +397,14 @@ def line(board: BoardCopy, shown: str) -> Line:
         parts.append(f"over after {duration(max(done_s))}" if known else "over")
         if progress.ratio_end is not None:
             parts.append(f"{progress.ratio_end:.2f} x bound")
-    else:
+    elif not _is_image(board):
         parts.append(rate(progress.rate_bytes_per_s))
         if progress.eta_s is not None:
             parts.append(f"ETA {duration(progress.eta_s)}")
     if progress.origin_sent_ratio >= RATIO_SHOWN:
         parts.append(f"origin {progress.origin_sent_ratio:.2f} x file")
-    parts.append(f"peers {100 * progress.peer_share:.1f} %")
+    if not _is_image(board):
+        parts.append(f"peers {100 * progress.peer_share:.1f} %")
     lag = stragglers(board)
     if lag:
         named = [f"{label_of(row)} {word_of(row)}" for row in lag]

@@ -26,7 +26,7 @@ export function Transfer({ subject, query }) {
   const isImage = format.isImage(board.references);
   return html`<main>
     <${Head} board=${board} reference=${reference} isImage=${isImage} />
-    <${Figures} board=${board} />
+    <${Figures} board=${board} isImage=${isImage} />
     ${!isImage && html`<${MapPanel} board=${board} version=${version} query=${query} />`}
     <div class=${isImage ? "stacked" : "pair"}>
       <${Panel} title="Machines done" note=${`over time, with the bound${before}`}>
@@ -37,13 +37,13 @@ export function Transfer({ subject, query }) {
         <${Throughput} board=${board} version=${version} />
       <//>`}
     </div>
-    <div class="pair uneven">
+    <div class=${isImage ? "stacked" : "pair uneven"}>
       <div class="stacked">
         <${Stragglers} board=${board} />
         <${Notes} board=${board} />
         <${Zones} board=${board} />
       </div>
-      <${FlowGraph} board=${board} version=${version} />
+      ${!isImage && html`<${FlowGraph} board=${board} version=${version} />`}
     </div>
   </main>`;
 }
@@ -106,7 +106,7 @@ function boundNote({ bound_seconds: bound, link_from: from }, toBound) {
   return toBound ? `${format.seconds(bound)} with ${LINKS[from] ?? "these links"}` : "too little data to compare";
 }
 
-function Figures({ board }) {
+function Figures({ board, isImage }) {
   const { progress } = board;
   useTicks(250, !progress.over);
   const toBound = progress.over ? progress.ratio_end : progress.ratio_now;
@@ -145,7 +145,7 @@ function Figures({ board }) {
       <${Figure} name="From peers" tone="near" value=${progress.peer_share || progress.origin_sent_ratio ? format.percent(progress.peer_share, 1) : format.DASH} note="of what was received" />
       ${progress.over
         ? html`<${Figure} name="Rate" value=${format.rate(progress.done_bytes / last)} note="on average, all machines" />`
-        : html`<${Figure} name="Rate" value=${format.rate(progress.rate_bytes_per_s)} note="all machines together" />`}
+        : html`<${Figure} name="Rate" value=${isImage ? format.DASH : format.rate(progress.rate_bytes_per_s)} note="all machines together" />`}
       <${Figure}
         name="Rarest chunk"
         value=${rarest ? format.plural(rarest.copies, "copy", "copies") : format.DASH}
@@ -153,7 +153,7 @@ function Figures({ board }) {
         tone=${rarest && rarest.copies === 0 && !progress.over ? "bad" : ""}
         title="Number of machines that have the rarest chunk"
       />
-      <${Figure} name="Received twice" value=${format.percent(progress.duplicate_ratio, 1)} note="of the bytes" />
+      <${Figure} name="Received twice" value=${isImage ? format.DASH : format.percent(progress.duplicate_ratio, 1)} note="of the bytes" />
     </dl>
   </section>`;
 }
