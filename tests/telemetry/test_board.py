@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from strew.errors import ProtocolError
-from strew.telemetry.board import LASTING_S
+from strew.telemetry.board import LASTING_S, Board
 from strew.telemetry.protocol import LinkTelemetry
 from strew.telemetry.rows import COME_BACK_S, LEFT_COUNTED_S, STALE_AFTER_S, MachineAnnounce
 from strew.telemetry.steps import at_once
@@ -391,3 +391,12 @@ def test_machines_are_expected_and_timed_from_the_name_after_a_long_upload() -> 
         at_once(shown.set_members(members, named_s + after_s))
         at_once(shown.diagnose(named_s + after_s, 1.0, {}))
         assert shown.row(peer(2)).verdict.cause == cause
+
+
+def test_an_image_has_its_time_without_traffic_and_keeps_it_over_a_restart() -> None:
+    transfer = Board(replace(board().facts, is_image=True))
+    transfer.add_announce(machine(1), NOW_S)
+    for after_s in (600.0, 9000.0):
+        now = PUBLISHED_S + after_s
+        transfer.add_announce(machine(1, "seeding", done_unix_s=now), now)
+        assert transfer.rows[0].done_s(PUBLISHED_S) == 600.0

@@ -204,7 +204,10 @@ class Board:
         else:
             row = self.rows[number]
             was = row.state
+            row.has_fetched_image &= announce.state in ("seeding", "waiting")
             row.add_announce(announce, reported_s)
+            if self.facts.is_image and (was, row.state) == ("fetching", "seeding"):
+                row.has_fetched_image = row.done_unix_s is not None
         row.by_gossip = by_gossip
         self.reported_s = now
         self._count_waiting(row)

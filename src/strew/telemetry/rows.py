@@ -103,6 +103,9 @@ class Row:
     is_confirmed: bool = False
     """Whether it has reported since the publication that it is complete. Earlier reports may refer
     to an earlier time at which it had the same artifact."""
+    has_fetched_image: bool = False
+    """It was seen to finish a container image, of which machines report no traffic. Its time stays
+    over a restart."""
     has_own_time: bool = False
     """Whether `done_unix_s` is from the machine itself, which is more precise than the time of the
     report."""
@@ -174,7 +177,7 @@ class Row:
         self.is_origin, self.follows = announce.is_origin, announce.follows
         self.reported_s = max(self.reported_s, now)
         self.left_s = None
-        if not self.has_own_time:
+        if not (self.has_own_time or self.has_fetched_image):
             self.done_unix_s = announce.done_unix_s
         if not is_recent:
             self.received_bytes_per_s = announce.received_bytes_per_s
@@ -272,7 +275,8 @@ class Row:
         return round(max(0.0, self.done_unix_s - published_s), 3)
 
     def _had_it_before(self, published_s: float) -> bool:
-        if self.traffic.received_bytes or self.done_unix_s is None or self.by_gossip is not None:
+        has_fetched = self.traffic.received_bytes or self.has_fetched_image
+        if has_fetched or self.done_unix_s is None or self.by_gossip is not None:
             return False
         telemetry = self.telemetry
         began_s = self.telemetry_s - telemetry.elapsed_s if telemetry else self.done_unix_s
