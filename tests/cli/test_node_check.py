@@ -7,6 +7,7 @@ import pytest
 from strew.api.values import NodeSnapshot
 from strew.cli.node_check import check_node, judge
 from strew.content.reference import Address
+from strew.protocol.prefetches import DELETED
 from strew.settings.config import load
 
 HERE = Address("127.0.0.1", 7301)
@@ -58,6 +59,11 @@ def test_a_node_is_judged(node: NodeSnapshot, level: str, word: str) -> None:
     assert (finding.check, finding.level) == ("sharing", level)
     assert word in finding.detail
     assert bool(finding.remedy) == (level != "ok")
+
+
+def test_an_image_that_has_left_the_cache_is_no_failure() -> None:
+    node = NodeSnapshot(id="0" * 32, inactive={"a": {"state": "failed", "reason": DELETED}})
+    assert judge(HERE, node).level == "ok"
 
 
 def test_a_fetch_that_could_not_begin_is_a_failure() -> None:

@@ -11,6 +11,7 @@ from strew.client.fleetkey import fleet_key
 from strew.client.text import counted
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError
+from strew.protocol.prefetches import DELETED
 from strew.settings.quantity import MIB, format_duration, format_size
 from strew.settings.settings import Settings
 
@@ -80,7 +81,8 @@ def judge(address: Address, node: NodeSnapshot) -> Finding:
             "cannot find it"
         )
         return Finding(CHECK, "failed", detail, remedy)
-    fetches = [*swarms, *node.inactive.values()]
+    # an image that has left the cache is no fault of the machine
+    fetches = [*swarms, *(each for each in node.inactive.values() if each.get("reason") != DELETED)]
     failed = [fetch for fetch in fetches if fetch.get("state") in ("failed", "paused")]
     if failed:
         reason = str(failed[0].get("reason", ""))
