@@ -329,7 +329,8 @@ class Follower:
         a followed name needs it: these sources could hold it up."""
         for artifact, transfer in self._fetches.running.items():
             is_wanted = artifact in self._wanted
-            is_held_up = (transfer.only_sources or transfer.is_cached) and is_wanted
+            needs_peers = transfer.is_cached and not self._swarms.is_held(artifact)
+            is_held_up = (transfer.only_sources or needs_peers) and is_wanted
             is_overtaken = transfer.reference and not is_wanted
             is_ours = not (transfer.becomes_origin or transfer.is_placed)
             if is_ours and (is_held_up or is_overtaken):
