@@ -110,9 +110,8 @@ class Members(Fleet):
     ) -> None:
         super().__exit__(kind, error, traceback)
         if error is None:
-            assert not [
-                running.errors for running in self._started if "Traceback" in running.errors
-            ]
+            failed = [running.errors for running in self._started if "Traceback" in running.errors]
+            assert not failed, "\n".join(failed)
 
     def api_of(self, process: Process) -> Api:
         """A client for the API of a process."""

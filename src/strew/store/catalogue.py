@@ -182,6 +182,8 @@ class Catalogue:
         except (NotFoundError, PeerError):  # without a valid manifest nothing can be verified
             return None
         saved, lost = self.index.marks(artifact)
+        if not saved and self.index.get(artifact) != row:  # another thread has just deleted it
+            return self.known(artifact)
         signatures = array("Q", bytes(len(saved)) if row.is_cached else saved)  # see `cache`
         assert len(signatures) == SIGNATURE_WORDS * len(manifest.entries), len(signatures)
         placement = Placement(self.pool, row.root, row.is_tree)
