@@ -426,6 +426,8 @@ class LinkUp(Event, frozen=True, gc=False):
     port: int
     zone: str
     dialled: bool
+    rtt_s: float = 0.0
+    """The smallest round trip of the link, or 0 if it is not known."""
 
 
 class PeerFault(IntEnum):
