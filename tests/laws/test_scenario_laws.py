@@ -56,6 +56,9 @@ RATIO_MAX = {
 }
 """The last machine's time over the scenario's bound."""
 
+WITH_SITES = [name for name, scenario in SCENARIOS.items() if scenario.sites is not None]
+"""These are run by test_site_laws."""
+
 ORIGIN_MAX = 1.5
 ORIGIN_MAX_AMONG_LIARS = 4.0
 
@@ -77,11 +80,11 @@ def first_run(scenario: str, seed: int) -> SimResult:
 
 
 def test_every_scenario_has_its_limit() -> None:
-    assert RATIO_MAX.keys() == SCENARIOS.keys()
+    assert RATIO_MAX.keys() == SCENARIOS.keys() - {*WITH_SITES}
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.parametrize("scenario", RATIO_MAX)
 def test_every_working_machine_finishes_in_time(scenario: str, seed: int) -> None:
     print(f"seed {seed}")
     result = first_run(scenario, seed)
@@ -138,7 +141,7 @@ ELSEWHERE = ("flash", "die10", "slow10", "racks2", "liars")
 """Scenarios that are run again in another process."""
 
 
-@pytest.mark.parametrize("scenario", sorted(SCENARIOS.keys() - {*ELSEWHERE}))
+@pytest.mark.parametrize("scenario", sorted(RATIO_MAX.keys() - {*ELSEWHERE}))
 def test_the_same_seed_takes_the_same_course(scenario: str) -> None:
     digests = [first_run(scenario, seed).trace_digest for seed in SEEDS]
     assert run(scenario, SEEDS[0]).trace_digest == digests[0]

@@ -1,11 +1,13 @@
 """`strew sim`: simulates transfers with the code of a node, or with other strategies."""
 
 import asyncio
+import math
+import re
 import shlex
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Annotated
 
@@ -41,6 +43,7 @@ from strew_experiments.sim.network import Network
 from strew_experiments.sim.plot import duration
 from strew_experiments.sim.run import STRATEGIES, SWARM, Outcome, admitted, simulate, why_not
 from strew_experiments.sim.scenarios import SCENARIOS, Scenario, line_s
+from strew_experiments.sim.topology import Sites
 from strew_experiments.sim.world import World
 
 DEFAULTS = SimConfig()
@@ -54,8 +57,8 @@ app = command_app(
     "take a core about a minute, and the time grows with both numbers. With "
     "PYTHONPATH=build/compiled (see 'make compiled') it takes about half. The same seed and "
     "options give the same result, event for event.\n\n"
-    "Scenarios, whose values override options (F/B: the time that one machine alone needs):\n\n"
-    + _SCENARIOS,
+    "Scenarios, whose values override options other than those of sites (F/B: the time that one "
+    "machine alone needs):\n\n" + _SCENARIOS,
 )
 
 
@@ -97,6 +100,48 @@ class SimFlags:
     ] = DEFAULTS.neighbours
 
 
+@Parameter(name="*", group="Sites")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SiteFlags:
+    """A network of sites, parsed by `_sites`."""
+
+    sites: Annotated[
+        Text,
+        flag("--sites", "Divide the machines among sites: 3, or 3x10 for 3 regions of 10 racks."),
+        Parameter(metavar="SHAPE"),
+    ] = None
+    site_rate: Annotated[
+        Text,
+        flag(
+            "--site-rate",
+            "Rate of each site's link, with commas; the last one repeats. "
+            "[default: a tenth of --rate]",
+        ),
+        Parameter(metavar="RATE"),
+    ] = None
+    site_rtt: Annotated[
+        Text,
+        flag("--site-rtt", "Round trip between sites. [default: 60ms]"),
+        Parameter(metavar="TIME"),
+    ] = None
+    site_loss: Annotated[
+        float,
+        flag(
+            "--site-loss",
+            "Share of packets lost between sites, modelled as a cap on each connection's rate "
+            "(Mathis et al.). [default: 0]",
+        ),
+        Parameter(metavar="SHARE"),
+    ] = 0.0
+    rack_rate: Annotated[
+        Text,
+        flag("--rack-rate", "Rate of each rack's link within a site. [default: unlimited]"),
+        Parameter(metavar="RATE"),
+    ] = None
+    nat: Annotated[bool, flag("--nat", "All sites but the first are behind NAT.")] = False
+    no_zones: Annotated[bool, flag("--no-zones", "Do not tell machines their zones.")] = False
+
+
 @app.default
 def sim(
     *,
@@ -123,6 +168,7 @@ def sim(
         Parameter(metavar="NAME"),
     ] = "flash",
     network: SimFlags = SimFlags(),
+    sites: SiteFlags = SiteFlags(),
     seed: Annotated[
         int, flag("--seed", "Seed of the random generator. [default: 1]")
     ] = DEFAULTS.seed,
@@ -152,7 +198,7 @@ def sim(
     """Simulate one transfer, or several in turn."""
     if like is not None:
         return _simulate_like(like, client, seed, out)
-    config = _config(nodes, size, chunks, network, seed, limit)
+    config = replace(_config(nodes, size, chunks, network, seed, limit), sites=_sites(sites))
     pairs = _pairs(strategy, scenario, config, out)
     if plot is not None:
         _check_plot(Path(plot), pairs)
@@ -199,6 +245,30 @@ def _config(
         gossip=network.gossip,
         loss=network.loss,
     )
+
+
+def _sites(flags: SiteFlags) -> Sites:
+    """The network of sites. UsageError names an invalid flag."""
+    return Sites(
+        shape=read_flag("--sites", flags.sites, _shape, ()),
+        rates_bytes_per_s=read_flag("--site-rate", flags.site_rate, _link_rates, ()),
+        rtt_s=read_flag("--site-rtt", flags.site_rtt, parse_duration, None),
+        inner_rates_bytes_per_s=read_flag("--rack-rate", flags.rack_rate, _link_rates, ()),
+        loss=flags.site_loss,
+        nat=flags.nat,
+        zones="none" if flags.no_zones else "all",
+    )
+
+
+def _shape(text: str) -> tuple[int, ...]:
+    if not re.fullmatch(r"[0-9]{1,6}(x[0-9]{1,6})*", text):
+        raise UsageError(f"{text[:80]!r} is not a shape", hint="such as 3 or 3x10")
+    return tuple(int(count) for count in text.split("x"))
+
+
+def _link_rates(text: str) -> tuple[float, ...]:
+    rates = [parse_rate(part) for part in text.split(",")]
+    return tuple(math.inf if rate is None else float(rate) for rate in rates)
 
 
 def _rate(text: str) -> float:
@@ -361,11 +431,30 @@ def _print_options(config: SimConfig, strategy: str, scenario: str, out: Output)
         words += " --trackerless"
     if config.gossip:
         words += " --gossip"
+    words += "".join(f" {word}" for word in _site_words(config.sites))
     facts = {"strategy": strategy, "scenario": scenario, **asdict(config)}
     out.event("options", command=f"strew sim {words}", **facts)
     out.line(f"seed {config.seed}")
     out.line(f"strew sim {words}")
     out.line(f"{_title(config)}: F/B = {duration(line_s(config))}")
+
+
+def _site_words(sites: Sites) -> Iterator[str]:
+    """The flags that give this network of sites."""
+    if sites.shape:
+        yield f"--sites {'x'.join(map(str, sites.shape))}"
+    for name, rates in (("site", sites.rates_bytes_per_s), ("rack", sites.inner_rates_bytes_per_s)):
+        if rates:
+            texts = [exact_rate(round(rate)) if rate < math.inf else "unlimited" for rate in rates]
+            yield f"--{name}-rate {','.join(texts)}"
+    if sites.rtt_s is not None:
+        yield f"--site-rtt {1000 * sites.rtt_s:g}ms"
+    if sites.loss:
+        yield f"--site-loss {sites.loss:g}"
+    if sites.nat:
+        yield "--nat"
+    if sites.zones == "none":
+        yield "--no-zones"
 
 
 def _title(config: SimConfig) -> str:
@@ -392,6 +481,9 @@ def _print_results(outcomes: list[Outcome], out: Output, *, is_list: bool) -> No
     print_table(report.rows(results), out, report.NUMBERS)
     if classes := report.class_rows(results):
         print_table(classes, out, report.CLASS_NUMBERS)
+    if sites := report.site_rows(results):
+        print_table(sites, out, report.SITE_NUMBERS)
+        print_table(report.level_rows(results), out, report.LEVEL_NUMBERS)
     print_table(report.bound_rows(outcomes), out)
     print_table(report.digest_rows(results), out)
     facts = [msgspec.to_builtins(result) for result in results]

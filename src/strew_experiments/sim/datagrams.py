@@ -1,9 +1,9 @@
 """Datagrams and exchanges: the messages between machines that need no link.
 
 A message is passed as an object, and takes the time of its length on the wire. A datagram is lost
-at random, in a partition, and when its receiver is dead. An exchange opens a connection for a
-request and an answer; long ones are flows beside the payload. TCP resends what is lost, so an
-exchange fails only if its receiver is dead or behind a partition.
+at random, in a partition, when its receiver is dead, and at a NAT unless it is a reply. An exchange
+opens a connection for a request and an answer; long ones are flows beside the payload. TCP resends
+what is lost, so an exchange fails only if its receiver is dead, or behind a partition or a NAT.
 """
 
 from __future__ import annotations
@@ -40,6 +40,9 @@ EXCHANGE_HEAD_BYTES = 300
 SEGMENT_BYTES = 40
 """A TCP segment that opens a connection."""
 
+NAT_MAPPING_S = 30.0
+"""How long a NAT lets replies to a datagram in (Linux: nf_conntrack_udp_timeout)."""
+
 
 class Station(Protocol):
     """A process on a host that listens at an address."""
@@ -72,6 +75,8 @@ class Datagrams:
         self._stations: dict[tuple[str, int], Station] = {}
         self._tokens = itertools.count()
         self._open_exchanges: dict[int, tuple[Station, Station]] = {}
+        self._mapped_until_s: dict[tuple[Host, Host], float] = {}
+        """By the host behind a NAT and the host that it sent to."""
         self._last_message: Datagram | None = None
         self._last_bytes = 0
         self._krpc_lengths: dict[object, int] = {}
@@ -99,9 +104,22 @@ class Datagrams:
             return
         if far is None or network.severed_s(sender.host, far.host) > 0.0:
             return
+        if sender.host.rack != far.host.rack and not self._crosses(sender.host, far.host):
+            return
         delay_s = network.control_delay_s(sender.host, far.host, size_bytes) + PROCESS_S
         event = DatagramReceived(*sender.address, action.message)
         world.at(world.now + delay_s, self._on_arrival, far, event, size_bytes)
+
+    def _crosses(self, source: Host, target: Host) -> bool:
+        """Whether a datagram gets from one zone to another."""
+        route, now = self._network.route(source, target), self._world.now
+        if route.leaves[0].behind_nat:
+            if not route.is_open:
+                return False
+            self._mapped_until_s[source, target] = now + NAT_MAPPING_S
+        if route.loss and self._world.rng.random() < route.loss:
+            return False
+        return route.is_open or now < self._mapped_until_s.get((target, source), now)
 
     def _on_arrival(self, far: Station, event: DatagramReceived, size_bytes: int) -> None:
         if far.alive:
@@ -144,11 +162,13 @@ class Datagrams:
         address = (action.host, action.port)
         far = self._stations.get(address)
         network = self._network
-        if far is None or not far.host.alive or network.severed_s(requester.host, far.host) > 0.0:
+        if far is None or not far.host.alive or not network.can_dial(requester.host, far.host):
             self._after(DIAL_GIVEN_UP_S, requester.handle, ExchangeFailed(*address, "no answer"))
         elif not far.alive:
             refused = ExchangeFailed(*address, "connection refused")
-            self._after(2.0 * network.latency_s, requester.handle, refused)
+            self._after(
+                2.0 * network.route(requester.host, far.host).latency_s, requester.handle, refused
+            )
         else:
             opened_s = network.control_delay_s(requester.host, far.host, SEGMENT_BYTES)
             opened_s += network.control_delay_s(far.host, requester.host, SEGMENT_BYTES)
@@ -164,7 +184,7 @@ class Datagrams:
         if self._open_exchanges.pop(token, None) is not None:
             reason = "takes no part in gossip" if far.alive else "connection reset"
             failed = ExchangeFailed(*far.address, reason)
-            self._after(self._network.latency_s, requester.handle, failed)
+            self._after(self._network.transit_s(far.host, requester.host), requester.handle, failed)
 
     def answer(self, _sender: Station, action: AnswerExchange) -> None:
         """Send the answer."""
@@ -185,7 +205,7 @@ class Datagrams:
                 then()
 
         def left(flow: Flow) -> None:
-            self._after(self._network.latency_s + PROCESS_S, on_arrival)
+            self._after(self._network.transit_s(source.host, target.host) + PROCESS_S, on_arrival)
 
         if size_bytes > FRAME_BYTES_MAX:
             self._network.start(source.host, target.host, size_bytes, left)

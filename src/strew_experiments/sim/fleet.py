@@ -31,6 +31,7 @@ from strew_experiments.sim.datagrams import Datagrams
 from strew_experiments.sim.manifests import Manifests, manifest_bytes_of
 from strew_experiments.sim.network import Host, Network
 from strew_experiments.sim.peers import DONE, Services, Shared, SimPeer
+from strew_experiments.sim.topology import Sites, Topology, racks_topology, sites_topology
 from strew_experiments.sim.tracker import ADDRESS, EPOCH_S, FEED_S, SimTracker
 from strew_experiments.sim.world import World
 
@@ -126,11 +127,34 @@ class SimConfig:
     """Share of datagrams that is lost. TCP resends what connections lose."""
     source_ratio: float = 1.0
     """Rate of the publisher or source that fills the origin (sim.filling)."""
+    sites: Sites = field(default_factory=Sites)
+    """A network of sites, instead of `racks`."""
 
     @property
     def gossips(self) -> bool:
         """Whether there are datagrams at all."""
         return self.trackerless or self.gossip
+
+    @property
+    def rack_bytes_per_s(self) -> float:
+        """Rate of the link to the core of each of `racks`."""
+        return self.rate_bytes_per_s * self.nodes / self.racks / self.rack_ratio
+
+    def topology(self) -> Topology:
+        """The zones and their links, unused."""
+        if self.sites.shape:
+            return sites_topology(self.sites, self.rate_bytes_per_s, self.latency_s)
+        if self.racks > 1:
+            return racks_topology(self.racks, self.rack_bytes_per_s, self.latency_s)
+        return Topology(self.latency_s)
+
+    def machines(self) -> list[Machine]:
+        """Equal machines, divided evenly among the racks, in the order in which they join."""
+        sites = self.sites
+        if not sites.shape:
+            return [Machine(rack=number % self.racks) for number in range(self.nodes)]
+        racks = [number * sites.racks // self.nodes for number in range(self.nodes)]
+        return [Machine(rack=rack) for rack in sorted(racks, key=sites.turn_of)]
 
 
 @dataclass
@@ -141,6 +165,7 @@ class Machine:
     down_ratio: float = 1.0
     starts_s: float = 0.0
     rack: int = 0
+    """Its zone on the lowest level, counted through all sites."""
     corrupts: bool = False
     stalled: bool = False
     cut_off: bool = False
@@ -175,16 +200,9 @@ class SimFleet:
         config = self.config
         self.world = World(config.seed)
         rate = config.rate_bytes_per_s
-        machines = self.machines or [
-            Machine(rack=number % config.racks) for number in range(config.nodes)
-        ]
+        machines = self.machines or config.machines()
         self.machines = machines
-        rack_rate = None
-        if config.racks > 1:
-            rack_rate = rate * config.nodes / config.racks / config.rack_ratio
-        self.network = Network(
-            self.world, config.latency_s, racks=config.racks, rack_bytes_per_s=rack_rate
-        )
+        self.network = Network(self.world, config.latency_s, config.topology())
         self.datagrams = Datagrams(self.world, self.network, config.loss)
         if config.gossips:
             self.world.now = -GATHER_S
@@ -233,12 +251,13 @@ class SimFleet:
         }
 
     def _identity(self, host: Host) -> _Identity:
-        number = host.number
+        number, told = host.number, self.config.sites.zones
+        has_zone = told == "all" or (told == "all but origin" and number > 0)
         member = Member(
             PeerId(f"{self.world.rng.getrandbits(128):032x}"),
             f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}",
             PORT,
-            f"rack{host.rack}" if self.config.racks > 1 else "",
+            self.network.topology.name_of(host.rack) if has_zone else "",
             FOLLOWS,
             round(EPOCH_S * MS_PER_S),
         )
@@ -278,11 +297,16 @@ class SimFleet:
             self.world.at(0.0, self.publish)
         else:
             self.publish()
-        limit_s = self.config.limit_s or 60.0 + 2.0 * self.config.nodes * self.config.size_bytes / (
-            self.config.rate_bytes_per_s
-            * min(1.0, self.config.origin_ratio, self.config.source_ratio)
-        )
-        self.world.run(self._finished, limit_s)
+        self.world.run(self._finished, self.config.limit_s or self._default_limit_s())
+
+    def _default_limit_s(self) -> float:
+        """A minute more than twice the time of a single server behind the slowest link."""
+        config = self.config
+        rates = [config.rate_bytes_per_s * min(1.0, config.origin_ratio, config.source_ratio)]
+        if config.sites.shape:
+            rates += [zone.bytes_per_s for zone in self.network.topology.zones]
+            rates.append(config.sites.connection_bytes_per_s)
+        return 60.0 + 2.0 * config.nodes * config.size_bytes / min(rates)
 
     def gather(self) -> None:
         """Let every machine join at its time."""
@@ -308,8 +332,9 @@ class SimFleet:
         present = [p for p in self.peers if p.started_s <= 0.0]
         spread_s = spread_of(len(present) + 1)
         self.world.rng.shuffle(present)
+        present.sort(key=lambda peer: self.config.sites.turn_of(peer.host.rack))
         for place, peer in enumerate(present):
-            notified_s = self.network.latency_s + place * FEED_S
+            notified_s = self.network.route(self.origin.host, peer.host).latency_s + place * FEED_S
             self.world.at(notified_s, peer.handle, Published(publication, spread_s))
 
     def _named(self) -> Publication:

@@ -86,13 +86,19 @@ class Manifests:
         holder = self._peers.get(address) if address else None
         if self._tracker is None:
             self._ask_member(peer, holder or self._acquaintance(peer))
+        elif holder is not None and self._is_hidden(holder, peer):
+            self._world.at(self._world.now + DIAL_GIVEN_UP_S, self._ask, peer, self._tracker)
         else:
             self._ask(peer, holder.host if holder is not None else self._tracker)
+
+    def _is_hidden(self, holder: SimPeer, peer: SimPeer) -> bool:
+        """Whether a NAT keeps the peer from connecting to the holder."""
+        return not self._network.route(peer.host, holder.host).is_open
 
     def _ask_member(self, peer: SimPeer, holder: SimPeer | None) -> None:
         """Request it from a member, or from another one later if this one does not have it."""
         wait_s = RETRY_S
-        if holder is not None and holder.host.alive:
+        if holder is not None and holder.host.alive and not self._is_hidden(holder, peer):
             if holder.alive and holder.node.participations:
                 self._ask(peer, holder.host)
                 return
@@ -138,7 +144,7 @@ class Manifests:
     def _follow(self, peer: SimPeer, redirect: Caller, host: Host) -> None:
         """Follow a redirect; after a timeout ask the first machine again."""
         other = self._peers[redirect]
-        if other.host.alive:
+        if other.host.alive and not self._is_hidden(other, peer):
             self._after_request(peer.host, other.host, partial(self._answer_referred, other, peer))
         given_up_s = self._world.now + REFERRED_WITHIN_S
         self._world.at(given_up_s, self._give_up, peer, other, host)
@@ -153,7 +159,7 @@ class Manifests:
         waiting = self._waiting.get(other, [])
         if peer in waiting:
             waiting.remove(peer)
-        elif other.alive:
+        elif other.alive and not self._is_hidden(other, peer):
             return  # it is being sent
         if peer not in self._located:
             self._ask(peer, host)
@@ -176,7 +182,7 @@ class Manifests:
         """The last bytes are sent once the relay has them."""
         now = self._world.now
         if relay is None or relay in self._located:
-            self._world.at(now + self._network.latency_s, self._arrive, peer)
+            self._world.at(now + self._network.transit_s(host, peer.host), self._arrive, peer)
         elif relay.alive:
             self._world.at(now + LOOK_S, self._end, host, peer, relay)
         elif self._tracker is not None:

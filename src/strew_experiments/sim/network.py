@@ -1,10 +1,10 @@
 """Network: hosts, their links, and how concurrent flows share them.
 
-The model is fluid. Each host has an uplink and a downlink, each rack a link to the core each way. A
-host divides its uplink evenly among the flows that it sends; what a flow cannot use goes to the
-others (water-filling). A full downlink is divided in the same way. A flow gets the least of its
-shares. This is max-min fairness up to one step: a flow that is limited at its receiver returns its
-share to the sender's other flows at once, and their gain is passed on when one of their ends
+The model is fluid. Each host has an uplink and a downlink. A host divides its uplink evenly among
+the flows that it sends; what a flow cannot use goes to the others (water-filling). A full downlink
+is divided in the same way, and so is the trunk of a zone (sim.topology). A flow gets the least of
+its shares. This is max-min fairness up to one step: a flow that is limited at its receiver returns
+its share to the sender's other flows at once, and their gain is passed on when one of their ends
 changes next.
 
 The sender's queue: a kernel takes some payload of each connection in advance. So a chunk counts as
@@ -19,6 +19,7 @@ import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from strew_experiments.sim.topology import Route, Topology, Trunk
 from strew_experiments.sim.world import World
 
 SEND_QUEUE_S = 0.002
@@ -50,6 +51,12 @@ FULL_RATIO = 0.98
 
 SLACK = 1.0 + 1e-6
 
+TRUNK_FILLED_RATIO = 0.995
+"""A trunk that limits flows is divided again when its utilisation falls below this."""
+
+TRUNK_ROUNDS = 8
+"""How often in a row trunks and uplinks are divided in turn. After that, shares only shrink."""
+
 
 @dataclass(slots=True, eq=False)
 class Flow:
@@ -60,6 +67,7 @@ class Flow:
 
     source: Host
     target: Host
+    route: Route
     size_bytes: float
     at_s: float
     done: Callable[[Flow], None]
@@ -92,42 +100,25 @@ class Host:
         deep_bytes = KERNEL_RATIO * min(up / FAST_SHARES * FAST_QUEUE_S, FAST_QUEUE_BYTES_MAX)
         self.deep_queue_bytes = max(queue_bytes, deep_bytes)
         self.received_bytes = 0.0
+        self.imported_bytes = 0.0
+        """Received from other sites."""
         self.wake_s = NEVER_S
 
 
-class Rack:
-    """A rack's link to the core; `out` and `into` count the flows that cross it."""
-
-    __slots__ = ("bytes_per_s", "into", "out")
-
-    def __init__(self, bytes_per_s: float) -> None:
-        self.bytes_per_s = bytes_per_s
-        self.out = 0
-        self.into = 0
-
-
 class Network:
-    """Hosts and flows on a world's clock. `latency_s` is one way, between any two hosts."""
+    """Hosts and flows on a world's clock. `latency_s` is one way, between two hosts of a rack."""
 
-    def __init__(
-        self,
-        world: World,
-        latency_s: float,
-        *,
-        racks: int = 1,
-        rack_bytes_per_s: float | None = None,
-    ) -> None:
+    def __init__(self, world: World, latency_s: float, topology: Topology | None = None) -> None:
         self.world = world
         self.latency_s = latency_s
+        self.topology = topology or Topology(latency_s)
         self.hosts: list[Host] = []
-        self.racks = (
-            [] if rack_bytes_per_s is None else [Rack(rack_bytes_per_s) for _ in range(racks)]
-        )
         self.crossed_bytes = 0.0
         self._whole_s = 0.0
         self._busy = False
         self._senders: list[Host] = []
         self._receivers: list[Host] = []
+        self._changed_trunks: dict[Trunk, None] = {}
 
     def host(self, up_bytes_per_s: float, down_bytes_per_s: float, rack: int = 0) -> Host:
         """Add a machine."""
@@ -137,6 +128,14 @@ class Network:
         host = Host(len(self.hosts), up_bytes_per_s, down_bytes_per_s, rack, queue_bytes)
         self.hosts.append(host)
         return host
+
+    def route(self, source: Host, target: Host) -> Route:
+        """The route from one host to another."""
+        return self.topology.route(source.rack, target.rack)
+
+    def can_dial(self, source: Host, target: Host) -> bool:
+        """Whether a connection can be opened now: no NAT or partition is in the way."""
+        return self.route(source, target).is_open and self.severed_s(source, target) <= 0.0
 
     # --- partitions ------------------------------------------------------------------------------
 
@@ -170,13 +169,13 @@ class Network:
     def start(
         self, source: Host, target: Host, size_bytes: float, done: Callable[[Flow], None]
     ) -> Flow:
-        """Start a flow; `done(flow)` when the last byte was sent (it arrives `latency_s` later)."""
-        flow = Flow(source, target, size_bytes, self.world.now, done)
+        """Start a flow; `done(flow)` when the last byte was sent (see `transit_s`)."""
+        flow = Flow(source, target, self.route(source, target), size_bytes, self.world.now, done)
         source.outgoing.append(flow)
         target.incoming.append(flow)
-        if self.racks and source.rack != target.rack:
-            self.racks[source.rack].out += 1
-            self.racks[target.rack].into += 1
+        for trunk in flow.route.trunks:
+            trunk.flows[flow] = None
+            self._trunk_changed(trunk)
         self._senders.append(source)
         if not self._busy:
             self._settle()
@@ -211,14 +210,25 @@ class Network:
             source.queue_bytes, source.fast_after_bytes = source.deep_queue_bytes, math.inf
         target.received_bytes += moved
         if source.rack != target.rack:
-            self.crossed_bytes += moved
-            if self.racks:
-                self.racks[source.rack].out -= 1
-                self.racks[target.rack].into -= 1
+            self._leave_route(flow, moved)
         self._senders.append(source)
         if (target.receiving + flow.rate) * SLACK >= target.down_bytes_per_s:
             self._receivers.append(target)
         flow.rate = 0.0
+
+    def _leave_route(self, flow: Flow, moved_bytes: float) -> None:
+        route = flow.route
+        self.crossed_bytes += moved_bytes
+        for zone in route.leaves:
+            zone.left_bytes += moved_bytes
+        for zone in route.enters:
+            zone.entered_bytes += moved_bytes
+        if route.enters[0].level == 0:
+            flow.target.imported_bytes += moved_bytes
+        for trunk in route.trunks:
+            del trunk.flows[flow]
+            trunk.load = trunk.load - flow.rate if trunk.flows else 0.0
+            self._trunk_changed(trunk)
 
     def _advance(self, flow: Flow) -> None:
         now = self.world.now
@@ -237,14 +247,49 @@ class Network:
                 for flow in receiver.incoming:
                     senders.append(flow.source)
             receivers.clear()
-        seen: list[Host] = []
-        for sender in senders:
-            if sender in seen:
-                continue
-            seen.append(sender)
+        self._divide_uplinks()
+        rounds = 0
+        while self._changed_trunks:
+            rounds += 1
+            trunks, self._changed_trunks = self._changed_trunks, {}
+            for trunk in trunks:
+                if trunk.load > trunk.bytes_per_s * SLACK:
+                    self._divide_trunk(trunk, rounds <= TRUNK_ROUNDS)
+                elif rounds <= TRUNK_ROUNDS and _has_room(trunk):
+                    self._divide_trunk(trunk, True)
+                self._divide_uplinks()
+
+    def _divide_uplinks(self) -> None:
+        for sender in dict.fromkeys(self._senders):
             if sender.outgoing:
                 self._divide_up(sender)
-        senders.clear()
+        self._senders.clear()
+
+    def _trunk_changed(self, trunk: Trunk) -> None:
+        if trunk.even:
+            trunk.share = trunk.bytes_per_s / max(1, len(trunk.flows))
+        else:
+            self._changed_trunks[trunk] = None
+
+    def _divide_trunk(self, trunk: Trunk, may_grow: bool) -> None:
+        """Set the share at which the flows fill a trunk. If it `may_grow`, the uplinks of their
+        senders are divided again; otherwise flows are only slowed, so that dividing ends."""
+        demands = sorted([_demand(flow, trunk) if may_grow else flow.rate for flow in trunk.flows])
+        left, count, share = trunk.bytes_per_s, len(demands), math.inf
+        for demand in demands:
+            if demand > left / count:
+                share = left / count
+                break
+            left -= demand
+            count -= 1
+        lower = min(share, trunk.share)
+        trunk.share = share
+        for flow in trunk.flows:
+            if may_grow:
+                if flow.rate * SLACK >= lower:
+                    self._senders.append(flow.source)
+            elif flow.rate > share:
+                self._set_rate(flow, share)
 
     def _divide_up(self, sender: Host) -> None:
         """Divide the uplink among its flows, none more than its receiver can take."""
@@ -256,9 +301,10 @@ class Network:
             down = target.down_bytes_per_s
             count = len(target.incoming)
             cap = down if count == 1 else max(down / count, down - target.receiving + flow.rate)
-            if self.racks and sender.rack != target.rack:
-                out, into = self.racks[sender.rack], self.racks[target.rack]
-                cap = min(cap, out.bytes_per_s / out.out, into.bytes_per_s / into.into)
+            if sender.rack != target.rack:
+                cap = min(cap, flow.route.bytes_per_s)
+                for trunk in flow.route.trunks:
+                    cap = min(cap, trunk.share)
             if sender.side != target.side:
                 cap = 0.0
             caps.append((cap, position))
@@ -295,6 +341,9 @@ class Network:
     def _set_rate(self, flow: Flow, rate: float) -> None:
         self._advance(flow)
         flow.target.receiving += rate - flow.rate
+        for trunk in flow.route.trunks:
+            trunk.load += rate - flow.rate
+            self._trunk_changed(trunk)
         flow.rate = rate
         self._plan_end(flow)
 
@@ -352,10 +401,20 @@ class Network:
 
     # --- control ---------------------------------------------------------------------------------
 
+    def transit_s(self, source: Host, target: Host) -> float:
+        """How long a byte that leaves a host now is on its way: half of the round trip, and the
+        wait at a full trunk."""
+        route = self.route(source, target)
+        wait_s = 0.0
+        for trunk in route.trunks:
+            if trunk.queue_s > wait_s and trunk.load >= FULL_RATIO * trunk.bytes_per_s:
+                wait_s = trunk.queue_s
+        return route.latency_s + wait_s
+
     def control_delay_s(self, source: Host, target: Host, size_bytes: int) -> float:
         """How long a control message of this size takes one way if it is sent now."""
         up, down = source.up_bytes_per_s, target.down_bytes_per_s
-        delay_s = self.latency_s + size_bytes / up + self.severed_s(source, target)
+        delay_s = self.transit_s(source, target) + size_bytes / up + self.severed_s(source, target)
         if source.outgoing:
             delay_s += self.queue_bytes(source) / up
         if target.receiving >= FULL_RATIO * down:
@@ -374,3 +433,18 @@ class Network:
             sending += flow.rate
             queued += queue_bytes if flow.left_bytes > queue_bytes else flow.left_bytes
         return queued if sending >= FULL_RATIO * source.up_bytes_per_s else 0.0
+
+
+def _has_room(trunk: Trunk) -> bool:
+    """Whether a trunk limits its flows although it is not full."""
+    return trunk.share < math.inf and trunk.load < TRUNK_FILLED_RATIO * trunk.bytes_per_s
+
+
+def _demand(flow: Flow, trunk: Trunk) -> float:
+    """The most that a flow could use of a trunk. One that stays below the shares of all its trunks
+    is limited by a host or by loss."""
+    elsewhere = math.inf
+    for other in flow.route.trunks:
+        if other is not trunk and other.share < elsewhere:
+            elsewhere = other.share
+    return flow.rate if flow.rate * SLACK < min(elsewhere, trunk.share) else elsewhere

@@ -7,6 +7,7 @@ the node's invariants are checked: it sends only what it has, keeps its limits a
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -81,7 +82,18 @@ class Link:
     """One end of a link between two peers, and what it sends. The queues are lists, because a fleet
     has hundreds of thousands of links, and an empty deque takes 760 bytes."""
 
-    __slots__ = ("control_s", "far", "flow", "handing", "kernel", "peer", "queue", "twin", "up")
+    __slots__ = (
+        "control_s",
+        "data_s",
+        "far",
+        "flow",
+        "handing",
+        "kernel",
+        "peer",
+        "queue",
+        "twin",
+        "up",
+    )
 
     def __init__(self, peer: SimPeer, far: SimPeer) -> None:
         self.peer = peer
@@ -92,6 +104,7 @@ class Link:
         self.kernel: list[SendChunk] = []
         self.flow: Flow | None = None
         self.control_s = 0.0
+        self.data_s = -math.inf
         self.up = True
 
 
@@ -208,7 +221,8 @@ class SimPeer:
         self.world.at(arrives_s, far.on_message, link.twin, MessageReceived(self.id, message))
 
     def _sent_long(self, link: Link, message: Any) -> None:
-        arrives_s = max(self.world.now + self.network.latency_s + PROCESS_S, link.control_s)
+        transit_s = self.network.transit_s(self.host, link.far.host)
+        arrives_s = max(self.world.now + transit_s + PROCESS_S, link.control_s)
         event = MessageReceived(self.id, message)
         self.world.at(arrives_s, link.far.on_message, link.twin, event)
 
@@ -270,9 +284,15 @@ class SimPeer:
 
     def _begins(self, link: Link, action: SendChunk) -> None:
         event = ChunkArriving(self.id, action.swarm, action.index, action.role)
-        begins_s = self.world.now + self.network.latency_s + PROCESS_S / 2
+        begins_s = self._data_arrives_s(link) + PROCESS_S / 2
         begins_s += self.network.severed_s(self.host, link.far.host)
         self.world.at(begins_s, link.far.on_message, link.twin, event)
+
+    def _data_arrives_s(self, link: Link) -> float:
+        """When payload that leaves now arrives. It does not overtake what left before."""
+        arrives_s = self.world.now + self.network.transit_s(self.host, link.far.host)
+        link.data_s = max(link.data_s, arrives_s)
+        return link.data_s
 
     def _await_room(self, link: Link) -> None:
         """The chunk is written when the kernel has room for all of it."""
@@ -305,9 +325,7 @@ class SimPeer:
         self.sent_bytes += length_bytes
         self.world.trace(SENT, self.host.number, link.far.host.number, action.index)
         slice_bytes = min(length_bytes, SLICE_BYTES_MAX)
-        stored_s = (
-            self.world.now + self.network.latency_s + slice_bytes / VERIFY_BYTES_PER_S + PROCESS_S
-        )
+        stored_s = self._data_arrives_s(link) + slice_bytes / VERIFY_BYTES_PER_S + PROCESS_S
         self.world.at(stored_s, link.far.on_chunk, link.twin, action)
         if link.kernel:
             self._flow(link)
@@ -358,17 +376,21 @@ class SimPeer:
 
     def _dial(self, action: Dial) -> None:
         far = self._peers.get((action.host, action.port))
-        now, latency_s = self.world.now, self.network.latency_s
-        cut_off = far is not None and self.network.severed_s(self.host, far.host) > 0.0
-        if far is None or not far.alive or not far.host.alive or cut_off:
-            gone = far is None or not far.host.alive or cut_off
-            wait_s = DIAL_GIVEN_UP_S if gone else 2.0 * latency_s
-            self.world.at(now + wait_s, self._dial_failed, action)
+        now = self.world.now
+        if far is None or not far.host.alive or not self.network.can_dial(self.host, far.host):
+            self.world.at(now + DIAL_GIVEN_UP_S, self._dial_failed, action)
+            return
+        latency_s = self._latency_s(far)
+        if not far.alive:
+            self.world.at(now + 2.0 * latency_s, self._dial_failed, action)
             return
         queue_s = self.network.control_delay_s(self.host, far.host, MESSAGE_BYTES) - latency_s
         queue_s += self.network.control_delay_s(far.host, self.host, MESSAGE_BYTES) - latency_s
         takes_s = DIAL_ROUND_TRIPS * (2.0 * latency_s + queue_s) + HANDSHAKE_S
         self.world.at(now + takes_s, self._dialled, action, far)
+
+    def _latency_s(self, far: SimPeer) -> float:
+        return self.network.route(self.host, far.host).latency_s
 
     def _dial_failed(self, action: Dial) -> None:
         self.handle(DialFailed(action.host, action.port, "no answer"))
@@ -384,17 +406,17 @@ class SimPeer:
             mine.twin, theirs.twin = theirs, mine
             self.links[far.id], far.links[self.id] = mine, theirs
             self.world.trace(LINKED, self.host.number, far.host.number, 0)
-            zone = self.node.zone
-            far.handle(LinkUp(self.id, *self.address, zone, dialled=False))
+            zone, rtt_s = self.node.zone, 2.0 * self._latency_s(far)
+            far.handle(LinkUp(self.id, *self.address, zone, dialled=False, rtt_s=rtt_s))
             if self.id in far.links:
-                self.handle(LinkUp(far.id, *far.address, far.node.zone, dialled=True))
+                self.handle(LinkUp(far.id, *far.address, far.node.zone, dialled=True, rtt_s=rtt_s))
         self.handle(DialDone(action.host, action.port, far.id))
 
     def _disconnect(self, action: Disconnect) -> None:
-        self._part(action.peer, action.reason, self.network.latency_s)
+        self._part(action.peer, action.reason)
 
-    def _part(self, peer: PeerId, reason: str, noticed_s: float) -> None:
-        """Close a link; the other end notices after `noticed_s`."""
+    def _part(self, peer: PeerId, reason: str, noticed_s: float | None = None) -> None:
+        """Close a link; the other end notices after `noticed_s`, by default half a round trip."""
         link = self.links.pop(peer, None)
         if link is None:
             return
@@ -408,6 +430,8 @@ class SimPeer:
         far = link.far
         far.links.pop(self.id, None)
         now = self.world.now
+        if noticed_s is None:
+            noticed_s = self._latency_s(far)
         self.world.trace(LOST, self.host.number, far.host.number, 0)
         self.world.at(now, self.handle, LinkLost(peer, reason))
         self.world.at(now + noticed_s, far.handle, LinkLost(self.id, reason))
@@ -423,5 +447,5 @@ class SimPeer:
         if machine:
             self.host.alive = False
         for peer in list(self.links):
-            self._part(peer, "died", LOST_AFTER_S if machine else self.network.latency_s)
+            self._part(peer, "died", LOST_AFTER_S if machine else None)
         self.alive = False

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 from strew_experiments.sim.plot import completion_svg, duration
-from strew_experiments.sim.result import ClassResult, SimResult
+from strew_experiments.sim.result import ClassResult, SimResult, SiteResult, ZoneResult
 from strew_experiments.sim.run import SWARM, Outcome
 
 Row = tuple[str, ...]
@@ -68,6 +68,24 @@ CLASS_COLUMNS: Columns[tuple[str, ClassResult]] = {
 """Columns of a table by kind of machine."""
 CLASS_NUMBERS = frozenset(range(2, len(CLASS_COLUMNS)))
 
+_SITE_COLUMNS: Columns[tuple[str, SiteResult]] = {
+    "run": lambda row: row[0],
+    "site": lambda row: row[1].zone,
+    "machines": lambda row: str(row[1].nodes),
+    "bound": lambda row: duration(row[1].bound_seconds),
+    "last": lambda row: duration(row[1].seconds_last),
+    "last/bound": lambda row: f"{row[1].ratio_to_bound:.3f}",
+}
+SITE_NUMBERS = frozenset(range(2, len(_SITE_COLUMNS)))
+
+_LEVEL_COLUMNS: Columns[tuple[str, ZoneResult]] = {
+    "run": lambda row: row[0],
+    "most entered": lambda row: row[1].zone,
+    "level": lambda row: str(row[1].level),
+    "copies": lambda row: f"{row[1].entered_ratio:.2f}",
+}
+LEVEL_NUMBERS = frozenset(range(2, len(_LEVEL_COLUMNS)))
+
 
 def rows(results: Sequence[SimResult]) -> list[Row]:
     """The table with its header. Times are virtual, except `wall`."""
@@ -80,6 +98,22 @@ def class_rows(results: Sequence[SimResult]) -> list[Row]:
         (result.scenario, class_result) for result in results for class_result in result.classes
     ]
     return table(CLASS_COLUMNS, found) if found else []
+
+
+def site_rows(results: Sequence[SimResult]) -> list[Row]:
+    """The table by site, with its header; empty without sites."""
+    found = [(result.scenario, site) for result in results for site in result.sites]
+    return table(_SITE_COLUMNS, found) if found else []
+
+
+def level_rows(results: Sequence[SimResult]) -> list[Row]:
+    """The zone of each level that most copies entered, with a header; empty without sites."""
+    found = []
+    for result in results:
+        for level in sorted({zone.level for zone in result.zones}):
+            zones = [zone for zone in result.zones if zone.level == level]
+            found.append((result.scenario, max(zones, key=lambda zone: zone.entered_ratio)))
+    return table(_LEVEL_COLUMNS, found) if found else []
 
 
 def bound_rows(outcomes: Sequence[Outcome]) -> list[Row]:

@@ -23,6 +23,28 @@ class ClassResult(msgspec.Struct, frozen=True, kw_only=True):
     ratio_to_bound: float | None
 
 
+class ZoneResult(msgspec.Struct, frozen=True, kw_only=True):
+    """A site, a rack or a zone between them. `level` is 0 for a site. The ratios are the bytes that
+    entered and left it over the size: copies of the file."""
+
+    zone: str
+    level: int
+    entered_ratio: float
+    left_ratio: float
+
+
+class SiteResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The machines of a site that finished. Times count from the start of its first machine. The
+    rate is that of its link, None if it is unlimited."""
+
+    zone: str
+    nodes: int
+    rate_bytes_per_s: int | None
+    seconds_last: float
+    bound_seconds: float
+    ratio_to_bound: float
+
+
 class SimResult(msgspec.Struct, frozen=True, kw_only=True):
     """One run, as `--json` shows it. Seconds are virtual and count from the publication, except
     `wall_seconds`, the real time that the simulation took.
@@ -31,7 +53,7 @@ class SimResult(msgspec.Struct, frozen=True, kw_only=True):
     `verified` those that did. `line_seconds` is F/B of a machine with the full rate.
     `crossed_ratio` is the payload between racks over the size; None with one rack. `control_ratio`
     is control bytes over payload, datagrams since the start included; None for other strategies.
-    `classes` is empty if all machines are equal.
+    `classes` is empty if all machines are equal. `sites` and `zones` are empty without sites.
     """
 
     strategy: str
@@ -62,6 +84,8 @@ class SimResult(msgspec.Struct, frozen=True, kw_only=True):
     wanted: int
     verified: int
     classes: tuple[ClassResult, ...] = ()
+    sites: tuple[SiteResult, ...] = ()
+    zones: tuple[ZoneResult, ...] = ()
     wall_seconds: float
     trace_digest: str
 

@@ -22,13 +22,22 @@ from strew.content.manifest import CHUNKS_MAX
 from strew.discovery.gossip.membership import MEMBERS_MAX
 from strew.errors import StrewError, UnavailableError, UsageError
 from strew.telemetry.recording import Recording
+from strew_experiments.sim import site_bounds
 from strew_experiments.sim.baselines import BASELINES
 from strew_experiments.sim.baselines.transfer import BaselineTransfer
 from strew_experiments.sim.fleet import Machine, SimConfig, SimFleet
 from strew_experiments.sim.network import Network
 from strew_experiments.sim.recording import FleetRecorder
-from strew_experiments.sim.result import ClassResult, SimResult, class_result, percentile
+from strew_experiments.sim.result import (
+    ClassResult,
+    SimResult,
+    SiteResult,
+    ZoneResult,
+    class_result,
+    percentile,
+)
 from strew_experiments.sim.scenarios import SCENARIOS, Bounds, Scenario, is_wanted, kind_of, line_s
+from strew_experiments.sim.topology import RACKS_MAX, Zone
 from strew_experiments.sim.world import World
 
 SWARM = "swarm"
@@ -40,7 +49,6 @@ CHUNK_BYTES_MIN = 1024
 
 LATENCY_MAX_S = 10.0
 ORIGIN_RATIO_MAX = 1000.0
-RACKS_MAX = 1000
 SLOTS_MAX = 64
 NEIGHBOURS_MIN, NEIGHBOURS_MAX = 2, 256
 """Limits of the node's setting with the same name."""
@@ -103,13 +111,24 @@ def why_not(
 ) -> str:
     """Why this strategy cannot run in this scenario; empty if it can."""
     chosen = scenarios[scenario]
+    config = chosen.config(config)
+    if config.sites.shape and config.racks > 1:
+        return f"scenario {scenario} cannot have both sites and --racks"
+    if config.sites.racks > config.nodes:
+        return f"{config.nodes} nodes are too few for {config.sites.racks} zones"
+    if chosen.sites is not None and config.sites.shape[0] < 2:
+        return f"scenario {scenario} needs 2 sites or more"
+    if chosen.sites is not None and config.nodes < chosen.nodes_min:
+        return f"{config.nodes} nodes: scenario {scenario} needs {chosen.nodes_min} or more"
     if strategy == SWARM:
         if config.trackerless and chosen.tracker:
             return f"scenario {scenario} needs a tracker"
         return ""
     if not chosen.plain:
         return f"strategy {strategy} does not support scenario {scenario}"
-    if chosen.config(config).racks > 1:
+    if config.sites.shape:
+        return f"strategy {strategy} does not support sites"
+    if config.racks > 1:
         return f"strategy {strategy} does not support several racks"
     return ""
 
@@ -121,13 +140,14 @@ def admitted(
     possible."""
     chosen = scenarios[scenario]
     check(config)
+    reason = why_not(strategy, scenario, config, scenarios)
     config = chosen.config(config)
+    config.sites.check()
     if config.nodes < chosen.nodes_min:
         raise UsageError(
             f"{config.nodes} nodes: scenario {scenario} needs {chosen.nodes_min} or more",
             hint="give more --nodes",
         )
-    reason = why_not(strategy, scenario, config, scenarios)
     if reason:
         hint = "" if strategy == SWARM else f"use --strategy {SWARM}, or --scenario flash"
         raise UsageError(reason, hint=hint)
@@ -231,6 +251,19 @@ def _swarm(chosen: Scenario, config: SimConfig, began: Began | None, record: boo
     peers = [fleet.origin, *fleet.peers]
     control_bytes = sum(peer.control_bytes for peer in peers) + fleet.datagrams.sent_bytes
     bound_s = max(machine.starts_s + kinds[kind_of(machine)] for _, machine in pairs)
+    formula = chosen.formula
+    sites: tuple[SiteResult, ...] = ()
+    if config.sites.shape:
+        racks_s = site_bounds.rack_bounds_s(fleet)
+        finished = [(peer.done_s, m) for peer, m in pairs if peer.done_s is not None]
+        sites = _sites(fleet, finished, kinds, racks_s)
+        kinds = dict(kinds)
+        for _, machine in finished:
+            kind = kind_of(machine)
+            kinds[kind] = max(kinds[kind], racks_s[machine.rack] - machine.starts_s)
+            bound_s = max(bound_s, racks_s[machine.rack])
+        formula += f"; {site_bounds.NAT_FORMULA if config.sites.nat else site_bounds.FORMULA}"
+    has_zones = len(fleet.network.topology.paths) > 1
     result = _result(
         config,
         times_s,
@@ -239,12 +272,58 @@ def _swarm(chosen: Scenario, config: SimConfig, began: Began | None, record: boo
         duplicate_ratio=sum(peer.duplicate_bytes for peer in peers) / delivered_bytes,
         wanted=fleet.wanted,
         trace_digest=fleet.world.trace_digest,
-        crossed_ratio=fleet.network.crossed_bytes / config.size_bytes if config.racks > 1 else None,
+        crossed_ratio=fleet.network.crossed_bytes / config.size_bytes if has_zones else None,
         control_ratio=control_bytes / delivered_bytes,
         classes=_classes(fleet, kinds),
+        sites=sites,
+        zones=_zones(fleet) if sites else (),
     )
     recording = recorder.recording(bound_s) if recorder else None
-    return Outcome(result, chosen.formula, times_s, recording)
+    return Outcome(result, formula, times_s, recording)
+
+
+def _sites(
+    fleet: SimFleet,
+    finished: Sequence[tuple[float, Machine]],
+    kinds: Bounds,
+    racks_s: Sequence[float],
+) -> tuple[SiteResult, ...]:
+    """The result of each site. `finished` has the time at which each machine was done. A site's
+    bound is the scenario's for its machines, or that of the links to its racks."""
+    paths, starts_s = fleet.network.topology.paths, site_bounds.zone_starts_s(fleet)
+    members: dict[Zone, list[tuple[float, Machine]]] = {path[0]: [] for path in paths}
+    for done_s, machine in finished:
+        members[paths[machine.rack][0]].append((done_s, machine))
+    results = []
+    for site, own in members.items():
+        if not own:
+            continue
+        last_s = max(done_s for done_s, _ in own) - starts_s[site]
+        bound_s = max(max(racks_s[m.rack], m.starts_s + kinds[kind_of(m)]) for _, m in own)
+        bound_s -= starts_s[site]
+        results.append(
+            SiteResult(
+                zone=site.path,
+                nodes=len(own),
+                rate_bytes_per_s=round(site.bytes_per_s) if site.bytes_per_s < math.inf else None,
+                seconds_last=last_s,
+                bound_seconds=bound_s,
+                ratio_to_bound=last_s / bound_s,
+            )
+        )
+    return tuple(results)
+
+
+def _zones(fleet: SimFleet) -> tuple[ZoneResult, ...]:
+    return tuple(
+        ZoneResult(
+            zone=zone.path,
+            level=zone.level,
+            entered_ratio=zone.entered_bytes / fleet.config.size_bytes,
+            left_ratio=zone.left_bytes / fleet.config.size_bytes,
+        )
+        for zone in fleet.network.topology.zones
+    )
 
 
 def _classes(fleet: SimFleet, kinds: Bounds) -> tuple[ClassResult, ...]:

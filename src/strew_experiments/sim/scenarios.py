@@ -8,15 +8,18 @@ seed and the scenario's `meaning`: another text there is another draw.
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 from strew.content.bitfield import Bitfield
 from strew_experiments.sim import bounds
 from strew_experiments.sim.filling import MirrorFleet, SparseMirrorFleet, UploadFleet
 from strew_experiments.sim.fleet import CHANGED_RATIO, Machine, SimConfig, SimFleet
 from strew_experiments.sim.peers import LOST_AFTER_S
+from strew_experiments.sim.topology import Sites
 
 TENTH = 0.1
 FIFTH = 0.2
@@ -37,6 +40,12 @@ TRACKER_DIES_LINES = 0.3
 LATE_LINES = 1.5
 """When a machine starts that comes after all others, in F/B."""
 
+SITE_LATE_SPANS = 3.0
+"""When a site starts that comes after all others, in units of `span_s`."""
+
+THREE_SITES, REGIONS, REGIONS_RTT_S = (3,), (3, 4), 0.08
+"""The networks of the scenarios with sites, unless the configuration has its own."""
+
 LOOKS_PER_LINE = 500
 """How often in F/B an event checks the condition that it waits for. More checks are more precise
 and cost time: each asks all machines."""
@@ -52,7 +61,7 @@ Bounds = Mapping[str, float]
 class Scenario:
     """`formula` is the bound in words. `nodes_min` machines are needed to have every kind. Only
     `plain` scenarios support the other strategies (sim.baselines). Those about a `tracker` need
-    one."""
+    one. `sites` fills in what the configuration does not say about its sites."""
 
     meaning: str
     formula: str
@@ -60,6 +69,7 @@ class Scenario:
     changes: Mapping[str, float] = field(default_factory=dict)
     events: Callable[[SimFleet, random.Random], None] | None = None
     machines: Callable[[SimConfig, list[Machine], random.Random], None] | None = None
+    sites: Callable[[SimConfig], Sites] | None = None
     fleet_type: type[SimFleet] = SimFleet
     nodes_min: int = 1
     plain: bool = False
@@ -67,6 +77,8 @@ class Scenario:
 
     def config(self, config: SimConfig) -> SimConfig:
         """The configuration, with the changes of this scenario."""
+        if self.sites is not None:
+            config = replace(config, sites=self.sites(config))
         return replace(config, **self.changes)  # type: ignore[arg-type]
 
     def fleet(self, config: SimConfig) -> SimFleet:
@@ -74,7 +86,7 @@ class Scenario:
         assert config.nodes >= self.nodes_min
         # a change of this text changes the course of every run
         rng = random.Random(f"{config.seed} {self.meaning}")
-        machines = [Machine(rack=number % config.racks) for number in range(config.nodes)]
+        machines = config.machines()
         if self.machines is not None:
             self.machines(config, machines, rng)
         fleet = self.fleet_type(config, machines)
@@ -86,6 +98,16 @@ class Scenario:
 def line_s(config: SimConfig) -> float:
     """F/B of a machine with the full rate."""
     return bounds.line_s(config.size_bytes, config.rate_bytes_per_s)
+
+
+def span_s(config: SimConfig) -> float:
+    """The time over which starts and failures are spread: F/B or, if that is longer, the time of
+    one copy from the first site to the last."""
+    sites, rate = config.sites, config.rate_bytes_per_s
+    if not sites.shape or sites.shape[0] == 1:
+        return line_s(config)
+    rate = min(rate, sites.rate_of(0, rate), sites.rate_of(sites.shape[0] - 1, rate))
+    return bounds.line_s(config.size_bytes, rate)
 
 
 def kind_of(machine: Machine) -> str:
@@ -122,7 +144,7 @@ def equal_bound(config: SimConfig, machines: Sequence[Machine]) -> Bounds:
         config.origin_ratio,
     )
     if config.racks > 1:
-        bound_s = max(bound_s, bounds.line_s(config.size_bytes, rack_bytes_per_s(config)))
+        bound_s = max(bound_s, bounds.line_s(config.size_bytes, config.rack_bytes_per_s))
     return {"": bound_s}
 
 
@@ -169,9 +191,40 @@ def source_bound(config: SimConfig, machines: Sequence[Machine]) -> Bounds:
     return {kind_of(m): source_s + line_s(config) * m.old_release for m in machines}
 
 
-def rack_bytes_per_s(config: SimConfig) -> float:
-    """Rate of a rack's link to the core, each way."""
-    return config.rate_bytes_per_s * config.nodes / config.racks / config.rack_ratio
+# --- networks of sites ---------------------------------------------------------------------------
+
+
+def _three_sites(config: SimConfig) -> Sites:
+    return replace(config.sites, shape=config.sites.shape or THREE_SITES)
+
+
+def _unzoned_sites(config: SimConfig) -> Sites:
+    return replace(_three_sites(config), zones="none")
+
+
+def _sites_behind_nat(config: SimConfig) -> Sites:
+    return replace(_three_sites(config), nat=True)
+
+
+def _branch(config: SimConfig) -> Sites:
+    """The second site is the branch, unless the configuration has several rates already."""
+    sites = _three_sites(config)
+    rates = sites.rates_bytes_per_s
+    if len(rates) < 2:
+        rate = sites.rate_of(0, config.rate_bytes_per_s)
+        branch = FIFTH * (rate if rate < math.inf else config.rate_bytes_per_s)
+        rates = (rate, branch, rate)[: sites.shape[0]]
+    return replace(sites, rates_bytes_per_s=rates, order=sites.order or (0, 1)[: sites.shape[0]])
+
+
+def _regions(config: SimConfig) -> Sites:
+    sites = config.sites
+    rtt_s = REGIONS_RTT_S if sites.rtt_s is None else sites.rtt_s
+    return replace(sites, shape=sites.shape or REGIONS, rtt_s=rtt_s)
+
+
+def _is_in_last_site(config: SimConfig, rack: int) -> bool:
+    return config.sites.site_of(rack) == config.sites.shape[0] - 1
 
 
 # --- unequal machines ----------------------------------------------------------------------------
@@ -203,7 +256,15 @@ def _half_is_old_release(config: SimConfig, machines: list[Machine], rng: random
 
 
 def _one_is_late(config: SimConfig, machines: list[Machine], rng: random.Random) -> None:
-    rng.choice(machines).starts_s = LATE_LINES * line_s(config)
+    rng.choice(machines).starts_s = LATE_LINES * span_s(config)
+
+
+def _last_site_is_late(
+    spans: float, config: SimConfig, machines: list[Machine], rng: random.Random
+) -> None:
+    for machine in machines:
+        if _is_in_last_site(config, machine.rack):
+            machine.starts_s = spans * span_s(config)
 
 
 def _slow_up(config: SimConfig, machines: list[Machine], rng: random.Random) -> None:
@@ -213,7 +274,7 @@ def _slow_up(config: SimConfig, machines: list[Machine], rng: random.Random) -> 
 
 def _staggered(config: SimConfig, machines: list[Machine], rng: random.Random) -> None:
     """Start the machines one after the other, in equal steps."""
-    step_s = STAGGER_LINES * line_s(config) / len(machines)
+    step_s = STAGGER_LINES * span_s(config) / len(machines)
     for place, machine in enumerate(rng.sample(machines, len(machines)), 1):
         machine.starts_s = place * step_s
 
@@ -248,13 +309,26 @@ def _deaths(fleet: SimFleet, rng: random.Random) -> None:
     which peers notice by a timeout."""
     config = fleet.config
     for place, peer in enumerate(rng.sample(fleet.peers, _count(config, TENTH))):
-        dies_s = rng.uniform(0.0, line_s(config))
+        dies_s = rng.uniform(0.0, span_s(config))
         fleet.world.at(dies_s, _kill, fleet, peer.host.number, place % 2 == 1)
 
 
 def _kill(fleet: SimFleet, number: int, machine: bool) -> None:
     fleet.world.trace(MACHINE_DIED, number, 0, 0)
     fleet.kill(fleet.peers[number - 1] if number else fleet.origin, machine=machine)
+
+
+def _entries_die(fleet: SimFleet, rng: random.Random) -> None:
+    fleet.world.at(HALF * span_s(fleet.config), _kill_entries, fleet)
+
+
+def _kill_entries(fleet: SimFleet) -> None:
+    """Kill the half of the last site that has received most from other sites. As in `_deaths`,
+    every second one loses the whole machine."""
+    hosts = [peer.host for peer in fleet.peers if _is_in_last_site(fleet.config, peer.host.rack)]
+    hosts.sort(key=lambda host: -host.imported_bytes)
+    for place, host in enumerate(hosts[: len(hosts) // 2]):
+        _kill(fleet, host.number, place % 2 == 1)
 
 
 def _origin_dies(fleet: SimFleet, rng: random.Random) -> None:
@@ -298,7 +372,7 @@ def _end_tracker(fleet: SimFleet) -> None:
 
 
 def _tracker_dies_midway(fleet: SimFleet, rng: random.Random) -> None:
-    fleet.world.at(TRACKER_DIES_LINES * line_s(fleet.config), _end_tracker, fleet)
+    fleet.world.at(TRACKER_DIES_LINES * span_s(fleet.config), _end_tracker, fleet)
 
 
 def _partition(fleet: SimFleet, rng: random.Random) -> None:
@@ -323,7 +397,7 @@ def _when(
     if holds(fleet):
         then(fleet)
         return
-    look_s = fleet.world.now + line_s(fleet.config) / LOOKS_PER_LINE
+    look_s = fleet.world.now + span_s(fleet.config) / LOOKS_PER_LINE
     fleet.world.at(look_s, _when, fleet, holds, then)
 
 
@@ -503,5 +577,80 @@ SCENARIOS: dict[str, Scenario] = {
         bound=source_bound,
         events=_reader_dies,
         fleet_type=MirrorFleet,
+    ),
+    "sites3": Scenario(
+        meaning="three sites, whose machines are told their zones",
+        formula=EQUAL,
+        bound=equal_bound,
+        sites=_three_sites,
+        nodes_min=3,
+    ),
+    "sites-unzoned": Scenario(
+        meaning="three sites, whose machines are not told their zones",
+        formula=EQUAL,
+        bound=equal_bound,
+        sites=_unzoned_sites,
+        nodes_min=3,
+    ),
+    "sites-nat": Scenario(
+        meaning="three sites, of which all but the first are behind NAT",
+        formula=EQUAL,
+        bound=equal_bound,
+        sites=_sites_behind_nat,
+        nodes_min=3,
+    ),
+    "branch": Scenario(
+        meaning="three sites; the link of the second to join has a fifth of the others' rate",
+        formula=EQUAL,
+        bound=equal_bound,
+        sites=_branch,
+        nodes_min=3,
+    ),
+    "site-late": Scenario(
+        meaning="three sites; the last one starts when the others are done",
+        formula="F/B since its own start",
+        bound=joining_bound,
+        machines=partial(_last_site_is_late, SITE_LATE_SPANS),
+        sites=_three_sites,
+        nodes_min=3,
+    ),
+    "site-midway": Scenario(
+        meaning="three sites; the last one starts when the others can be half done",
+        formula="F/B since its own start",
+        bound=joining_bound,
+        machines=partial(_last_site_is_late, HALF),
+        sites=_three_sites,
+        nodes_min=3,
+    ),
+    "site-update": Scenario(
+        meaning="three sites; every machine has the old version, of which a fifth changed",
+        formula="F/5B",
+        bound=update_bound,
+        machines=_all_have_old_version,
+        sites=_three_sites,
+        nodes_min=3,
+    ),
+    "site-mirror": Scenario(
+        meaning="three sites; the origin is a mirror, and all machines read in order",
+        formula="F/B",
+        bound=source_bound,
+        sites=_three_sites,
+        fleet_type=MirrorFleet,
+        nodes_min=3,
+    ),
+    "site-entry-dies": Scenario(
+        meaning="three sites; the half of the last one through which most enters dies midway",
+        formula="F/B",
+        bound=joining_bound,
+        events=_entries_die,
+        sites=_three_sites,
+        nodes_min=6,
+    ),
+    "regions": Scenario(
+        meaning="three regions of four racks, 80 ms apart",
+        formula=EQUAL,
+        bound=equal_bound,
+        sites=_regions,
+        nodes_min=12,
     ),
 }

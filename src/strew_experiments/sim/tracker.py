@@ -77,7 +77,9 @@ class SimTracker:
         now = self._world.now
         if not self.alive:
             failed = AnnounceFailed(action.tracker, "connection refused")
-            self._world.at(now + self._network.latency_s, peer.handle, failed)
+            self._world.at(
+                now + self._network.transit_s(self._host, peer.host), peer.handle, failed
+            )
             return
         self._free_s = max(self._free_s, now) + ANNOUNCE_S
         self._world.at(self._free_s, self._answer, peer, action)
