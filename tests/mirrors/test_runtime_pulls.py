@@ -1,6 +1,7 @@
 """Real runtimes pull with the files of `strew mirror install`, and `strew doctor` sees that. They
 have the usual paths, in a mount namespace of their own."""
 
+import json
 import os
 import signal
 import socket
@@ -14,13 +15,17 @@ from typing import Any
 
 import pytest
 
+from strew.api.mirror_values import IMAGE_MIRROR_PATH
 from strew.cli import mirror_node
 from strew.cli.mirror_check import check_images
+from strew.content.image import is_registry_url, registry_urls
 from strew.settings.config import load
+from strew.settings.setting import parse_upstream
 from tests.cli.processes import PATIENCE_S, Done, run, until
 from tests.members import Members
 from tests.mirrors.registry import Front, Registry, image, layer
 from tests.mirrors.runtimes import Cri
+from tests.mirrors.sources import Source
 from tests.programs import SEARCHED, program
 from tests.security.certificates.issued import Issuer
 
@@ -349,3 +354,39 @@ def test_a_skipped_repository_is_left_to_its_registry(fleet: Members, front: Fro
     mirror = mirror_node.LocalMirror(load(environ={}).settings, ("127.0.0.1", node.port))
     answer = mirror.request(f"app/manifests/1?ns={front.at}", PATIENCE_S)
     assert answer.status == 404 and b"--oci-skip" in answer.body and not front.requests
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"registries": {"../../../opt/made-up": "http://../../../opt/made-up"}},
+        {"registries": {"/opt/made-up": "http://first"}},
+        {"registries": {"..": "https://.."}},
+        {"registries": {"": "https://"}},
+        {"registries": {"Quay.io": "https://Quay.io"}},
+        {"registries": {"quay.io": "http://other.example"}},
+        {"registries": {"quay.io": "http://quay.io/path"}},
+        {"registries": {f"host{number}": f"https://host{number}" for number in range(1001)}},
+        {"check_digest": "--help"},
+    ],
+    ids=lambda change: str(change)[:60],
+)
+def test_a_report_that_no_node_sends_changes_no_file(
+    fleet: Members, change: dict[str, object]
+) -> None:
+    report = {"registries": {}, "check_digest": "sha256:" + "0" * 64} | change
+    root = fleet.folder / "root"
+    root.mkdir()
+    with Source({f"/v2/{IMAGE_MIRROR_PATH}?repository=": json.dumps(report).encode()}) as other:
+        for runtime in ("containerd", "podman", "docker"):
+            words = ("--root", str(root), "--listen", f"127.0.0.1:{other.port}")
+            done = fleet.call("mirror", "install", runtime, *words)
+            assert done.code == 9 and "not a node" in done.final["message"]
+        assert other.sent_bytes
+    assert not list(root.iterdir())
+
+
+def test_every_registry_of_a_node_is_accepted_in_its_report() -> None:
+    texts = ("a.example.", "http://A:443", "b:5000", "::1", "[::1]:5000", "10.0.0.1", "10.0.0.0/8")
+    urls = registry_urls(map(parse_upstream, (*texts, "http://index.docker.io", "*.example")))
+    assert all(is_registry_url(name, url) for name, url in urls.items()), urls

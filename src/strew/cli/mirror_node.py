@@ -17,7 +17,13 @@ from strew.api.problem import Problem
 from strew.cli.flags import ConfigFlags, FlagGroup, configuration
 from strew.client import units
 from strew.client.datafolders import from_this_machine, listening_processes
-from strew.content.image import MANIFEST_BYTES_MAX, MANIFEST_TYPES, registry_urls
+from strew.content.image import (
+    MANIFEST_BYTES_MAX,
+    MANIFEST_TYPES,
+    is_digest,
+    is_registry_url,
+    registry_urls,
+)
 from strew.content.reference import Address
 from strew.errors import (
     ConfigurationError,
@@ -34,6 +40,9 @@ from strew.settings.settings import Settings
 
 ASK_WITHIN_S = 3.0
 """A process on this machine answers in milliseconds."""
+
+REGISTRIES_MAX = 1000
+"""In the report of a node. `strew mirror install` creates a folder for each."""
 
 
 class Answer(NamedTuple):
@@ -69,7 +78,7 @@ class LocalMirror:
         )
         try:
             if answer.status == http.client.OK:
-                return msgspec.json.decode(answer.body, type=ImageMirror)
+                return _report_in(answer.body)
             problem = msgspec.json.decode(answer.body, type=Problem)
         except (msgspec.DecodeError, UnicodeDecodeError):
             raise ConfigurationError(
@@ -121,6 +130,19 @@ class LocalMirror:
         files = self._security.files
         paths = (files.ca, files.certificate, files.key)
         return Mirror(self.address, registries, Certificates(*map(Path.absolute, paths)))
+
+
+def _report_in(body: bytes) -> ImageMirror:
+    """Any user can take the port of a stopped node, and root makes paths, settings and arguments of
+    commands from the report. Raises DecodeError for a report that no node would send."""
+    report = msgspec.json.decode(body, type=ImageMirror)
+    if not (
+        is_digest(report.check_digest)
+        and len(report.registries) <= REGISTRIES_MAX
+        and all(is_registry_url(name, url) for name, url in report.registries.items())
+    ):
+        raise msgspec.ValidationError("invalid registries or digest")
+    return report
 
 
 def node_configuration(root: Path, file: ConfigFlags, *groups: FlagGroup) -> Configuration:

@@ -198,6 +198,15 @@ def registry_urls(upstreams: Iterable[str]) -> dict[str, str]:
     return urls | {DOCKER_HUB: f"https://{_DOCKER_HUB_HOST}"}
 
 
+def is_registry_url(name: str, url: str) -> bool:
+    """Whether `registry_urls` could return this entry."""
+    host = _DOCKER_HUB_HOST if name == DOCKER_HUB else name
+    try:
+        return parse_registry(name) == name and url in (f"http://{host}", f"https://{host}")
+    except UsageError:
+        return False
+
+
 def as_path(registry: str) -> str:
     """A registry as the first part of a name at a mirror, where clients allow no colon."""
     if ":" not in registry and not names_registry(registry):
