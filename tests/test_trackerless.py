@@ -341,3 +341,18 @@ def test_in_the_open_anybody_may_ask_who_has_an_artifact_and_get_asks_so_too(
         got = fleet.call("get", artifact, "--at", two.at, "-o", str(tmp_path / "got"))
         assert got.code == 0, got.err
         assert same_bytes(file, tmp_path / "got")
+
+
+@pytest.mark.parametrize(
+    "flags", [(), ("--run", "true"), ("--layout", "releases")], ids=["flat", "command", "releases"]
+)
+def test_a_push_of_what_the_node_has_installed_ends(tmp_path: Path, flags: tuple[str, ...]) -> None:
+    file = make_file(tmp_path / "pushed/app.bin", 100_000)
+    with Members(tmp_path) as members:
+        serve = members.tracker("serve")
+        node = members.member("node", *flags, by=[serve.at], follow="app:*")
+        members.all_know()
+        for reference, receiver in (("app:1", serve), ("app:2", node), ("app:2", node)):
+            words = ("--at", receiver.at, "--wait", "--deadline", "60s")
+            done = members.call("push", str(file), reference, *words)
+            assert done.code == 0 and done.final["nodes_done"] == 1, done.final

@@ -471,10 +471,10 @@ class Follower:
 
     def _is_only_stored(self, artifact: ArtifactId) -> bool:
         """Whether this node has all of an artifact because it was pushed or fetched to its store,
-        and not by a followed name."""
+        and not by a followed name. What was in the folder before such a push is still there."""
         transfer = self._fetches.transfers.get(artifact)
         is_done = transfer is not None and transfer.outcome == "done" and not transfer.reference
-        return is_done and artifact in self._swarms
+        return is_done and artifact in self._swarms and not self._placed((artifact,))
 
     def _report(self, publication: Publication, state: str, reason: str) -> None:
         """Report to the fleet and the log, once."""
