@@ -5,7 +5,9 @@ import io
 import os
 import pickle
 import random
+import socket
 import threading
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,7 @@ from strew.api.client import NodeClient
 from strew.client import reading
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
+from strew.library import filesystem
 from tests.cli.processes import until
 from tests.library.conftest import WEIGHTS
 from tests.machines import Fleet
@@ -191,3 +194,46 @@ def test_fsspec(fleet: Fleet, here: Path) -> None:
         fs.open("model:1/new", "wb")
     with pytest.raises(strew.DeniedError):
         fsspec.filesystem("strew", fleet_key="ab" * 32).exists("model:1")
+
+
+def fails_loudly(fs: Any, version: str, kind: type[Exception]) -> None:
+    """No way to read `w.bin` gives what libraries take for a missing file."""
+    path, mapper = f"{version}/w.bin", fs.get_mapper(version)
+    reads = [
+        *(partial(read, path) for read in (fs.open, fs.cat_file, fs.info, fs.exists, fs.isfile)),
+        *(partial(read, version) for read in (fs.ls, fs.find)),
+        partial(fs.glob, f"{version}/*.bin"),
+        partial(mapper.get, "w.bin"),
+        partial(mapper.getitems, ["w.bin", "empty"], on_error="omit"),
+    ]
+    for read in reads:
+        with pytest.raises(kind) as raised:
+            read()
+        assert not isinstance(raised.value, OSError | LookupError)
+
+
+def test_a_version_that_is_gone_is_no_missing_file(fleet: Fleet, here: Path) -> None:
+    Path("array").mkdir()
+    Path("array/w.bin").write_bytes(b"chunk")
+    strew.push("array", "array:1")
+    fs = fsspec.filesystem("strew", skip_instance_cache=True)
+    assert fs.get_mapper("array:1").getitems(["w.bin", "no"], "omit") == {"w.bin": b"chunk"}
+    assert list(fs.cat(["array:1/w.bin", "array:1/no"], on_error="omit")) == ["array:1/w.bin"]
+    for_worker = pickle.dumps(fs)
+    assert fleet.run("rm", "array:1").code == 0
+    fs.clear_instance_cache()
+    for reader in (fs, pickle.loads(for_worker)):
+        fails_loudly(reader, "array:1", strew.NotFoundError)
+    assert not any(map(fs.exists, ["array:1", "array:2/w.bin"]))
+    strew.push("array", "array:1")
+    assert fs.cat_file("array:1/w.bin") == b"chunk"
+
+
+def test_an_outage_is_no_missing_file(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`HOST:PORT` may also be a name, which the fleet of the settings answers that it lacks."""
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        at = f"127.0.0.1:{closed.getsockname()[1]}"
+        fails_loudly(fsspec.filesystem("strew", at=at), "model:1", strew.UnavailableError)
+        monkeypatch.setattr(filesystem, "parse_ip", lambda _: None)  # as for a host name
+        fails_loudly(fsspec.filesystem("strew"), f"{at}/model:1", strew.UnavailableError)

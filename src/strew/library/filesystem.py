@@ -5,6 +5,10 @@
 A version is a folder, also if it is a single file, which can then be opened without PATH. Above the
 versions are the parts of names: `team/app:1` is in the folder `team`. Each call resolves the name
 anew.
+
+Libraries take FileNotFoundError for "no data here": zarr reads such a chunk as zeros, and version 2
+does so for any OSError. So an outage, and a version that this file system has read and that is gone
+now, are errors of other classes.
 """
 
 import errno
@@ -20,7 +24,13 @@ from strew.client.connection import Deadline, connected
 from strew.client.reading import locate
 from strew.client.tree import NoEntryError, Tree
 from strew.content.reference import LINK_PREFIX, Link, Reference, parse_reference
-from strew.errors import ConfigurationError, NotFoundError, UnavailableError, UsageError
+from strew.errors import (
+    ConfigurationError,
+    NotFoundError,
+    StrewError,
+    UnavailableError,
+    UsageError,
+)
 from strew.library.calls import Operation, Reporter
 from strew.library.file import File, opening
 from strew.library.options import Options, settings_of
@@ -34,6 +44,10 @@ Info = dict[str, Any]
 _T = TypeVar("_T")
 
 
+class GoneError(NotFoundError):
+    """A version was removed while a program read it. It must not be an OSError; see the module."""
+
+
 class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no types
     """Takes the keywords of strew.Options. It has no connections between calls."""
 
@@ -43,6 +57,15 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         own = {name: keywords.pop(name) for name in Options.__optional_keys__ & keywords.keys()}
         super().__init__(**keywords)
         self._options = cast(Options, own)
+        self._seen: set[Reference] = set()
+        """The versions that it has found."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Worker processes get the versions too: they read chunks without opening the array."""
+        return *super().__reduce__(), set(self._seen)
+
+    def __setstate__(self, seen: set[Reference]) -> None:
+        self._seen |= seen
 
     def _open(self, path: str, mode: str = "rb", **keywords: Any) -> "File | _Blocks":
         if mode != "rb":
@@ -87,12 +110,42 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         return found if detail else list(found)
 
     def exists(self, path: str, **_: Any) -> bool:
-        """Unlike the inherited one, it does not take a fleet that is away for a missing file."""
+        return self._type(path) is not None
+
+    def isfile(self, path: str) -> bool:
+        return self._type(path) == "file"
+
+    def isdir(self, path: str) -> bool:
+        return self._type(path) == "directory"
+
+    def _type(self, path: str) -> str | None:
+        """None if nothing is there. The inherited checks take any error for a missing file. A
+        version that is gone does not exist; asking for a path inside it raises GoneError."""
         try:
-            self.info(path)
+            return str(self.info(path)["type"])
         except FileNotFoundError:
-            return False
-        return True
+            return None
+        except GoneError:
+            if all(inside for _, inside in _meanings(self._strip_protocol(path))):
+                raise
+            return None
+
+    def cat(
+        self, path: Any, recursive: bool = False, on_error: str = "raise", **keywords: Any
+    ) -> Any:
+        """`on_error` is only for errors of single files, because fsspec's mapper drops every error
+        that it gets in place of a file's bytes."""
+        if on_error == "raise":
+            return super().cat(path, recursive, on_error, **keywords)
+        found = super().cat(path, recursive, "return", **keywords)
+        if not isinstance(found, dict):
+            return found
+        for value in found.values():
+            if isinstance(value, StrewError) and not isinstance(value, OSError):
+                raise value
+        if on_error == "return":
+            return found
+        return {name: data for name, data in found.items() if not isinstance(data, Exception)}
 
     def cat_ranges(
         self,
@@ -146,20 +199,37 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         return _Names(Operation(names).run())
 
     def _at(self, path: str, work: Callable[[Settings, Reference, str], _T]) -> _T:
-        """The result of `work` for the first meaning of a path that exists. FileNotFoundError."""
-        settings, meanings = settings_of(self._options), _meanings(path)
-        missing = "" if meanings else f"{LINK_PREFIX}{path} is not {LINK_PREFIX}NAME:TAG/PATH"
-        for number, (reference, inside) in enumerate(meanings, 1):
+        """The result of `work` for the first meaning of a path that exists. Raises
+        FileNotFoundError only if the fleet has answered that there is none."""
+        settings, url = settings_of(self._options), f"{LINK_PREFIX}{path}"
+        errors: list[StrewError] = []
+        for reference, inside in _meanings(path):
             try:
-                return work(settings, reference, inside)
+                result = work(settings, reference, inside)
+            except NoEntryError as error:
+                self._seen.add(reference)
+                errors.append(error)
             except NotFoundError as error:
-                missing = missing or f"{LINK_PREFIX}{path}: {error.message}"
+                if reference in self._seen:
+                    raise GoneError(
+                        f"{url}: this version is gone: {error.message}",
+                        hint="push it again, or let --keep and --keep-for keep more versions",
+                    ) from None
+                errors.append(error)
             except (UnavailableError, ConfigurationError) as error:
-                if missing:
-                    missing += f"; {error.message}"
-                elif number == len(meanings):
+                if reference in self._seen:
                     raise
-        raise NoEntryError(missing)
+                errors.append(error)
+            else:
+                self._seen.add(reference)
+                return result
+        if not errors:
+            raise NoEntryError(f"{url} is not {LINK_PREFIX}NAME:TAG/PATH")
+        # The version that lacks the file decides, or else the last meaning, which has an address.
+        deciding = next((error for error in errors if isinstance(error, NoEntryError)), errors[-1])
+        if not isinstance(deciding, NotFoundError):
+            raise deciding
+        raise NoEntryError(f"{url}: {deciding.message}")
 
 
 class _Blocks(AbstractBufferedFile):  # type: ignore[misc]
