@@ -111,3 +111,11 @@ def test_a_place_that_cannot_be_written_is_a_disk_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(DiskError, match="cannot write key file"):
         new_signing_key(tmp_path / "file/key")
+
+
+def test_a_link_in_place_of_the_publishers_key_is_not_made_private(tmp_path: Path) -> None:
+    new_signing_key(tmp_path / "key")
+    (tmp_path / "key").chmod(0o660)
+    (tmp_path / "publisher.key").symlink_to("key")
+    with pytest.raises(ConfigurationError, match="can be read by others"):
+        publisher_key(tmp_path)

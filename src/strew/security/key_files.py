@@ -5,9 +5,11 @@ import secrets
 from pathlib import Path
 
 from strew.errors import ConfigurationError, DiskError, UsageError, quoted
+from strew.logs import Logger
 from strew.security.certificates.files import private_bytes
 from strew.security.trust.keys import KEY_BYTES, PREFIX, PublicKey, SigningKey
 from strew.store.linking import link_or_copy
+from strew.store.private import make_private
 from strew.store.textfile import decode_text, expanded
 
 PUBLISHER_FILE = "publisher.key"
@@ -15,6 +17,8 @@ PUBLISHER_FILE = "publisher.key"
 
 KEY_FILE_BYTES_MAX = 4096
 """A key in PEM has 119 bytes; a larger file is not a key."""
+
+_log = Logger(__name__)
 
 
 def read_signing_key(path: Path) -> SigningKey:
@@ -63,8 +67,12 @@ def _place(partial: Path, path: Path) -> None:
 
 
 def publisher_key(folder: Path) -> SigningKey:
-    """The publisher key of a data folder, created if it is missing."""
+    """The publisher key of a data folder, created if it is missing. Its mode is repaired: for
+    `fsGroup`, Kubernetes opens all files of a volume to the group, and nobody can run chmod in a
+    pod that does not start."""
     path = folder / PUBLISHER_FILE
+    if make_private(path):
+        _log.warning("other users had access to the publisher key; made it private", path=str(path))
     return read_signing_key(path) if os.path.lexists(path) else new_signing_key(path)
 
 

@@ -97,14 +97,22 @@ def shut_out_others(folder: Path) -> None:
     """Remove the permissions for other users that earlier versions left in a data folder. Errors
     are ignored."""
     for name in (name + end for name in ONCE_OPEN for end in _BESIDE_DATABASE):
-        with contextlib.suppress(OSError):
-            fd = os.open(folder / name, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOFOLLOW)
-            try:
-                mode = stat.S_IMODE(os.fstat(fd).st_mode)
-                if mode & OTHERS:
-                    os.fchmod(fd, mode & ~OTHERS)
-            finally:
-                os.close(fd)
+        make_private(folder / name)
+
+
+def make_private(path: Path) -> bool:
+    """Remove the permissions that other users have for a file. Returns whether it had any and lost
+    them. Links are not followed, and errors are ignored."""
+    with contextlib.suppress(OSError):
+        fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC | os.O_NOFOLLOW)
+        try:
+            mode = stat.S_IMODE(os.fstat(fd).st_mode)
+            if mode & OTHERS:
+                os.fchmod(fd, mode & ~OTHERS)
+                return True
+        finally:
+            os.close(fd)
+    return False
 
 
 def hand_back(folder: Path) -> None:
