@@ -15,8 +15,10 @@ import subprocess
 import sys
 import threading
 import urllib.request
+from collections.abc import Iterator
 from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from itertools import combinations
 from pathlib import Path
 from typing import Any, Self
 
@@ -41,9 +43,13 @@ KUBERNETES = ("1.30", "1.34", "1.37")
 FOREIGN = {"ServiceMonitor", "PrometheusRule"}
 """Kinds of the Prometheus operator, which Kubernetes has no schema for."""
 
+REGION, ZONE = "topology.kubernetes.io/region", "topology.kubernetes.io/zone"
+RACK = "example.com/rack"
+
 EVERYTHING: dict[str, Any] = {
     "fleetKey": {"value": "ab" * 32},
     "sources": {"existingSecret": "tokens"},
+    "zones": {"labelsBelow": [RACK]},
     "imagePullSecrets": [{"name": "registry"}],
     "serve": {
         "settings": {"keep": 5, "store-limit": "20G"},
@@ -118,6 +124,8 @@ def test_the_chart_passes_helms_own_check() -> None:
     [
         {"nodes": {}},
         {"fleetKey": {"value": "secret"}},
+        {"zones": {"labelsBelow": ["a", "b", "c", "d"]}},
+        {"zones": {"labelsAbove": ["a b"]}},
         {"node": {"follow": []}},
         {"node": {"settings": {"join": ["10.0.0.1"]}}},
         {"node": {"seLinuxOptions": {"kind": "spc_t"}}},
@@ -167,6 +175,10 @@ def test_pods_get_credentials_and_a_selinux_type_only_on_request() -> None:
     for pod in (serve, node):
         assert pod["containers"][0]["envFrom"] == [{"secretRef": {"name": "tokens"}}]
     assert not re.search("seLinuxOptions|envFrom", json.dumps(pods({"sources": None})))
+
+
+def test_a_new_pod_leaves_the_modes_on_the_volume_alone() -> None:
+    assert pods({})[0]["securityContext"]["fsGroupChangePolicy"] == "OnRootMismatch"
 
 
 def test_temporary_files_of_serve_are_on_its_volume() -> None:
@@ -236,19 +248,21 @@ def test_monitoring_has_the_alerts_and_the_dashboard_of_the_repository() -> None
 # --- the commands of the containers --------------------------------------------------------------
 
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount/"
-ZONE = "eu-1a"
 
 
 class Machines(BaseHTTPRequestHandler):
     """The part of Kubernetes' API that gives the labels of a machine."""
+
+    def __init__(self, labels: dict[str, str], *arguments: Any) -> None:
+        self._labels = labels
+        super().__init__(*arguments)
 
     def do_GET(self) -> None:
         known = self.path == "/api/v1/nodes/machine-1"
         allowed = self.headers["Authorization"] == "Bearer account"
         self.send_response(200 if known and allowed else 403)
         self.end_headers()
-        labels = {"topology.kubernetes.io/zone": ZONE}
-        self.wfile.write(json.dumps({"metadata": {"labels": labels}}).encode())
+        self.wfile.write(json.dumps({"metadata": {"labels": self._labels}}).encode())
 
     def log_message(self, *_: object) -> None:
         """Keep requests out of the test's output."""
@@ -260,6 +274,7 @@ class Cluster:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.env = environment(folder)
+        self.labels = {REGION: "eu", ZONE: "eu-1a"}
         self._started: list[subprocess.Popen[str]] = []
 
     def __enter__(self) -> Self:
@@ -271,7 +286,7 @@ class Cluster:
         shutil.copy(account / "ca.crt", account / "ca.pem")
         words = ("key", "issue", "api", "--ca", str(account), "--host", "127.0.0.1")
         assert run(*words, env=self.env, cwd=self.folder).code == 0
-        self._api = HTTPServer(("127.0.0.1", 0), Machines)
+        self._api = HTTPServer(("127.0.0.1", 0), partial(Machines, self.labels))
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(self.folder / "api.pem", self.folder / "api.key")
         self._api.socket = context.wrap_socket(self._api.socket, server_side=True)
@@ -322,6 +337,16 @@ class Cluster:
         self._started.append(process)
         return process
 
+    def zone(self, pod: dict[str, Any], labels: dict[str, str]) -> str:
+        """The zone that strew gets in a pod, on a machine with these labels."""
+        self.labels.clear()
+        self.labels.update(labels)
+        process = self.start(pod["initContainers"][-1], "pod", MACHINE="machine-1")
+        output, _ = process.communicate(timeout=60)
+        assert process.returncode == 0, output
+        text = (self.folder / "pod/run/zone").read_text()
+        return load(environ=self.env | {"STREW_ZONE": text}).settings.zone
+
     def start_pod(self, manifests: Manifests, kind: str, name: str) -> None:
         """Run the init containers of a pod one after the other; then its process, until ready."""
         pod = manifests[kind, name]["spec"]["template"]["spec"]
@@ -361,6 +386,78 @@ def free_port() -> int:
         return int(free.getsockname()[1])
 
 
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("cluster")) as cluster:
+        yield cluster
+
+
+def zone_of_metrics(values: dict[str, Any], labels: dict[str, str]) -> str:
+    """What Prometheus makes of a machine's labels with the rules of the ServiceMonitor."""
+    monitor = rendered(values | {"monitoring": {"serviceMonitor": {"enabled": True}}})
+    target = {
+        "__meta_kubernetes_node_label_" + re.sub(r"\W", "_", name): value
+        for name, value in labels.items()
+    }
+    for rule in monitor["ServiceMonitor", "strew"]["spec"]["endpoints"][0]["relabelings"]:
+        joined = rule["separator"].join(target.get(name, "") for name in rule["sourceLabels"])
+        if found := re.fullmatch(rule["regex"], joined):
+            target[rule["targetLabel"]] = found[1]
+    return target.get("zone", "")
+
+
+ALL_LEVELS = {REGION: "eu", ZONE: "fra", RACK: "rack7"}
+
+
+@pytest.mark.parametrize(
+    ("zones", "labels", "zone"),
+    [
+        ({}, ALL_LEVELS, "eu/fra"),
+        ({}, {ZONE: "z" * 63}, "z" * 63),
+        ({}, {REGION: "eu", ZONE: ""}, "eu"),
+        ({}, {}, ""),
+        ({"labelsBelow": [RACK]}, ALL_LEVELS, "eu/fra/rack7"),
+        ({"labelsBelow": [RACK]}, {REGION: "eu", RACK: "rack7"}, "eu/rack7"),
+        ({"label": RACK}, ALL_LEVELS, "eu/rack7"),
+        ({"label": REGION}, ALL_LEVELS, "eu"),
+        ({"labelsAbove": None, "labelsBelow": None}, ALL_LEVELS, "fra"),  # as with --reuse-values
+    ],
+)
+def test_labels_are_the_levels_of_the_zone_in_strew_and_in_metrics(
+    cluster: Cluster, zones: dict[str, Any], labels: dict[str, str], zone: str
+) -> None:
+    serve, node = pods({"zones": zones})
+    assert serve["initContainers"][-1] == node["initContainers"][-1]
+    assert cluster.zone(node, labels) == zone_of_metrics({"zones": zones}, labels) == zone
+
+
+def test_an_empty_label_switches_all_levels_off() -> None:
+    manifests = rendered(EVERYTHING | {"zones": {"label": "", "labelsBelow": [RACK]}})
+    assert not re.search("LABELS|relabelings|ClusterRole", json.dumps(list(manifests.values())))
+
+
+def test_long_zones_stay_different_and_keep_their_levels(cluster: Cluster) -> None:
+    _, node = pods({"zones": {"labelsBelow": [RACK]}})
+    one, two = "x" * 62 + "1", "x" * 62 + "2"
+    machines = [
+        *((one, one, one), (one, one, two), (one, two, one), (two, one, one), (one, "a", "b")),
+        *(("r" * 40, "a", "b"), ("r" * 40, "a", one), ("r" * 40, one, "b")),
+    ]
+    zones = [
+        cluster.zone(node, dict(zip(ALL_LEVELS, values, strict=True))).split("/")
+        for values in machines
+    ]
+    assert {len(levels) for levels in zones} == {3}
+    for (first, its_zone), (second, other) in combinations(zip(machines, zones, strict=True), 2):
+        for depth in (1, 2, 3):
+            assert (its_zone[:depth] == other[:depth]) == (first[:depth] == second[:depth])
+
+
+def test_the_most_and_longest_levels_fit(cluster: Cluster) -> None:
+    _, node = pods({"zones": {"labelsAbove": [*"abc"], "label": "d", "labelsBelow": [*"efg"]}})
+    assert cluster.zone(node, dict.fromkeys("abcdefg", "x" * 63)).count("/") == 6
+
+
 @pytest.mark.long
 def test_the_rendered_commands_spread_a_file(tmp_path: Path) -> None:
     """A pod that waits for it starts first."""
@@ -385,12 +482,29 @@ def test_the_rendered_commands_spread_a_file(tmp_path: Path) -> None:
         pushed = Running("push", str(model), "model:v7", "--expect", "1", env=env, cwd=tmp_path)
         pushed.event("result", within_s=60.0)
         known = Api(ports["serve"], FleetKey.parse(key)).json("nodes")
-        assert [node["zone"] for node in known] == [ZONE, ZONE]
+        assert [node["zone"] for node in known] == ["eu/eu-1a"] * 2
         installed = tmp_path / "strew-node/machine/files/model.bin"
         assert installed.read_bytes() == model.read_bytes()
         output, _ = fetching.communicate(timeout=60)
         assert fetching.returncode == 0, output
         assert (tmp_path / "example/models/model.bin").read_bytes() == model.read_bytes()
+
+
+def test_serve_starts_on_a_volume_that_was_opened_to_the_group(tmp_path: Path) -> None:
+    """The kubelet did that for each new pod of earlier charts."""
+    file = make_file(tmp_path / "source/tree/file", 100_000)
+    with Members(tmp_path) as fleet:
+        serve = fleet.tracker("serve")
+        publisher = serve.running.event("listening")["publisher"]
+        fleet.publish(file.parent, "app:1", serve)
+        assert serve.running.stop() == 0
+        for path in (serve.data, *serve.data.rglob("*")):
+            path.chmod(path.stat().st_mode | (0o2770 if path.is_dir() else 0o660))
+        serve.start()
+        assert (serve.data / "publisher.key").stat().st_mode & 0o777 == 0o600
+        got = fleet.call("get", "app:1", "--at", serve.at, "--trust", publisher, "-o", "copy")
+        assert got.code == 0, got.err
+        assert (tmp_path / "copy/file").read_bytes() == file.read_bytes()
 
 
 CONFINED = """

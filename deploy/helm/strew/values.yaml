@@ -20,6 +20,10 @@ sources:
 zones:
   # The label of a machine that names its zone. Empty: no zones. Needs the right to read machines.
   label: topology.kubernetes.io/zone
+  # Up to three labels each for the levels above and below it, as in eu/fra/rack7. A label that a
+  # machine lacks is skipped. Long levels are shortened, because a zone has at most 64 characters.
+  labelsAbove: [topology.kubernetes.io/region]
+  labelsBelow: [] # for example [example.com/rack]
 
 serve:
   port: 7300

@@ -36,8 +36,16 @@ runAsNonRoot: true
 runAsUser: 7300
 runAsGroup: 7300
 fsGroup: 7300
+fsGroupChangePolicy: OnRootMismatch # otherwise each new pod opens all files, also keys, to the group
 seccompProfile:
   type: RuntimeDefault
+{{- end }}
+
+{{- /* The labels of a machine that are the levels of its zone, the widest first, with blanks between them. */ -}}
+{{- define "strew.zoneLabels" -}}
+{{- with .Values.zones -}}
+{{ concat (.labelsAbove | default list) (list .label) (.labelsBelow | default list) | uniq | join " " }}
+{{- end }}
 {{- end }}
 
 {{- /* Writes the zone of this machine into a file. The machine's labels are not in the downward API. */ -}}
@@ -49,7 +57,9 @@ seccompProfile:
     - python3
     - -c
     - |
-      import json, os, ssl, urllib.request
+      import base64, hashlib, json, os, ssl, urllib.request
+
+      ZONE_MAX, HASH_CHARS = 64, 8
 
       account = "/var/run/secrets/kubernetes.io/serviceaccount/"
       host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
@@ -58,16 +68,28 @@ seccompProfile:
       machine.add_header("Authorization", "Bearer " + open(account + "token").read())
       trusted = ssl.create_default_context(cafile=account + "ca.crt")
       with urllib.request.urlopen(machine, timeout=30, context=trusted) as answer:
-          labels = json.load(answer)["metadata"]["labels"]
+          labels = json.load(answer)["metadata"].get("labels", {})
+
+      # A level that is too long ends in a hash. Its room does not depend on the values below it,
+      # so that all machines of a region write that region alike.
+      names, zone = os.environ["LABELS"].split(), ""
+      for number, name in enumerate(names, 1):
+          if level := labels.get(name):
+              zone += "/" if zone else ""
+              room = ZONE_MAX - len(zone) - (len(names) - number) * (1 + HASH_CHARS)
+              if len(level) > room:
+                  digest = base64.b32encode(hashlib.sha256(level.encode()).digest()).decode().lower()
+                  level = level[: room - HASH_CHARS] + f"~{digest}"[:HASH_CHARS]  # no label has a ~
+              zone += level
       with open("/run/strew/zone", "w") as file:
-          file.write(labels.get(os.environ["LABEL"], ""))
+          file.write(zone)
   env:
     - name: MACHINE
       valueFrom:
         fieldRef:
           fieldPath: spec.nodeName
-    - name: LABEL
-      value: {{ .Values.zones.label | quote }}
+    - name: LABELS
+      value: {{ include "strew.zoneLabels" . | quote }}
   securityContext:
     {{- include "strew.confined" . | nindent 4 }}
   volumeMounts:

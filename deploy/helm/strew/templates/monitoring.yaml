@@ -24,10 +24,15 @@ spec:
       interval: {{ .interval }}
       authorization:
         credentials: {name: {{ .tokenSecret }}, key: token}
-      {{- with $.Values.zones.label }}
+      {{- if $.Values.zones.label }}
+      # Each rule appends one level to the zone, if the machine has that label. None is shortened.
       relabelings:
-        - sourceLabels: [__meta_kubernetes_node_label_{{ regexReplaceAll "[^a-zA-Z0-9_]" . "_" }}]
+        {{- range include "strew.zoneLabels" $ | splitList " " }}
+        - sourceLabels: [zone, __meta_kubernetes_node_label_{{ regexReplaceAll "[^a-zA-Z0-9_]" . "_" }}]
+          separator: /
+          regex: "/?(.*[^/])/?"
           targetLabel: zone
+        {{- end }}
       {{- end }}
 {{- end }}
 {{- end }}
