@@ -660,7 +660,7 @@ def test_a_complete_node_bans_briefly() -> None:
 def test_links_are_bounded() -> None:
     play = Play()
     for number in range(LINKS_MAX):
-        assert play.links(PeerId(f"{number:032x}")) == []
+        assert [type(action) for action in play.links(PeerId(f"{number:032x}"))] == [Send]
     assert [a.peer for a in of_type(Disconnect, play.links(HIGHER))] == [HIGHER]
 
 
@@ -669,7 +669,8 @@ def test_dialled_links_have_places_of_their_own() -> None:
     for number in range(LINKS_MAX):
         play.links(PeerId(f"{number:032x}"))
     for number in range(DIALLED_MAX):
-        assert play.links(PeerId(f"{LINKS_MAX + number:032x}"), dialled=True) == []
+        actions = play.links(PeerId(f"{LINKS_MAX + number:032x}"), dialled=True)
+        assert [type(action) for action in actions] == [Send]
     assert [a.peer for a in of_type(Disconnect, play.links(HIGHER, dialled=True))] == [HIGHER]
 
 

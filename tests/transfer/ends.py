@@ -134,6 +134,9 @@ class Owner:
     def link_up(self, link: PeerLink) -> None:
         self.up.append(link)
 
+    def round_trip_fell(self, link: PeerLink) -> None:
+        pass
+
     def link_lost(self, link: PeerLink, reason: str, fault: PeerFault) -> None:
         self.lost.append((link.peer, reason))
 

@@ -33,12 +33,14 @@ from strew.protocol.messages import (
     DialDone,
     DialFailed,
     Disconnect,
+    DistanceChanged,
     LinkLost,
     LinkUp,
     MessageReceived,
     PeerFault,
     Recheck,
     Role,
+    RoundTripFell,
     Send,
     SendChunk,
     Wire,
@@ -103,6 +105,7 @@ class Agent:
             CancelSend: self._cancel_send,
             Dial: self._dial,
             Disconnect: self._disconnect,
+            DistanceChanged: self._set_distance,
             Completed: self._completed,
             Recheck: self._recheck,
             Banned: self._banned,
@@ -157,6 +160,11 @@ class Agent:
                 self.sampler.events.note(f"{link.host} dropped: {action.reason}")
             link.lose(action.reason)
 
+    def _set_distance(self, action: DistanceChanged) -> None:
+        link = self.port.links.get(action.peer)
+        if link is not None:
+            link.is_far = action.is_far
+
     def _on_stored(self, artifact: ArtifactId) -> None:
         transfer = self._transfers.get(artifact)
         if transfer is not None:
@@ -205,7 +213,11 @@ class Agent:
 
     def link_up(self, link: PeerLink) -> None:
         self.sampler.wake()
-        self._driver.tell(LinkUp(link.peer, link.host, link.port, link.zone, link.dialled))
+        event = LinkUp(link.peer, link.host, link.port, link.zone, link.dialled, link.rtt_s)
+        self._driver.tell(event)
+
+    def round_trip_fell(self, link: PeerLink) -> None:
+        self._driver.tell(RoundTripFell(link.peer, link.rtt_s))
 
     def link_lost(self, link: PeerLink, reason: str, fault: PeerFault) -> None:
         self.sampler.links.on_close(link)

@@ -21,6 +21,7 @@ from strew.node.discovery import DISCOVERY_EVENTS, Discovery, JoinPeer, PlanWith
 from strew.node.participation import Participation
 from strew.node.peers import Address, PeerBook
 from strew.node.pending import SourceNamed
+from strew.node.sites import Sites
 from strew.node.sources import Sources
 from strew.protocol.messages import (
     Action,
@@ -33,6 +34,7 @@ from strew.protocol.messages import (
     Completed,
     Discard,
     Disconnect,
+    Distance,
     Drop,
     Event,
     Join,
@@ -51,6 +53,7 @@ from strew.protocol.messages import (
     PeerId,
     PlanMember,
     Retiring,
+    RoundTripFell,
     Send,
     SourceFound,
     StateChanged,
@@ -114,6 +117,8 @@ class Node:
     ) -> None:
         self.me = me
         self.zone = zone
+        self.sites = Sites(zone)
+        """To be read only."""
         self.participations: dict[int, Participation] = {}
         self._undecided: dict[int, None] = {}
         """Swarms to which an event was passed since the last `decide`."""
@@ -183,10 +188,16 @@ class Node:
             else:
                 self._out_last.append(action)
 
+    def _from_sites(self, actions: list[Action], now: float) -> None:
+        """Pass on what `Sites` returned."""
+        self._out += actions
+
     def _on_other(self, event: Event, now: float) -> None:
         match event:
             case LinkUp():
                 self._on_link(event, now)
+            case RoundTripFell():
+                self._from_sites(self.sites.on_round_trip(event.peer, event.rtt_s, now), now)
             case LinkLost():
                 self._on_lost(event, now)
             case Opened():
@@ -333,6 +344,7 @@ class Node:
         key = swarm_key_of(event.artifact)
         earlier = self.participations.get(key)
         self._leave(key, now)
+        self._from_sites(self.sites.review(now), now)
         swarm = Swarm(
             key,
             self.me,
@@ -433,6 +445,7 @@ class Node:
             self._out.append(Disconnect(event.peer, "banned or too many links"))
             return
         self._discovery.on_link_up(event, now)
+        self._from_sites(self.sites.on_link(event.peer, event.zone, event.rtt_s, now), now)
         for key, part in self.participations.items():
             lacks = not part.swarm.have.complete
             if (lacks and part.listed) or ((lacks or part.origin) and self._is_named(key, event)):
@@ -465,6 +478,7 @@ class Node:
     def _on_lost(self, event: LinkLost, now: float) -> None:
         if event.fault in _BAN_FOR:
             self._ban(event.peer, _BAN_FOR[event.fault], event.reason, now)
+        self.sites.on_lost(event.peer)
         self._from_discovery(self._discovery.on_link_lost(event.peer, now), now)
         for key, part in self.participations.items():
             part.joined.pop(event.peer, None)
@@ -483,6 +497,8 @@ class Node:
             if message.is_void and part is not None and event.peer in part.swarm.neighbours:
                 self._out.append(Voided(part.artifact))
             self._on_leave(event, now)
+        elif type(message) is Distance:
+            self._from_sites(self.sites.on_distance(event.peer, message, now), now)
         else:
             self._to_swarm(message.swarm, event, now)
 

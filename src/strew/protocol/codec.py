@@ -23,6 +23,7 @@ from strew.protocol.messages import (
     BadChunk,
     Cancel,
     Close,
+    Distance,
     Gone,
     Have,
     Join,
@@ -75,6 +76,7 @@ _TYPES: dict[int, type[Wire]] = {
     0x1B: BadChunk,
     0x1C: Unfit,
     0x1D: Gone,
+    0x1E: Distance,
 }
 _NUMBERS = {kind: number for number, kind in _TYPES.items()}
 _DECODERS = {number: msgspec.msgpack.Decoder(kind) for number, kind in _TYPES.items()}

@@ -197,6 +197,17 @@ class BadChunk(Wire, frozen=True, array_like=True, gc=False):
     index: int
 
 
+class Distance(Wire, frozen=True, array_like=True, gc=False):
+    """Whether the sender takes the receiver to be in another site (strew.node.sites). It is the
+    first message on a link, and about no swarm.
+
+    `apart_s`: for this long the zone of both is a site of its own.
+    """
+
+    is_far: bool
+    apart_s: float = 0.0
+
+
 # --- datagrams ----------------------------------------------------------------------------------
 
 
@@ -430,6 +441,13 @@ class LinkUp(Event, frozen=True, gc=False):
     """The smallest round trip of the link, or 0 if it is not known."""
 
 
+class RoundTripFell(Event, frozen=True, gc=False):
+    """The shortest round trip of a link is now clearly less than what was last reported."""
+
+    peer: PeerId
+    rtt_s: float
+
+
 class PeerFault(IntEnum):
     """Whether a link ended because its peer misbehaved."""
 
@@ -577,6 +595,13 @@ class Disconnect(Action, frozen=True, gc=False):
 
     peer: PeerId
     reason: str
+
+
+class DistanceChanged(Action, frozen=True, gc=False):
+    """A linked peer is in another site, or no longer. A new link is near until this comes."""
+
+    peer: PeerId
+    is_far: bool
 
 
 class Banned(Action, frozen=True, gc=False):

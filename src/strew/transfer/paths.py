@@ -39,6 +39,20 @@ HOSTS_MAX = 4096
 _TCP_INFO = struct.Struct("=2xB53xI60xQ")
 """From TCP_INFO (linux/tcp.h): tcpi_retransmits, tcpi_last_ack_recv in ms, tcpi_bytes_acked."""
 
+_MIN_RTT = struct.Struct("=148xI")
+"""From TCP_INFO: tcpi_min_rtt in us, with all bits set before the first sample."""
+
+
+def min_rtt_s(sock: socket.socket) -> float:
+    """The shortest round trip that the kernel has measured, which a busy process does not lengthen.
+    0 if there is none: for a closed connection, and on Linux before 4.6."""
+    try:
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _MIN_RTT.size)
+    except OSError:
+        return 0.0
+    rtt_us: int = _MIN_RTT.unpack(info)[0] if len(info) == _MIN_RTT.size else 0
+    return 0.0 if rtt_us == 0xFFFF_FFFF else 1e-6 * rtt_us
+
 
 class Sent(NamedTuple):
     """TCP statistics of the sending side of a connection."""

@@ -24,7 +24,7 @@ from strew.protocol.messages import PeerFault, PeerId, Wire
 from strew.security.access.wire import on_link
 from strew.transfer.data import DataConnection
 from strew.transfer.limits import LOST_AFTER_S, Buckets, keep_alive
-from strew.transfer.paths import PASSED_BYTES, RETRIES_MIN, loses_large, sent_on
+from strew.transfer.paths import PASSED_BYTES, RETRIES_MIN, loses_large, min_rtt_s, sent_on
 from strew.transfer.payload_loops import DataLoop, PayloadLoops
 from strew.transfer.receiving import SliceBuffer
 from strew.transfer.sending import Outgoing, ReadableChunk
@@ -32,12 +32,18 @@ from strew.transfer.sending import Outgoing, ReadableChunk
 CONTROL_BACKLOG_BYTES_MAX = 4 << 20
 """Messages that may wait for a peer. One that does not read them is disconnected above this."""
 
+RTT_FELL_RATIO, RTT_SHORT_S = 0.8, 0.001
+"""A round trip is reported again when it has fallen to this share, unless it was shorter than this
+time already."""
+
 
 class LinkOwner(Protocol):
     """Gets the events of links. `chunk_begins`, `on_slice` and `chunk_broken` are called on the
     event loop of the data connection (`PeerLink.data_loop`), the others on the main loop."""
 
     def link_up(self, link: PeerLink) -> None: ...
+
+    def round_trip_fell(self, link: PeerLink) -> None: ...
 
     def link_lost(self, link: PeerLink, reason: str, fault: PeerFault) -> None: ...
 
@@ -138,6 +144,10 @@ class PeerLink:
         self.owner = owner
         self.closed = False
         self.is_filling = False
+        self.rtt_s = 0.0
+        """The shortest round trip, as last reported to the owner; 0 if the kernel tells none."""
+        self.is_far = False
+        """Whether the peer is in another site; set by the owner."""
         self._encoder = encoder
         self._on_close = on_close
         self._control: ControlConnection | None = None
@@ -166,6 +176,7 @@ class PeerLink:
         transport.set_protocol(self._control)
         self._control.connection_made(transport)
         transport.resume_reading()
+        self.rtt_s = min(map(min_rtt_s, self.sockets))
         self.owner.link_up(self)
         if rest:
             self._control.data_received(rest)
@@ -187,6 +198,15 @@ class PeerLink:
     def sent_bytes(self) -> int:
         """Payload bytes that were handed to the kernel."""
         return self._data.sent_bytes if self._data is not None else 0
+
+    def measure_round_trip(self) -> None:
+        """To be called repeatedly: the first packets of a link may have waited in a queue."""
+        if self.rtt_s < RTT_SHORT_S or self.sockets is None or self.closed:
+            return
+        rtt_s = min(map(min_rtt_s, self.sockets))
+        if 0.0 < rtt_s < RTT_FELL_RATIO * self.rtt_s:
+            self.rtt_s = rtt_s
+            self.owner.round_trip_fell(self)
 
     def loses_large(self) -> bool:
         """Whether the path loses large packets, while small ones arrive. To be called

@@ -316,9 +316,12 @@ class Port:
         return self._dials_by_address.get((host, theirs.port))
 
     def _check_paths(self) -> None:
-        """Replace links that lose large packets by links with small segments."""
+        """Replace links that lose large packets by links with small segments, and measure round
+        trips."""
         loop = asyncio.get_running_loop()
         self._path_timer = loop.call_later(PATH_CHECK_S, self._check_paths)
+        for link in list(self.links.values()):
+            link.measure_round_trip()
         for link in [link for link in self.links.values() if link.loses_large()]:
             if not self._paths.are_narrow(link.host, loop.time()):
                 _log.warning(

@@ -55,6 +55,7 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     messages.BadChunk: Proof.LINK,
     messages.Unfit: Proof.LINK,
     messages.Gone: Proof.LINK,
+    messages.Distance: Proof.LINK,
 }
 """Messages on a control connection."""
 

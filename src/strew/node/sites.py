@@ -1,0 +1,144 @@
+"""Decides which linked peers are *far*: in another site than this node.
+
+Within a site chunks are pushed, and between sites they are requested once (strew.swarm.gateway).
+The first of these rules that applies decides:
+
+1. Machines with the same zone are near.
+2. Machines whose zones differ above the last level are far: `eu/fra/rack7` and `eu/ams/rack1`. A
+   machine without a zone counts as being where its closest peer with a zone is.
+3. A zone whose link has turned out to be slow is far from all others for a while.
+4. Machines with a long round trip are far.
+
+Each end of a link sends its verdict (`Distance`), and the link is far if either says so. Earlier
+releases send none, and are treated as near, as they treat everybody.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+
+from strew.protocol.messages import Action, Distance, DistanceChanged, PeerId, Send
+from strew.protocol.zones import parent_of
+
+NEAR_S = 0.003
+"""The longest round trip within a site. Racks are 0.1 to 0.5 ms apart, the availability zones of a
+cloud region up to 2 ms."""
+
+EVEN_RATIO, EVEN_MAX_S = 2.0, 0.015
+"""Where even the closest peer is farther, as in an overlay network, a site has round trips up to
+this multiple of the shortest, and up to this time. Beyond that push cannot fill a link."""
+
+APART_S = 3600.0
+"""How long a zone with a slow link is a site of its own. Then push is tried again."""
+
+
+@dataclass(slots=True)
+class _Link:
+    zone: str
+    rtt_s: float
+    sent: Distance | None = None
+    received: Distance | None = None
+    is_far: bool = False
+
+
+class Sites:
+    """One for each node. Its methods return the messages to send, and `DistanceChanged` for each
+    link that has become far or near."""
+
+    def __init__(self, zone: str) -> None:
+        self._zone = zone
+        self._links: dict[PeerId, _Link] = {}
+        self._parent = parent_of(zone) if zone else None
+        """Of this node's zone, or of the one that it counts as being in."""
+        self._near_s = EVEN_MAX_S
+        self._apart_until_s = -math.inf
+        self._is_apart = False
+
+    def is_far(self, peer: PeerId) -> bool:
+        """Whether a linked peer is in another site."""
+        link = self._links.get(peer)
+        return link is not None and link.is_far
+
+    def rtt_s(self, peer: PeerId) -> float:
+        """The shortest round trip that was measured on the link to a peer."""
+        return self._links[peer].rtt_s
+
+    def peers(self, *, far: bool) -> list[PeerId]:
+        """The linked peers in other sites, or in this one. Earlier releases are in neither list."""
+        links = self._links.items()
+        return [peer for peer, link in links if link.received is not None and link.is_far == far]
+
+    def on_link(self, peer: PeerId, zone: str, rtt_s: float, now: float) -> list[Action]:
+        """A link is up."""
+        self._links[peer] = _Link(zone, math.inf)
+        return self.on_round_trip(peer, rtt_s, now)
+
+    def on_round_trip(self, peer: PeerId, rtt_s: float, now: float) -> list[Action]:
+        """A link's round trip is shorter than it seemed: the first packets may have met a queue."""
+        link = self._links.get(peer)
+        if link is None:
+            return []
+        link.rtt_s = min(link.rtt_s, rtt_s)
+        near_s = min(self._near_s, max(NEAR_S, EVEN_RATIO * link.rtt_s))
+        parent = self._parent
+        if parent is None and link.zone and link.rtt_s <= NEAR_S:
+            parent = parent_of(link.zone)
+        if (near_s, parent) == (self._near_s, self._parent):
+            return self._judge(peer, link, now)
+        self._near_s, self._parent = near_s, parent
+        return self._judge_all(now)
+
+    def on_distance(self, peer: PeerId, message: Distance, now: float) -> list[Action]:
+        """A peer sends its verdict."""
+        link = self._links.get(peer)
+        if link is None:
+            return []
+        link.received = message
+        if message.apart_s > 0.0 and link.zone == self._zone and not self._is_apart:
+            return self.set_apart(now, min(message.apart_s, APART_S))
+        return self._judge(peer, link, now)
+
+    def on_lost(self, peer: PeerId) -> None:
+        """A link has ended."""
+        self._links.pop(peer, None)
+
+    def set_apart(self, now: float, for_s: float = APART_S) -> list[Action]:
+        """The link between this zone and others is slow."""
+        if self._is_apart or not self._zone:
+            return []
+        self._is_apart, self._apart_until_s = True, now + for_s
+        return self._judge_all(now)
+
+    def review(self, now: float) -> list[Action]:
+        """To be called when a transfer begins: the time for which this zone is apart may be
+        over."""
+        if not self._is_apart or now < self._apart_until_s:
+            return []
+        self._is_apart = False
+        return self._judge_all(now)
+
+    def _judge_all(self, now: float) -> list[Action]:
+        links = self._links.items()
+        return [action for peer, link in links for action in self._judge(peer, link, now)]
+
+    def _judge(self, peer: PeerId, link: _Link, now: float) -> list[Action]:
+        actions: list[Action] = []
+        seems_far = self._seems_far(link)
+        apart_s = max(0.0, self._apart_until_s - now) if link.zone == self._zone else 0.0
+        sent = link.sent
+        if sent is None or sent.is_far != seems_far or (apart_s > 0.0) != (sent.apart_s > 0.0):
+            link.sent = Distance(0, seems_far, apart_s)
+            actions.append(Send(peer, link.sent))
+        is_far = link.received is not None and (seems_far or link.received.is_far)
+        if is_far != link.is_far:
+            link.is_far = is_far
+            actions.append(DistanceChanged(peer, is_far))
+        return actions
+
+    def _seems_far(self, link: _Link) -> bool:
+        if self._zone and link.zone == self._zone:
+            return False
+        if link.zone and self._parent is not None and parent_of(link.zone) != self._parent:
+            return True
+        return self._is_apart or link.rtt_s > self._near_s

@@ -1,0 +1,23 @@
+"""Zones have levels, from the widest to the narrowest: `eu/fra/rack7`. A plain name has one."""
+
+from __future__ import annotations
+
+
+def levels_of(zone: str) -> list[str]:
+    """The names in a zone; none for a machine without a zone."""
+    return [name for name in zone.split("/") if name]
+
+
+def parent_of(zone: str) -> str:
+    """A zone without its last level: `eu/fra` for `eu/fra/rack7`, and nothing for a plain name."""
+    return "/".join(levels_of(zone)[:-1])
+
+
+def shared_levels(one: str, other: str) -> int:
+    """The number of levels, from the widest on, that two zones have in common."""
+    count = 0
+    for name, other_name in zip(levels_of(one), levels_of(other), strict=False):
+        if name != other_name:
+            break
+        count += 1
+    return count
