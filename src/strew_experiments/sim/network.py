@@ -223,7 +223,7 @@ class Network:
             zone.left_bytes += moved_bytes
         for zone in route.enters:
             zone.entered_bytes += moved_bytes
-        if route.enters[0].level == 0:
+        if route.is_far:
             flow.target.imported_bytes += moved_bytes
         for trunk in route.trunks:
             del trunk.flows[flow]

@@ -32,6 +32,7 @@ from strew.protocol.messages import (
     DialFailed,
     Discard,
     Disconnect,
+    DistanceChanged,
     Event,
     Have,
     Join,
@@ -47,6 +48,7 @@ from strew.protocol.messages import (
 )
 from strew.swarm.serving import queue_max
 from strew.swarm.slots import DETACHED_MAX_RATIO, PIPELINE_MAX
+from strew.transfer.sending import UNSENT_BYTES_MAX
 from strew_experiments.sim.network import Flow, Host, Network
 
 DIAL_ROUND_TRIPS = 2.5
@@ -66,6 +68,10 @@ DIAL_GIVEN_UP_S = 5.0
 
 LOST_AFTER_S = 20.0
 """TCP_USER_TIMEOUT: until the peers of a dead machine notice. A dead process closes its sockets."""
+
+FAR_UNSENT_BYTES = UNSENT_BYTES_MAX / 2
+"""Between sites, a chunk counts as sent when this much of it is left in the socket. A host's
+`queue_bytes` suit its own link, and would take a far connection tenths of a second."""
 
 MESSAGE_BYTES = 24
 MEMBER_BYTES = 58
@@ -158,6 +164,7 @@ class SimPeer:
             Discard: self._discard,
             Dial: self._dial,
             Disconnect: self._disconnect,
+            DistanceChanged: lambda action: None,
             Banned: lambda action: None,
             Recheck: lambda action: None,  # no disk fails here
         }
@@ -302,7 +309,8 @@ class SimPeer:
         lengths = self._lengths
         for position in range(1, len(link.kernel)):
             behind_bytes += lengths[link.kernel[position].index]
-        room_bytes = self.host.queue_bytes - behind_bytes
+        room_bytes = FAR_UNSENT_BYTES if flow.route.is_far else self.host.queue_bytes
+        room_bytes -= behind_bytes
         if room_bytes >= 0.0:
             self.network.mark(flow, room_bytes, lambda: self._handed_over(link))
 

@@ -651,6 +651,6 @@ SCENARIOS: dict[str, Scenario] = {
         formula=EQUAL,
         bound=equal_bound,
         sites=_regions,
-        nodes_min=12,
+        nodes_min=3,
     ),
 }

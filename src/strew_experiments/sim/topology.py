@@ -169,7 +169,8 @@ class Zone:
 @dataclass(frozen=True, slots=True)
 class Route:
     """The way from one rack to another. `trunks` are those with a limit, `bytes_per_s` is the limit
-    of one connection, and `is_open` says whether a connection can be opened in this direction."""
+    of one connection, and `is_open` says whether a connection can be opened in this direction.
+    A route that `is_far` joins two sites."""
 
     latency_s: float
     leaves: tuple[Zone, ...] = ()
@@ -178,6 +179,7 @@ class Route:
     bytes_per_s: float = math.inf
     loss: float = 0.0
     is_open: bool = True
+    is_far: bool = False
 
 
 class Topology:
@@ -214,7 +216,7 @@ class Topology:
         leaves = tuple(zone for zone in self.paths[source] if zone not in self.paths[target])
         enters = tuple(zone for zone in self.paths[target] if zone not in self.paths[source])
         trunks = [*(zone.out for zone in leaves), *(zone.into for zone in enters)]
-        is_far = enters[0].level == 0
+        is_far = enters[0].level == 0 and bool(self._sites.shape)
         return Route(
             enters[0].latency_s,
             leaves,
@@ -223,6 +225,7 @@ class Topology:
             self._sites.connection_bytes_per_s if is_far else math.inf,
             self._sites.loss if is_far else 0.0,
             not enters[0].behind_nat,
+            is_far,
         )
 
 

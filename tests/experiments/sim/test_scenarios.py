@@ -38,7 +38,7 @@ def test_every_kind_of_machine_has_its_bound(name: str) -> None:
 
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_the_fewest_machines_it_takes(name: str) -> None:
-    fewest = SCENARIOS[name].nodes_min
+    fewest = max(SCENARIOS[name].nodes_min, SCENARIOS[name].config(SMALL).sites.racks)
     fleet = fleet_of(name, SimConfig(nodes=fewest, chunks=10, size_bytes=10_000_000))
     fleet.spread()
     assert fleet.times_s
