@@ -1,7 +1,8 @@
 """`strew lab`: distribute a file with strew or other programs over shaped links on this machine."""
 
 import os
-from dataclasses import dataclass
+import shlex
+from dataclasses import asdict, dataclass
 from typing import Annotated
 
 import msgspec
@@ -31,13 +32,21 @@ from strew_experiments.cli.results import (
 from strew_experiments.demo.source import SIZE_MIN_BYTES, SourceFile
 from strew_experiments.lab import report
 from strew_experiments.lab.builds import RUNNING, THIS, find_build
-from strew_experiments.lab.config import CORE_CARRIES_BYTES_PER_S, Kill, LabConfig, Late, Slow
+from strew_experiments.lab.config import (
+    CORE_CARRIES_BYTES_PER_S,
+    DELAY_LINE_CARRIES_BYTES_PER_S,
+    Kill,
+    LabConfig,
+    Late,
+    Slow,
+)
 from strew_experiments.lab.contender import Contender
 from strew_experiments.lab.contenders import CONTENDERS, DEFAULT
 from strew_experiments.lab.disks import copies_bytes, fits_in_memory
 from strew_experiments.lab.links import TOLERANCE, LinksCheck, check_links
 from strew_experiments.lab.result import LabResult
 from strew_experiments.lab.run import TOOLS, lab_source, measured, require, takes_part, unsupported
+from strew_experiments.lab.sites import Sites, parse_shape
 from strew_experiments.lab.strew_contender import Strew
 from strew_experiments.lab.strips import LinkSamples, strips_svg
 from strew_experiments.lab.ways import PUBLISHED, WAYS
@@ -90,6 +99,68 @@ class LabFlags:
     on_disk: Annotated[
         bool, flag("--on-disk", "Write all copies to this machine's disk, not to memory.")
     ] = False
+    node_flags: Annotated[
+        Text,
+        flag("--node-flags", "Further flags of 'strew node', such as '--rate-up 10Mbit'."),
+        Parameter(metavar="FLAGS", allow_leading_hyphen=True),
+    ] = None
+    push_flags: Annotated[
+        Text,
+        flag("--push-flags", "Further flags of 'strew push'."),
+        Parameter(metavar="FLAGS", allow_leading_hyphen=True),
+    ] = None
+
+
+@Parameter(name="*", group="Sites")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SiteFlags:
+    """A network of several sites, parsed by `_sites`."""
+
+    sites: Annotated[
+        Text,
+        flag(
+            "--sites",
+            "Divide the nodes among sites: 3, or 3x2 for three sites of two racks. The origin and "
+            "any source are in the first. Links inside a site have no limit without --rate.",
+        ),
+        Parameter(metavar="SHAPE"),
+    ] = None
+    site_rate: Annotated[
+        Text,
+        flag(
+            "--site-rate",
+            "Rate of each site's link, both ways; several with commas, and the last one repeats. "
+            "[default: 100Mbit]",
+        ),
+        Parameter(metavar="RATE"),
+    ] = None
+    site_rtt: Annotated[
+        Text,
+        flag("--site-rtt", "Round trip between two sites. [default: 60ms]"),
+        Parameter(metavar="TIME"),
+    ] = None
+    site_loss: Annotated[
+        Text,
+        flag("--site-loss", "Share of packets lost between sites, such as 0.005. [default: 0]"),
+        Parameter(metavar="SHARE"),
+    ] = None
+    nat: Annotated[
+        bool, flag("--nat", "All sites but the first masquerade and accept no connection.")
+    ] = False
+    no_zones: Annotated[bool, flag("--no-zones", "Do not tell the machines their zones.")] = False
+    cc: Annotated[
+        Text,
+        flag("--cc", "Congestion control between sites, such as cubic. [default: the kernel's]"),
+        Parameter(metavar="NAME"),
+    ] = None
+    competing: Annotated[
+        bool,
+        flag(
+            "--competing",
+            "Run a plain download from the first site to the second meanwhile, and show the share "
+            "of the link that it keeps.",
+        ),
+    ] = False
 
 
 @Parameter(name="*")
@@ -119,7 +190,7 @@ async def lab(
     ] = None,
     rate: Annotated[
         Text,
-        flag("--rate", "Rate of each link, both ways. [default: 100Mbit]"),
+        flag("--rate", "Rate of each machine's link, both ways. [default: 100Mbit]"),
         Parameter(metavar="RATE"),
     ] = None,
     contender: Annotated[
@@ -152,6 +223,7 @@ async def lab(
         int, flag("--repeat", "Rounds; in each, the contenders run in turn. [default: 1]")
     ] = 1,
     machines: LabFlags = LabFlags(),
+    network: SiteFlags = SiteFlags(),
     check: Annotated[
         bool, flag("--check-links", "Only check the rate of all links, with iperf3.")
     ] = False,
@@ -159,13 +231,12 @@ async def lab(
     out: Output = Output(),
 ) -> int:
     """Measure one contender, or several in turn."""
-    config = _config(nodes, size, rate, way, machines)
+    config = _config(nodes, size, rate, way, machines, _sites(network))
     config = msgspec.structs.replace(config, recorded=shown.reports)
     if not 1 <= repeat <= REPEAT_MAX:
         raise UsageError(f"--repeat {repeat}: must be from 1 to {REPEAT_MAX}")
+    config = _for_check(config) if check else config
     require([*TOOLS, "iperf3"] if check else TOOLS)
-    if check:  # transfers no file
-        config = msgspec.structs.replace(config, size_bytes=SIZE_MIN_BYTES)
     contenders = _with_builds(_contenders(contender, config, out), build)
     _warn_of_overload(config, out)
     config = _with_disks(config, out)
@@ -190,7 +261,12 @@ async def lab(
 
 
 def _config(
-    nodes: int, size: str | None, rate: str | None, way: str, machines: LabFlags
+    nodes: int,
+    size: str | None,
+    rate: str | None,
+    way: str,
+    machines: LabFlags,
+    sites: Sites | None,
 ) -> LabConfig:
     """Parse the flags. UsageError names an invalid one."""
     if machines.unshaped and rate is not None:
@@ -199,7 +275,7 @@ def _config(
     if len(ways) > 1:
         raise UsageError("--way takes one name", hint="run a lab for each")
     kills_reader = (machines.kill or "").lower() == READER
-    config = LabConfig()
+    config = LabConfig() if sites is None else LabConfig(rate_bytes_per_s=None)
     config = LabConfig(
         nodes=nodes,
         size_bytes=read_flag("--size", size, parse_size, config.size_bytes),
@@ -213,9 +289,59 @@ def _config(
         way=WAYS[ways[0]],
         neighbours=machines.neighbours,
         on_disk=machines.on_disk,
+        sites=sites,
+        node_flags=read_flag("--node-flags", machines.node_flags, _words, ()),
+        push_flags=read_flag("--push-flags", machines.push_flags, _words, ()),
     )
     config.check()
     return config
+
+
+def _for_check(config: LabConfig) -> LabConfig:
+    """The configuration for --check-links, which transfers no file. UsageError with sites."""
+    if config.sites is not None:
+        raise UsageError(
+            "--check-links checks the links of machines, not of --sites",
+            hint="--sites 2 --nodes 1 --contender curl measures the link between two sites",
+        )
+    return msgspec.structs.replace(config, size_bytes=SIZE_MIN_BYTES)
+
+
+def _sites(flags: SiteFlags) -> Sites | None:
+    """Parse the flags of sites; None without --sites. UsageError names an invalid one."""
+    if flags.sites is None:
+        for name, value in asdict(flags).items():
+            if value:
+                given = "--" + name.replace("_", "-")
+                raise UsageError(f"{given} needs --sites", hint="add --sites 2")
+        return None
+    usual = Sites(shape=read_flag("--sites", flags.sites, parse_shape, ()))
+    return Sites(
+        shape=usual.shape,
+        rates_bytes_per_s=read_flag(
+            "--site-rate", flags.site_rate, _site_rates, usual.rates_bytes_per_s
+        ),
+        rtt_s=read_flag("--site-rtt", flags.site_rtt, parse_duration, usual.rtt_s),
+        loss=read_flag("--site-loss", flags.site_loss, _number, usual.loss),
+        nat=flags.nat,
+        zoned=not flags.no_zones,
+        congestion_control=flags.cc or "",
+        competing=flags.competing,
+    )
+
+
+def _site_rates(text: str) -> tuple[int, ...]:
+    rates = [RATE_BOTH.read(word.strip()) for word in text.split(",")]
+    if None in rates:
+        raise UsageError("a site's link needs a limit", hint="such as 100Mbit,20Mbit")
+    return tuple(filter(None, rates))
+
+
+def _words(text: str) -> tuple[str, ...]:
+    try:
+        return tuple(shlex.split(text))
+    except ValueError as error:
+        raise UsageError(f"{text[:40]!r}: {str(error).lower()}") from None
 
 
 def _slow(text: str) -> Slow:
@@ -288,6 +414,13 @@ def _warn_of_overload(config: LabConfig, out: Output) -> None:
             f"all links together need {overload:.2f} times what {cores} cores can serve "
             f"({carried}), so the processors limit the result: use fewer --nodes or a lower --rate"
         )
+    sites = config.sites
+    far_rates = [] if sites is None else [sites.rate_of(site) for site in range(1, sites.count)]
+    if sum(far_rates) > DELAY_LINE_CARRIES_BYTES_PER_S:
+        out.warn(
+            f"the lab carries about {format_rate_both(DELAY_LINE_CARRIES_BYTES_PER_S)} between all "
+            "sites, so a processor limits the result: use fewer --sites or a lower --site-rate"
+        )
 
 
 def _with_disks(config: LabConfig, out: Output) -> LabConfig:
@@ -344,6 +477,9 @@ def _print_results(results: list[LabResult], out: Output) -> int:
         print_table(way, out, report.NUMBERS)
     if kinds := report.kind_rows(results):
         print_table(kinds, out, report.KINDS_NUMBERS)
+    if sites := report.site_rows(results):
+        print_table(sites, out, report.SITE_NUMBERS)
+        print_table(report.between_rows(results), out, report.NUMBERS)
     out.line()
     for line in report.against(results[0]):
         out.line(line)

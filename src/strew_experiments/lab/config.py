@@ -1,4 +1,4 @@
-"""Configuration of a lab: machines, links, late starts and failures."""
+"""Configuration of a lab: machines, links, sites, late starts and failures."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import msgspec
 from strew.errors import UsageError
 from strew.settings.quantity import GIB, MIB
 from strew_experiments.demo.source import check_limits
+from strew_experiments.lab.sites import Sites, zone_name
 from strew_experiments.lab.ways import PUBLISHED, Way
 
 SIZE_MAX_BYTES = 16 * GIB
@@ -21,6 +22,9 @@ MTU_BYTES = 9000
 """With an MTU of 1500 the kernel's work per packet would fill the cores before the links are
 full."""
 
+SITE_MTU_BYTES = 1500
+"""The MTU between sites. It is the Internet's, because the effect of loss depends on it."""
+
 HEADERS_BYTES = 52
 """IPv4 (20), TCP (20) and TCP timestamps (12), which the MTU includes (RFC 791, 9293, 7323)."""
 
@@ -30,6 +34,9 @@ ETHERNET_BYTES = 14
 CORE_CARRIES_BYTES_PER_S = 50_000_000
 """Sum of all links that one core can serve, 400 Mbit/s. Above it the lab measures the CPU and not
 the links."""
+
+DELAY_LINE_CARRIES_BYTES_PER_S = 31_250_000
+"""Traffic between all sites that the delay line can carry on its one core, 250 Mbit/s."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +81,12 @@ class LabConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether machines write to the disk, and not to memory."""
     recorded: bool = False
     """Whether contenders record where the time went, if they can."""
+    sites: Sites | None = None
+    """None if all machines are on one switch."""
+    node_flags: tuple[str, ...] = ()
+    """Further words for `strew node` on each machine but the origin."""
+    push_flags: tuple[str, ...] = ()
+    """Further words for `strew push`."""
 
     def check(self) -> None:
         """UsageError if the configuration is not possible."""
@@ -81,7 +94,8 @@ class LabConfig(msgspec.Struct, frozen=True, kw_only=True):
         if self.slow is not None and self.rate_bytes_per_s is None:
             raise UsageError("--slow needs a --rate")
         slow_rate = None if self.slow is None else self.slow.rate_bytes_per_s
-        for rate in (self.rate_bytes_per_s, slow_rate):
+        site_rates = () if self.sites is None else self.sites.rates_bytes_per_s
+        for rate in (self.rate_bytes_per_s, slow_rate, *site_rates):
             if rate is not None and rate < RATE_MIN_BYTES_PER_S:
                 raise UsageError(f"a rate of {rate} bytes/s: must be at least 1Mbit")
         for share in (self.slow, self.late):
@@ -105,6 +119,39 @@ class LabConfig(msgspec.Struct, frozen=True, kw_only=True):
             )
         if self.neighbours is not None and self.neighbours < 1:
             raise UsageError(f"{self.neighbours} neighbours: must be at least 1")
+        if self.push_flags and not self.way.is_push:
+            raise UsageError(f"--push-flags needs a push, not --way {self.way.name}")
+        if self.sites is not None:
+            self.sites.check(self.nodes)
+        if self.way.runs_on == "node" and self.site_of(1):
+            raise UsageError(
+                f"--way {self.way.name} needs a node in the first site", hint="give more --nodes"
+            )
+
+    def site_of(self, number: int) -> int:
+        """The number of a machine's top-level site; 0 without sites."""
+        return 0 if self.sites is None else self.sites.path_of(number, self.nodes)[0]
+
+    def zone_of(self, number: int) -> str:
+        """The zone that a machine is told; empty if it is told none."""
+        if self.sites is None or not self.sites.zoned:
+            return ""
+        return zone_name(self.sites.path_of(number, self.nodes))
+
+    def can_connect(self, source: int, target: int) -> bool:
+        """Whether one machine can open a connection to another."""
+        site = self.site_of(target)
+        is_hidden = self.sites is not None and self.sites.is_behind_nat(site)
+        return not is_hidden or site == self.site_of(source)
+
+    @property
+    def line_bytes_per_s(self) -> float | None:
+        """B: the goodput of the origin's link, or of the slowest link of a site if that is less.
+        None if no link has a limit."""
+        links = [] if self.rate_bytes_per_s is None else [goodput(self.rate_bytes_per_s)]
+        if self.sites is not None:
+            links += map(site_goodput, self.sites.rates_bytes_per_s)
+        return min(links, default=None)
 
     def rate_of(self, number: int) -> int | None:
         """The rate of a machine's link, each way."""
@@ -138,9 +185,14 @@ class LabConfig(msgspec.Struct, frozen=True, kw_only=True):
         return sum(rates) / (CORE_CARRIES_BYTES_PER_S * cores)
 
 
-def goodput(rate_bytes_per_s: int) -> float:
+def goodput(rate_bytes_per_s: int, mtu_bytes: int = MTU_BYTES) -> float:
     """TCP payload that a link carries: B = rate · (MTU - 52)/(MTU + 14)."""
-    return rate_bytes_per_s * (MTU_BYTES - HEADERS_BYTES) / (MTU_BYTES + ETHERNET_BYTES)
+    return rate_bytes_per_s * (mtu_bytes - HEADERS_BYTES) / (mtu_bytes + ETHERNET_BYTES)
+
+
+def site_goodput(rate_bytes_per_s: int) -> float:
+    """TCP payload that a site's link carries."""
+    return goodput(rate_bytes_per_s, SITE_MTU_BYTES)
 
 
 def payload_bytes(link_bytes: int, rate_bytes_per_s: int | None) -> int:

@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 from strew.errors import ConfigurationError, DeniedError
 
@@ -24,6 +25,15 @@ _CLONE_NEWNET = 0x40000000
 """setns(2): the file must be a network namespace."""
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
+
+
+class Traffic(NamedTuple):
+    """The counters of one interface. Bytes include framing."""
+
+    received_bytes: int
+    received_frames: int
+    sent_bytes: int
+    sent_frames: int
 
 
 def run_batch(tool: str, lines: Iterable[str], namespace: str = "") -> None:
@@ -102,10 +112,27 @@ def within(name: str) -> Iterator[None]:
 
 def tcp_socket(name: str) -> socket.socket:
     """A TCP socket of a namespace."""
+    return socket_in(name, socket.SOCK_STREAM)
+
+
+def socket_in(name: str, kind: socket.SocketKind) -> socket.socket:
+    """A non-blocking IPv4 socket of a namespace."""
     with within(name):
-        made = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+        made = socket.socket(socket.AF_INET, kind)
     made.setblocking(False)
     return made
+
+
+def traffic(name: str) -> dict[str, Traffic]:
+    """The counters of a namespace's interfaces, by their names."""
+    with within(name):
+        lines = Path("/proc/thread-self/net/dev").read_text().splitlines()[2:]
+    counted = {}
+    for line in lines:
+        interface, _, numbers = line.partition(":")
+        fields = numbers.split()
+        counted[interface.strip()] = Traffic(*map(int, (*fields[0:2], *fields[8:10])))
+    return counted
 
 
 def _set_namespace(fd: int) -> None:

@@ -8,6 +8,12 @@ at the switch if several hosts send to one.
 The MAC addresses of all hosts and ports are configured. So there is no ARP and no flooding. The
 kernel's neighbour table (1024 entries for all namespaces) cannot overflow either, because permanent
 entries do not count.
+
+With sites, each has a bridge and a subnet of its own, and a router (routers.py). The router's two
+interfaces have the buckets of the site's link. The lab has an address on each bridge, so its own
+requests never cross a site's link, and reach hosts behind NAT too.
+
+    hosts -- bridge -- router -- delay line -- router -- bridge -- hosts
 """
 
 from __future__ import annotations
@@ -21,10 +27,17 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
-from strew_experiments.lab import namespaces
-from strew_experiments.lab.config import ETHERNET_BYTES, MTU_BYTES, LabConfig, goodput
+from strew_experiments.lab import namespaces, routers
+from strew_experiments.lab.config import (
+    ETHERNET_BYTES,
+    HEADERS_BYTES,
+    MTU_BYTES,
+    SITE_MTU_BYTES,
+    LabConfig,
+    goodput,
+)
 from strew_experiments.lab.processes import Account
 
 PREFIX = "strewlab"
@@ -47,6 +60,9 @@ QUEUE_FRAMES = 32
 """Queue of a bucket, in the same units. Lower: packets are dropped when several hosts send to one;
 higher: latency rises."""
 
+SITE_QUEUE_S = 0.1
+"""Queue of a site's link in each direction, in seconds of its rate."""
+
 FIREWALL_SETTINGS = Path("/proc/sys/net/bridge")
 
 KILLED_WITHIN_S = 5.0
@@ -63,6 +79,7 @@ class Host:
     folder: Path
     rate_bytes_per_s: int | None
     late_s: float = 0.0
+    site: int = 0
 
     @property
     def port(self) -> str:
@@ -73,6 +90,23 @@ class Host:
     def goodput_bytes_per_s(self) -> float | None:
         """Rate of TCP payload on its link, in each direction."""
         return None if self.rate_bytes_per_s is None else goodput(self.rate_bytes_per_s)
+
+
+class Crossed(NamedTuple):
+    """TCP payload on a site's link, retransmissions included."""
+
+    entered_bytes: int
+    left_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class _Segment:
+    """A bridge with its hosts. `address` is the lab's own on it."""
+
+    bridge: str
+    address: str
+    prefix_bits: int
+    hosts: Sequence[Host]
 
 
 class Bench:
@@ -89,22 +123,38 @@ class Bench:
         self.hosts = [self._host(number) for number in range(config.nodes + 1)]
         self.outside = self._host(config.nodes + 1) if config.way.has_outside else None
         """A machine that is not in the fleet: a publisher or a source."""
-        self._linked = self.hosts if self.outside is None else [*self.hosts, self.outside]
+        self._linked = [*self.hosts] if self.outside is None else [*self.hosts, self.outside]
         self._account = Account(self.name, [host.namespace for host in self._linked])
+        self._routers: list[Host] = []
+        self.bystanders: list[Host] = []
+        """With sites, a host in each of the first two that is not in the fleet (bystanders.py)."""
+        if config.sites is not None:
+            self._routers = [self._further_host(site) for site in range(config.sites.count)]
+            self.bystanders = [self._further_host(site) for site in (0, 1)]
         self._counted: dict[str, tuple[int, int]] = {}
-        self._counts_traffic = False
+        self._crossed: list[Crossed] = []
+        self.counts_traffic = asyncio.Event()
+        """Set when the contender's payload may flow."""
         self.is_marked = False
         """Whether the contender's clock has started."""
         self._processes: list[asyncio.subprocess.Process] = []
 
     def _host(self, number: int) -> Host:
+        config = self.config
+        return self._placed(
+            number, config.site_of(number), config.rate_of(number), config.late_s_of(number)
+        )
+
+    def _further_host(self, site: int) -> Host:
+        """Add a host with the next number, and without a limit on its link."""
+        self._linked.append(self._placed(len(self._linked), site, None, 0.0))
+        return self._linked[-1]
+
+    def _placed(self, number: int, site: int, rate_bytes_per_s: int | None, late_s: float) -> Host:
+        subnet, last = divmod((site << 8) + number + 1, 256)
+        address, folder = f"10.213.{subnet}.{last}", self.folder / f"host-{number}"
         return Host(
-            number,
-            f"{self.name}-{number}",
-            f"10.213.{(number + 1) >> 8}.{(number + 1) & 255}",
-            self.folder / f"host-{number}",
-            self.config.rate_of(number),
-            self.config.late_s_of(number),
+            number, f"{self.name}-{number}", address, folder, rate_bytes_per_s, late_s, site
         )
 
     @property
@@ -169,12 +219,12 @@ class Bench:
 
     def count_traffic(self) -> None:
         """Count traffic from here, if payload may flow before `mark` can be called."""
-        self._counted = self.counters()
-        self._counts_traffic = True
+        self._counted, self._crossed = self.counters(), self._crossed_so_far()
+        self.counts_traffic.set()
 
     def mark(self) -> None:
         """The clock starts: count CPU time from here, and traffic unless it is counted already."""
-        if not self._counts_traffic:
+        if not self.counts_traffic.is_set():
             self.count_traffic()
         self._account.mark()
         self.is_marked = True
@@ -194,14 +244,35 @@ class Bench:
 
     def counters(self) -> dict[str, tuple[int, int]]:
         """Bytes from and to each host so far, by port of the switch."""
-        with namespaces.within(self._switch):
-            lines = Path("/proc/thread-self/net/dev").read_text().splitlines()[2:]
-        counted: dict[str, tuple[int, int]] = {}
-        for line in lines:
-            name, _, numbers = line.partition(":")
-            fields = numbers.split()
-            counted[name.strip()] = int(fields[0]), int(fields[8])
-        return counted
+        ports = namespaces.traffic(self._switch)
+        return {name: (port.received_bytes, port.sent_bytes) for name, port in ports.items()}
+
+    def crossed(self) -> list[Crossed]:
+        """What crossed the link of each site, without the bystanders' traffic."""
+        return [
+            Crossed(
+                max(0, now.entered_bytes - before.entered_bytes),
+                max(0, now.left_bytes - before.left_bytes),
+            )
+            for now, before in zip(self._crossed_so_far(), self._crossed, strict=True)
+        ]
+
+    def _crossed_so_far(self) -> list[Crossed]:
+        """A router's interfaces count what they send behind their buckets, so not what a full queue
+        of this site has dropped."""
+        received = {host.site: self.bystander_bytes(host) for host in self.bystanders}
+        sent = dict(zip(received, reversed(received.values()), strict=True))
+        found = []
+        for router in self._routers:
+            cards = namespaces.traffic(router.namespace)
+            entered_bytes = _sent_payload(cards[CARD]) - received.get(router.site, 0)
+            left_bytes = _sent_payload(cards[routers.UPLINK]) - sent.get(router.site, 0)
+            found.append(Crossed(entered_bytes, left_bytes))
+        return found
+
+    def bystander_bytes(self, host: Host) -> int:
+        """TCP payload that a bystander has received so far."""
+        return _sent_payload(namespaces.traffic(self._switch)[host.port])
 
     def dropped_packets(self) -> int:
         """Packets that full queues dropped since the bench was opened, on all links."""
@@ -226,7 +297,9 @@ class Bench:
         names = [self._switch, *(host.namespace for host in self._linked)]
         namespaces.run_batch("ip", (f"netns add {name}" for name in names))
         await asyncio.sleep(0)  # lets a signal end this between two steps
-        namespaces.run_batch("ip", _switch_lines(self._linked), self._switch)
+        segments = self._segments()
+        for segment in segments:
+            namespaces.run_batch("ip", _switch_lines(segment), self._switch)
         namespaces.run_batch("bridge", _port_lines(self._linked), self._switch)
         _bypass_firewall(self._switch)
         shaped = [host for host in self._linked if host.rate_bytes_per_s is not None]
@@ -234,12 +307,47 @@ class Bench:
         for host in self._linked:
             await asyncio.sleep(0)
             host.folder.mkdir(parents=True)
-            namespaces.run_batch("ip", _host_lines(host, self._linked), host.namespace)
+            namespaces.run_batch("ip", _host_lines(host, segments[host.site]), host.namespace)
             if host.rate_bytes_per_s is not None:
                 namespaces.run_batch("tc", [_bucket(CARD, host)], host.namespace)
-        self._counted = self.counters()
+        await self._join_sites()
+        self._counted, self._crossed = self.counters(), self._crossed_so_far()
         self._account.mark()
         self._account.watch()
+
+    def _segments(self) -> list[_Segment]:
+        """The bridge of each site."""
+        if self.config.sites is None:
+            return [_Segment(BRIDGE, SWITCH_ADDRESS, 16, self._linked)]
+        return [
+            _Segment(
+                f"{BRIDGE}{site}",
+                f"10.213.{site}.254",
+                24,
+                [host for host in self._linked if host.site == site],
+            )
+            for site in range(self.config.sites.count)
+        ]
+
+    async def _join_sites(self) -> None:
+        """Connect the routers, shape their links, and give all other hosts a route to them."""
+        sites = self.config.sites
+        if sites is None:
+            return
+        names = [router.namespace for router in self._routers]
+        await self.until_closed.enter_async_context(routers.joined(names, sites))
+        for host in self._linked:
+            await asyncio.sleep(0)
+            router = self._routers[host.site]
+            if host is not router:
+                route = routers.route_line(router.address, sites)
+                namespaces.run_batch("ip", [route], host.namespace)
+                continue
+            masquerades = sites.is_behind_nat(host.site)
+            routers.start_routing(host.namespace, host.address, masquerades=masquerades)
+            rate = sites.rate_of(host.site)
+            lines = [_tbf(card, rate, *site_bucket_bytes(rate)) for card in (CARD, routers.UPLINK)]
+            namespaces.run_batch("tc", lines, host.namespace)
 
     async def close(self) -> None:
         """End all processes, then remove everything."""
@@ -294,6 +402,11 @@ def remove(names: Sequence[str]) -> None:
         namespaces.run_batch("ip", (f"netns delete {name}" for name in existing))
 
 
+def _sent_payload(card: namespaces.Traffic) -> int:
+    """TCP payload in what an interface sent. Acknowledgements count as nothing."""
+    return card.sent_bytes - card.sent_frames * (ETHERNET_BYTES + HEADERS_BYTES)
+
+
 def _hardware(number: int) -> str:
     """A host's MAC address, which is a locally administered one."""
     return f"02:d5:00:00:{number >> 8:02x}:{number & 255:02x}"
@@ -302,21 +415,22 @@ def _hardware(number: int) -> str:
 _SWITCH_HARDWARE = "02:d5:00:01:00:00"
 
 
-def _switch_lines(hosts: Sequence[Host]) -> list[str]:
+def _switch_lines(segment: _Segment) -> list[str]:
     """The bridge, the lab's address on it, and a link to each host."""
+    bridge, hosts = segment.bridge, segment.hosts
     lines = [
-        f"link add {BRIDGE} mtu {MTU_BYTES} address {_SWITCH_HARDWARE} type bridge "
+        f"link add {bridge} mtu {MTU_BYTES} address {_SWITCH_HARDWARE} type bridge "
         "stp_state 0 mcast_snooping 0",
-        f"address add {SWITCH_ADDRESS}/16 dev {BRIDGE}",
-        f"link set {BRIDGE} up",
+        f"address add {segment.address}/{segment.prefix_bits} dev {bridge}",
+        f"link set {bridge} up",
     ]
     for host in hosts:
         lines += [
             f"link add {host.port} mtu {MTU_BYTES} type veth peer name {CARD} mtu {MTU_BYTES} "
             f"address {_hardware(host.number)} netns {host.namespace}",
-            f"link set {host.port} master {BRIDGE} up",
+            f"link set {host.port} master {bridge} up",
         ]
-    return lines + _neighbour_lines(hosts, BRIDGE)
+    return lines + _neighbour_lines(hosts, bridge)
 
 
 def _port_lines(hosts: Sequence[Host]) -> list[str]:
@@ -334,13 +448,13 @@ def _bypass_firewall(switch: str) -> None:
                 setting.write_text("0")
 
 
-def _host_lines(host: Host, hosts: Sequence[Host]) -> list[str]:
-    others = [other for other in hosts if other is not host]
+def _host_lines(host: Host, segment: _Segment) -> list[str]:
+    others = [other for other in segment.hosts if other is not host]
     return [
-        f"address add {host.address}/16 dev {CARD}",
+        f"address add {host.address}/{segment.prefix_bits} dev {CARD}",
         "link set lo up",
         f"link set {CARD} up",
-        f"neighbour replace {SWITCH_ADDRESS} lladdr {_SWITCH_HARDWARE} dev {CARD} nud permanent",
+        f"neighbour replace {segment.address} lladdr {_SWITCH_HARDWARE} dev {CARD} nud permanent",
         *_neighbour_lines(others, CARD),
     ]
 
@@ -356,7 +470,10 @@ def _bucket(card: str, host: Host) -> str:
     """The tc command that shapes one end of a host's link."""
     rate = host.rate_bytes_per_s
     assert rate is not None
-    burst, limit = bucket_bytes(rate)
+    return _tbf(card, rate, *bucket_bytes(rate))
+
+
+def _tbf(card: str, rate: int, burst: int, limit: int) -> str:
     return f"qdisc replace dev {card} root tbf rate {rate * 8}bit burst {burst} limit {limit}"
 
 
@@ -365,3 +482,10 @@ def bucket_bytes(rate_bytes_per_s: int) -> tuple[int, int]:
     burst = max(BURST_FRAMES * FRAME_BYTES, round(rate_bytes_per_s * BURST_S))
     limit = max(QUEUE_FRAMES * FRAME_BYTES, round(rate_bytes_per_s * QUEUE_S))
     return burst, limit
+
+
+def site_bucket_bytes(rate_bytes_per_s: int) -> tuple[int, int]:
+    """Burst and queue limit of the bucket of a site's link, in bytes."""
+    frames_bytes = BURST_FRAMES * (SITE_MTU_BYTES + ETHERNET_BYTES)
+    burst = max(frames_bytes, round(rate_bytes_per_s * BURST_S))
+    return burst, round(rate_bytes_per_s * SITE_QUEUE_S)

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Sequence
 from statistics import median
 
 from strew.settings.quantity import format_duration, format_rate_both, format_size
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.result import LabResult
+from strew_experiments.lab.site_results import BetweenSites, SiteResult
+from strew_experiments.lab.sites import Sites
 from strew_experiments.sim.plot import completion_svg
 from strew_experiments.sim.report import (
     CLASS_COLUMNS,
@@ -21,6 +24,12 @@ from strew_experiments.sim.report import (
 
 Runs = Sequence[LabResult]
 """The runs of one contender."""
+
+
+_SITE_LEGEND = (
+    "site   entered and left are the payload on its link; its bound leaves out delay and loss",
+    "ping   from site1 to site0 while the clock ran; a competing download goes the other way",
+)
 
 
 def by_contender(results: Sequence[LabResult]) -> dict[str, list[LabResult]]:
@@ -45,6 +54,14 @@ def _ratio(ratios: Iterable[float | None]) -> str:
 def _median(values: Iterable[float | None], form: str) -> str:
     found = [value for value in values if value is not None]
     return known(median(found) if found else None, form)
+
+
+def _milliseconds(seconds: Iterable[float | None]) -> str:
+    return _median((1000 * value for value in seconds if value is not None), "{:.0f} ms")
+
+
+def _megabits(rate_bytes_per_s: int) -> str:
+    return f"{rate_bytes_per_s * 8 / 1e6:.5g} Mbit/s"
 
 
 def _duplicates(runs: Runs) -> str:
@@ -74,6 +91,24 @@ _WAY_COLUMNS: Columns[Runs] = {
     "first byte": lambda runs: _median((run.seconds_first_byte for run in runs), "{:.2f} s"),
     "sent by then": lambda runs: _median((run.first_byte_sent_ratio for run in runs), "{:.3f} F"),
 }
+_SITE_COLUMNS: Columns[tuple[str, Sequence[SiteResult]]] = {
+    "contender": lambda row: row[0],
+    "site": lambda row: row[1][0].zone,
+    "nodes": lambda row: str(row[1][0].nodes),
+    "link": lambda row: _megabits(row[1][0].rate_bytes_per_s),
+    "bound": lambda row: _median((site.bound_seconds for site in row[1]), "{:.2f} s"),
+    "last": lambda row: _median((site.seconds_last for site in row[1]), "{:.2f} s"),
+    "last/bound": lambda row: _ratio(site.ratio_to_bound for site in row[1]),
+    "entered": lambda row: _median((site.entered_ratio for site in row[1]), "{:.3f} F"),
+    "left": lambda row: _median((site.left_ratio for site in row[1]), "{:.3f} F"),
+}
+_BETWEEN_COLUMNS: Columns[tuple[str, Sequence[BetweenSites]]] = {
+    "contender": lambda row: row[0],
+    "ping median": lambda row: _milliseconds(run.ping_seconds_median for run in row[1]),
+    "ping p95": lambda row: _milliseconds(run.ping_seconds_p95 for run in row[1]),
+    "competing keeps": lambda row: _median((run.competing_share for run in row[1]), "{:.0%}"),
+}
+SITE_NUMBERS = frozenset(range(2, len(_SITE_COLUMNS)))
 NUMBERS = frozenset(range(1, len(_COLUMNS)))
 """Columns that are aligned right."""
 KINDS_NUMBERS = CLASS_NUMBERS
@@ -100,6 +135,44 @@ def kind_rows(results: Sequence[LabResult]) -> list[Row]:
     return table(CLASS_COLUMNS, found) if found else []
 
 
+def site_rows(results: Sequence[LabResult]) -> list[Row]:
+    """A row for each contender and site, with a header. Empty without sites."""
+    found = [
+        (name, rounds)
+        for name, runs in by_contender(results).items()
+        for rounds in zip(*(run.sites or () for run in runs), strict=True)
+    ]
+    return table(_SITE_COLUMNS, found) if found else []
+
+
+def between_rows(results: Sequence[LabResult]) -> list[Row]:
+    """The table of what other traffic between sites noticed, with a header. Empty without sites."""
+    if not results[0].between_sites:
+        return []
+    found = [
+        (name, [run.between_sites for run in runs if run.between_sites])
+        for name, runs in by_contender(results).items()
+    ]
+    return table(_BETWEEN_COLUMNS, found)
+
+
+def _site_words(sites: Sites) -> list[str]:
+    rates = " then ".join(map(_megabits, sites.rates_bytes_per_s))
+    racks = f" ({sites.zones} zones)" if len(sites.shape) > 1 else ""
+    optional = {
+        f"{100 * sites.loss:g} % loss": sites.loss > 0,
+        f"congestion control {sites.congestion_control}": bool(sites.congestion_control),
+        "all but the first behind NAT": sites.nat,
+        "zones not set": not sites.zoned,
+        "a competing download": sites.competing,
+    }
+    return [
+        f"{sites.count} sites{racks} with links of {rates}",
+        f"a round trip of {1000 * sites.rtt_s:g} ms",
+        *(words for words, applies in optional.items() if applies),
+    ]
+
+
 def words_of(config: LabConfig) -> str:
     """The configuration in one line."""
     rate = config.rate_bytes_per_s
@@ -116,6 +189,11 @@ def words_of(config: LabConfig) -> str:
         words.append("the reading node killed at half")
     if config.neighbours is not None:
         words.append(f"at most {config.neighbours} neighbours each")
+    if config.sites is not None:
+        words += _site_words(config.sites)
+    for command, flags in (("node", config.node_flags), ("push", config.push_flags)):
+        if flags:
+            words.append(f"strew {command} {shlex.join(flags)}")
     return f"{', '.join(words)}; the clock starts with {config.way.start}"
 
 
@@ -136,6 +214,7 @@ def against(result: LabResult) -> list[str]:
             if result.source_sent_ratio is not None
             else []
         ),
+        *(_SITE_LEGEND if result.sites else ()),
     ]
 
 

@@ -10,8 +10,17 @@ import msgspec
 from strew.telemetry.recording import Recording
 from strew.telemetry.report import Report, report_of
 from strew_experiments.demo.measure import Counts, Result, result_of
+from strew_experiments.lab.bystanders import Observations
 from strew_experiments.lab.config import LabConfig, goodput, payload_bytes
 from strew_experiments.lab.contender import FinishedTransfer
+from strew_experiments.lab.network import Crossed
+from strew_experiments.lab.site_results import (
+    BetweenSites,
+    SiteResult,
+    between_sites,
+    site_bounds_s,
+    site_results,
+)
 from strew_experiments.lab.ways import PUBLISHED
 from strew_experiments.sim import bounds
 from strew_experiments.sim.result import ClassResult, class_result
@@ -41,6 +50,9 @@ class LabResult(Result, frozen=True, kw_only=True):
     first_byte_sent_ratio: float | None
     """Share of the file that the source had sent by then."""
     killed_reader: int | None
+    sites: tuple[SiteResult, ...] | msgspec.UnsetType = msgspec.UNSET
+    between_sites: BetweenSites | msgspec.UnsetType = msgspec.UNSET
+    """Both are left out if the lab has no sites."""
 
 
 class Spent(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,6 +61,9 @@ class Spent(msgspec.Struct, frozen=True, kw_only=True):
     cpu_s: float
     rss_peak_bytes: int
     origin_link_bytes: int
+    crossed: Sequence[Crossed] = ()
+    """The traffic of each site."""
+    seen: Observations = msgspec.field(default_factory=Observations)
 
 
 def lab_result(
@@ -75,12 +90,12 @@ def lab_result(
         rss_peak_bytes=spent.rss_peak_bytes,
     )
     plain = msgspec.structs.asdict(
-        result_of(name, config.size_bytes, goodput(rate) if rate else None, counts)
+        result_of(name, config.size_bytes, config.line_bytes_per_s, counts)
     )
     bound_s = bound_seconds(config, transfer)
     line_s, source_bytes = plain["line_seconds"], transfer.source_sent_bytes
     first = max(transfer.first_bytes.values(), default=None)
-    return LabResult(
+    result = LabResult(
         **plain
         | {
             "rate_bytes_per_s": rate,
@@ -88,7 +103,7 @@ def lab_result(
             "ratio_to_bound": max(seconds) / bound_s if bound_s else None,
         },
         round=number,
-        goodput_bytes_per_s=goodput(rate) if rate else None,
+        goodput_bytes_per_s=config.line_bytes_per_s,
         origin_link_ratio=spent.origin_link_bytes / config.size_bytes,
         seconds_each=tuple(seconds),
         classes=tuple(_classes(config, transfer)),
@@ -101,6 +116,13 @@ def lab_result(
         seconds_first_byte=first.after_s if first else None,
         first_byte_sent_ratio=first.source_sent_bytes / config.size_bytes if first else None,
         killed_reader=transfer.killed_reader,
+    )
+    if config.sites is None:
+        return result
+    return msgspec.structs.replace(
+        result,
+        sites=site_results(config, transfer, spent.crossed, _machine_bounds_s(config, transfer)),
+        between_sites=between_sites(config.sites, transfer, spent.seen),
     )
 
 
@@ -116,22 +138,31 @@ def _report(recording: Recording | None, bound_s: float | None) -> Report | None
 
 
 def bound_seconds(config: LabConfig, transfer: FinishedTransfer) -> float | None:
-    """The least time until the last machine is done: T* for equal links, the fluid bound for
-    unequal ones or an unknown number of chunks. A machine that joined late needs at least F/B from
-    then on. None without rates."""
-    links = _fluid_bounds(config)
-    if not links:
+    """The least time until the last machine is done, over the links of machines and of sites. None
+    without rates."""
+    if config.line_bytes_per_s is None:
         return None
-    bound_s = max(links.values())
-    if config.slow is None and transfer.chunks:
-        bound_s = bounds.equal_links_s(
-            config.size_bytes, transfer.chunks, config.nodes, next(iter(links))
-        )
-    late = [
-        bounds.joining_s(joined_s, config.size_bytes, _down(config, number))
-        for number, joined_s in transfer.joined_s.items()
-    ]
-    return max(bound_s, *late) if late else bound_s
+    machines_s, sites_s = _machine_bounds_s(config, transfer), site_bounds_s(config, transfer)
+    return max([*machines_s.values(), *sites_s.values()])
+
+
+def _machine_bounds_s(config: LabConfig, transfer: FinishedTransfer) -> dict[int, float]:
+    """For each machine, the bound of all with a link like its own: T* for equal links, the fluid
+    bound for unequal ones or an unknown number of chunks. A machine that joined late needs at least
+    F/B from then on. Without rates only that moment counts."""
+    links, found = _fluid_bounds(config), {}
+    for number in range(1, config.nodes + 1):
+        bound_s = joined_s = transfer.joined_s.get(number, 0.0)
+        if links:
+            down = _down(config, number)
+            bound_s = links[down]
+            if config.slow is None and transfer.chunks:
+                bound_s = bounds.equal_links_s(
+                    config.size_bytes, transfer.chunks, config.nodes, down
+                )
+            bound_s = max(bound_s, bounds.joining_s(joined_s, config.size_bytes, down))
+        found[number] = bound_s
+    return found
 
 
 def _fluid_bounds(config: LabConfig) -> Mapping[float, float]:

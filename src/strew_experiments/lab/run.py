@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import shutil
 from collections.abc import AsyncIterator, Sequence
@@ -11,14 +12,18 @@ from pathlib import Path
 
 from strew.errors import ConfigurationError, DeniedError, UnavailableError, UsageError
 from strew_experiments.demo.source import SourceFile, held_source
-from strew_experiments.lab.config import LabConfig, goodput
+from strew_experiments.lab.bystanders import observed
+from strew_experiments.lab.config import SITE_MTU_BYTES, LabConfig, goodput, site_goodput
 from strew_experiments.lab.contender import Contender, FinishedTransfer
 from strew_experiments.lab.disks import disks
 from strew_experiments.lab.image import layers_in
 from strew_experiments.lab.leftovers import WHAT, sweep
 from strew_experiments.lab.network import Bench, open_bench
+from strew_experiments.lab.programs.chain import Chain
 from strew_experiments.lab.programs.race import missing_program
 from strew_experiments.lab.result import LabResult, Spent, lab_result
+from strew_experiments.lab.routers import NAT_TOOL, check_congestion_control
+from strew_experiments.lab.sites import Sites
 from strew_experiments.lab.strew_contender import Strew
 from strew_experiments.lab.strips import LinkSamples, sampled
 from strew_experiments.lab.ways import IMAGE, PUBLISHED
@@ -35,6 +40,9 @@ UNSHAPED_WITHIN_S = 600.0
 SLACK = 1.5
 """Timeout of a transfer, as a multiple of the time that a single server would need."""
 
+SITES_SLACK = 8.0
+"""A further factor with sites. A contender may leave a far link idle, or yield to other traffic."""
+
 
 @asynccontextmanager
 async def lab_source(config: LabConfig) -> AsyncIterator[SourceFile]:
@@ -44,6 +52,8 @@ async def lab_source(config: LabConfig) -> AsyncIterator[SourceFile]:
     """
     config.check()
     require(TOOLS)
+    if config.sites is not None:
+        _require_for(config.sites)
     await sweep()
     mark = f"{os.getpid()}-"
     copies = config.nodes * config.way.copies if config.on_disk else 0
@@ -65,6 +75,13 @@ def require(tools: Sequence[str]) -> None:
         )
 
 
+def _require_for(sites: Sites) -> None:
+    if sites.nat and (lacks := missing_program(NAT_TOOL, "iptables")):
+        raise ConfigurationError(f"--nat: {lacks}")
+    if sites.congestion_control:
+        check_congestion_control(sites.congestion_control)
+
+
 def takes_part(contender: Contender, config: LabConfig) -> None:
     """ConfigurationError if a contender is not installed, UsageError if it does not support the
     configuration."""
@@ -84,6 +101,8 @@ def unsupported(contender: Contender, config: LabConfig) -> str:
     """The flag that a contender does not support; empty if there is none."""
     if config.way != PUBLISHED and not isinstance(contender, Strew):
         return f"--way {config.way.name}"
+    if isinstance(contender, Chain) and config.sites is not None and config.sites.nat:
+        return "--nat"  # each machine connects to the next one
     return "--kill" if config.kill is not None and not contender.restarts else ""
 
 
@@ -105,13 +124,16 @@ async def measured(
     try:
         with disks(config, folder):
             async with open_bench(config, folder) as bench:
-                async with sampled(bench, record) if record is not None else nullcontext():
+                sampling = sampled(bench, record) if record is not None else nullcontext()
+                async with sampling, observed(bench) as seen:
                     transfer = await _transfer(contender, bench, source)
                 # counted before the copies are verified
                 spent = Spent(
                     cpu_s=bench.cpu_s(),
                     origin_link_bytes=bench.sent_bytes(bench.origin),
                     rss_peak_bytes=bench.rss_peak_bytes(),
+                    crossed=bench.crossed(),
+                    seen=seen,
                 )
                 copies = [_parts(path) for path in transfer.outputs.values()]
                 verified = await asyncio.to_thread(source.count_identical, copies)
@@ -148,8 +170,21 @@ def _limit_s(config: LabConfig) -> float:
     if config.kill is not None:
         start_s += config.kill.after_s
     rates = [config.rate_of(number) for number in range(config.nodes + 1)]
-    slowest = min((goodput(rate) for rate in rates if rate is not None), default=None)
+    links = [goodput(rate) for rate in rates if rate is not None]
+    if config.sites is not None:
+        links.append(_far_bytes_per_s(config.sites) / SITES_SLACK)
+    slowest = min(links, default=None)
     if slowest is None:
         return start_s + UNSHAPED_WITHIN_S
     hops = config.nodes + (config.way != PUBLISHED)  # the file may go to the origin first
     return start_s + SLACK * hops * config.size_bytes / slowest
+
+
+def _far_bytes_per_s(sites: Sites) -> float:
+    """The rate that one connection between any two sites can expect. With loss it is about
+    MSS / (RTT · √loss) (Mathis, Semke, Mahdavi, Ott: The macroscopic behavior of the TCP congestion
+    avoidance algorithm, 1997)."""
+    rate = site_goodput(min(sites.rates_bytes_per_s))
+    if sites.loss and sites.rtt_s:
+        return min(rate, SITE_MTU_BYTES / (sites.rtt_s * math.sqrt(sites.loss)))
+    return rate

@@ -54,6 +54,10 @@ RECORDED_LOOK_S = 0.2
 
 FIRST_BYTE_LOOK_S = 0.01
 
+SITES_LINKED_WITHIN_S = 10.0
+"""How long the clock waits for all links that are possible between sites. A build may choose to
+keep fewer of them."""
+
 
 @dataclass(frozen=True, slots=True)
 class Strew:
@@ -149,20 +153,36 @@ class _Fleet:
         await self._started(self._bench.origin)
         early = [host for host in self._bench.machines if not host.late_s]
         await concurrently(self._started(host) for host in early)
-        clients = [self._client(host) for host in (self._bench.origin, *early)]
+        hosts = [self._bench.origin, *early]
+        clients = [self._client(host) for host in hosts]
         if self._is_served:
             await until_tracker_knows(self._session, clients[0], self._key, len(clients))
         else:
             members = len(clients) + (self._tracker is not None)
             await concurrently(until_node_knows(client, members) for client in clients)
         if len(clients) < MESH_MEMBERS_MAX:
-            links = min(len(early), self._bench.config.neighbours or NEIGHBOURS_DEFAULT)
-            await concurrently(until_node_has_links(client, links) for client in clients)
+            await self._until_linked(hosts)
+
+    async def _until_linked(self, hosts: list[Host]) -> None:
+        """Wait until each node has a link to all that it can reach or that can reach it."""
+        config = self._bench.config
+
+        def links(own: int) -> int:
+            others = (host.number for host in hosts if host.number != own)
+            possible = sum(config.can_connect(own, n) or config.can_connect(n, own) for n in others)
+            return min(possible, config.neighbours or NEIGHBOURS_DEFAULT)
+
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(None if config.sites is None else SITES_LINKED_WITHIN_S):
+                await concurrently(
+                    until_node_has_links(self._client(host), links(host.number)) for host in hosts
+                )
 
     async def _pushed(self, transfer: FinishedTransfer) -> Child:
         """Start the push. If the clock starts with the publication, wait for that."""
         host = self._publisher
-        push = await self._process(host, "push", self._command(host, self._way.command)[1:])
+        words = [*self._command(host, self._way.command)[1:], *self._bench.config.push_flags]
+        push = await self._process(host, "push", words)
         if self._way == PUBLISHED:
             artifact = await _artifact(push)
             self._bench.mark()
@@ -296,7 +316,8 @@ class _Fleet:
         return child
 
     async def _kill_tracker(self, tracker: Child | None, started_s: float, size_bytes: int) -> None:
-        rate = self._bench.config.rate_bytes_per_s
+        config = self._bench.config
+        rate = config.rate_bytes_per_s if config.sites is None else config.line_bytes_per_s
         if tracker is None or not self._tracker_dies or rate is None:
             return
         await asyncio.sleep(started_s + TRACKER_DIES_RATIO * size_bytes / rate - _now())
@@ -315,6 +336,8 @@ class _Fleet:
         words += self._source_flags(host)
         if self._bench.config.neighbours is not None:
             words += ["--neighbours", str(self._bench.config.neighbours)]
+        if host.number:
+            words += self._bench.config.node_flags
         name = f"node {host.number}" if host.number else "origin"
         child = self._children[host.number] = await self._process(host, name, words)
         return (await child.event("listening")).at_s
@@ -331,6 +354,9 @@ class _Fleet:
         return words
 
     async def _process(self, host: Host, name: str, words: list[str]) -> Child:
+        variables = {} if self._source is None else self._source.variables
+        if zone := self._bench.config.zone_of(host.number):
+            variables = {**variables, "STREW_ZONE": zone}
         child = await start_child(
             name,
             [*words, "--quiet"],
@@ -338,7 +364,7 @@ class _Fleet:
             self._bench.folder,
             wrapping=self._bench.wrapping(host),
             program=self._build.program,
-            variables=None if self._source is None else self._source.variables,
+            variables=variables,
         )
         self._bench.until_closed.push_async_callback(child.stop)
         return child

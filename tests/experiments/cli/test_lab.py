@@ -1,5 +1,6 @@
 """`strew lab` from outside."""
 
+import asyncio
 import os
 import signal
 import subprocess
@@ -10,10 +11,11 @@ from xml.etree import ElementTree
 import pytest
 
 from strew.cli.main import EXIT_INTERRUPTED, EXIT_USAGE, main
-from strew_experiments.lab import disks
+from strew_experiments.lab import disks, namespaces
+from strew_experiments.lab.leftovers import sweep
 from strew_experiments.lab.programs.chain import Chain
 from tests.cli.processes import Done, Running, environment, until
-from tests.experiments.lab.root import left_of, needs_root, processes_below
+from tests.experiments.lab.root import left_of, needs_nat, needs_root, processes_below
 
 EXIT_DENIED = 6
 
@@ -71,6 +73,41 @@ def test_an_interrupted_lab_leaves_nothing(
     assert not list(tmp_path.iterdir())
 
 
+@needs_nat
+def test_strew_reaches_a_site_behind_nat(tmp_path: Path) -> None:
+    words = ["--nodes", "1", "--size", "1M", "--sites", "2", "--nat", "--site-rtt", "20ms"]
+    words += ["--node-flags", "--rate-up 50Mbit", "--push-flags", "--deadline 80s"]
+    lab = Running("lab", *words, env=home(tmp_path), cwd=tmp_path)
+    result = lab.event("result", within_s=PATIENCE_S)
+    assert lab.process.wait(PATIENCE_S) == lab.stop() == 0
+    near, far = result["sites"]
+    assert (result["verified"], near["nodes"], far["nodes"]) == (1, 0, 1)
+    assert near["left_ratio"] >= 1 <= far["entered_ratio"]
+    assert far["bound_seconds"] == result["bound_seconds"] < far["seconds_last"]
+    assert result["between_sites"]["ping_seconds_median"] >= 0.02
+    assert not left_of(lab.process.pid)
+
+
+@needs_root
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+def test_an_ended_lab_with_sites_leaves_nothing(
+    tmp_path: Path, number: signal.Signals, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lab = running(tmp_path, "--sites", "2", "--competing")
+    until(lambda: len(processes_below(tmp_path)) >= 2, "a node's process")
+    names = [Path(path).name for path in left_of(lab.process.pid)]
+    pids = [pid for some in namespaces.processes_in(names).values() for pid in some]
+    assert any(b"delay_line" in Path(f"/proc/{pid}/cmdline").read_bytes() for pid in pids)
+    assert any(b"STREW_ZONE=site0" in Path(f"/proc/{pid}/environ").read_bytes() for pid in pids)
+    lab.stop(number)
+    if number == signal.SIGKILL:
+        monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+        asyncio.run(sweep())
+    assert not left_of(lab.process.pid)
+    assert not [pid for pid in pids if Path(f"/proc/{pid}/ns/net").exists()]
+    assert not list(tmp_path.iterdir())
+
+
 @needs_root
 def test_the_next_lab_removes_what_a_killed_one_left(tmp_path: Path) -> None:
     lab = running(tmp_path)
@@ -87,9 +124,9 @@ def test_the_next_lab_removes_what_a_killed_one_left(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
-def running(folder: Path) -> Running:
+def running(folder: Path, *more: str) -> Running:
     """A lab that would take a minute, at its first run."""
-    words = ["lab", "--nodes", "2", "--size", "8M", "--rate", "1Mbit"]
+    words = ["lab", "--nodes", "2", "--size", "8M", "--rate", "1Mbit", *more]
     lab = Running(*words, env=home(folder), cwd=folder)
     lab.event("run")
     return lab
@@ -147,6 +184,20 @@ def as_nobody(*words: str, folder: Path) -> Done:
         (["--way", "push-nod"], "unknown way 'push-nod' (did you mean 'push-node'?)"),
         (["--way", "push-node,get-hf"], "--way takes one name"),
         (["--repeat", "0"], "--repeat 0: must be from 1 to 100"),
+        (["--sites", "3x"], "--sites: '3x': must be 1 to 3 positive numbers"),
+        (["--sites", "1"], "there must be at least 2 sites"),
+        (["--sites", "5x2"], "--sites 5x2 needs at least 9 nodes, not 8"),
+        (["--nat"], "--nat needs --sites"),
+        (["--site-loss", "0"], "--site-loss needs --sites"),
+        (["--sites", "2", "--site-rate", "1M,2M,3M"], "3 rates for 2 sites"),
+        (["--sites", "2", "--site-rate", "1M,unlimited"], "a site's link needs a limit"),
+        (["--sites", "2", "--site-rate", "1M,2K"], "must be at least 1Mbit"),
+        (["--sites", "2", "--site-rtt", "60"], "write 60ms"),
+        (["--sites", "2", "--site-loss", "nan"], "--site-loss nan: must be from 0 to 0.2"),
+        (["--sites", "2", "--check-links"], "not of --sites"),
+        (["--sites", "2", "--nodes", "1", "--way", "push-node"], "needs a node in the first site"),
+        (["--push-flags", "--quiet", "--way", "get-hf"], "--push-flags needs a push"),
+        (["--node-flags", "--zone 'a"], "no closing quotation"),
     ],
 )
 def test_a_mistake_is_one_line(

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -9,8 +10,12 @@ import pytest
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.network import PREFIX
 from strew_experiments.lab.processes import group_roots
+from strew_experiments.lab.routers import NAT_TOOL
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root may make network namespaces")
+needs_nat = pytest.mark.skipif(
+    os.geteuid() != 0 or shutil.which(NAT_TOOL) is None, reason="needs root and iptables"
+)
 
 
 def left_of(pid: int) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ from strew_experiments.lab.programs import torrent_peer
 from strew_experiments.lab.programs.race import Client, Gate, line_with, missing_module, race
 from strew_experiments.lab.programs.torrent import describe
 from strew_experiments.lab.programs.torrent_peer import Done, Task
+from strew_experiments.lab.sites import Sites
 
 PORT = 6881
 
@@ -38,6 +40,8 @@ UNSHAPED_PIECE_BYTES = 1 << 20
 UNSHAPED_QUEUE_BLOCKS = 200
 """Without rate limits the cores are the bottleneck; larger pieces and longer queues cost less
 CPU."""
+
+BLOCK_BYTES = 16 << 10
 
 SETTINGS: Mapping[str, bool | int] = {
     # rarest first from the first piece on, and blocks of a piece from several peers
@@ -73,9 +77,19 @@ class Tuning:
 
 def tuned(config: LabConfig) -> Tuning:
     """The fastest settings of all that were tried."""
+    if config.sites is not None:
+        return _tuned_for_sites(config.sites)
     if config.rate_bytes_per_s is None:
         return Tuning(UNSHAPED_PIECE_BYTES, UNSHAPED_QUEUE_BLOCKS)
     return Tuning(PIECE_BYTES, max(QUEUE_BLOCKS_MIN, REQUESTED_BLOCKS // config.nodes))
+
+
+def _tuned_for_sites(sites: Sites) -> Tuning:
+    """Requests to one peer cover two round trips, so that one connection can fill a site's link.
+    The machines behind a NAT share an address."""
+    blocks = math.ceil(2 * max(sites.rates_bytes_per_s) * sites.rtt_s / BLOCK_BYTES)
+    settings = {**SETTINGS, "allow_multiple_connections_per_ip": True}
+    return Tuning(PIECE_BYTES, max(QUEUE_BLOCKS_MIN, blocks), settings)
 
 
 @dataclass(frozen=True, slots=True)

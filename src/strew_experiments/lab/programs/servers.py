@@ -109,6 +109,12 @@ http {{
         return f"http://{origin.address}:{self.PORT}/{quote(source.name)}"
 
 
+class PlainDownload(Nginx):
+    """nginx under the name of its client. With one machine it is the time of one plain download."""
+
+    name = "curl"
+
+
 class StrewServer(Server):
     """`strew serve`, whose /files any HTTP client can fetch from."""
 
