@@ -2,7 +2,6 @@
 
 import asyncio
 import math
-import re
 import shlex
 import threading
 from collections.abc import Callable, Iterator, Mapping
@@ -35,6 +34,7 @@ from strew.settings.quantity import (
 from strew.telemetry.recording import RECORDING_BYTES_MAX, Recording, decode_recording
 from strew.telemetry.report import report_of
 from strew_experiments.cli.results import ALL, parse_names, print_table, write_picture
+from strew_experiments.lab.sites import parse_shape
 from strew_experiments.sim import report
 from strew_experiments.sim.fleet import SimConfig, chunks_of
 from strew_experiments.sim.like import LIKE
@@ -250,7 +250,7 @@ def _config(
 def _sites(flags: SiteFlags) -> Sites:
     """The network of sites. UsageError names an invalid flag."""
     return Sites(
-        shape=read_flag("--sites", flags.sites, _shape, ()),
+        shape=read_flag("--sites", flags.sites, parse_shape, ()),
         rates_bytes_per_s=read_flag("--site-rate", flags.site_rate, _link_rates, ()),
         rtt_s=read_flag("--site-rtt", flags.site_rtt, parse_duration, None),
         inner_rates_bytes_per_s=read_flag("--rack-rate", flags.rack_rate, _link_rates, ()),
@@ -258,12 +258,6 @@ def _sites(flags: SiteFlags) -> Sites:
         nat=flags.nat,
         zones="none" if flags.no_zones else "all",
     )
-
-
-def _shape(text: str) -> tuple[int, ...]:
-    if not re.fullmatch(r"[0-9]{1,6}(x[0-9]{1,6})*", text):
-        raise UsageError(f"{text[:80]!r} is not a shape", hint="such as 3 or 3x10")
-    return tuple(int(count) for count in text.split("x"))
 
 
 def _link_rates(text: str) -> tuple[float, ...]:

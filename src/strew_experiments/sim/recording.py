@@ -16,6 +16,7 @@ from strew.telemetry.recording import Recording
 from strew.telemetry.timeline import LinkStates
 from strew.telemetry.transfer_stats import SAMPLE_EVERY_S, TransferStats
 from strew_experiments.sim.fleet import ARTIFACT, Machine, SimFleet
+from strew_experiments.sim.scenarios import span_s
 from strew_experiments.sim.tracker import EPOCH_S
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from strew_experiments.sim.peers import SimPeer
 
 SAMPLES_MIN: Final = 200
-"""Samples in F/B at least, for transfers that take only a fraction of a second."""
+"""Samples in `span_s` at least, for transfers that take only a fraction of a second."""
 
 REPORT_EVERY_SAMPLES: Final = 4
 """A machine that is done reports its uplink after this many samples."""
@@ -38,9 +39,7 @@ class FleetRecorder:
         config = fleet.config
         self._fleet = fleet
         self._recorder = Recorder(fleet.publication)
-        self._sample_every_s = min(
-            SAMPLE_EVERY_S, config.size_bytes / config.rate_bytes_per_s / SAMPLES_MIN
-        )
+        self._sample_every_s = min(SAMPLE_EVERY_S, span_s(config) / SAMPLES_MIN)
         self._samples = 0
         origin = Machine(up_ratio=config.origin_ratio, down_ratio=config.origin_ratio)
         self._machines = dict(

@@ -64,6 +64,17 @@ def test_the_result_object(tmp_path: Path) -> None:
     )
 
 
+def test_a_network_of_sites_is_reported_and_its_command_repeats_it(tmp_path: Path) -> None:
+    flags = "--sites 3x2 --site-rate unlimited,400Mbit --site-rtt 20ms --site-loss 0.00001"
+    lines = sim(tmp_path, *flags.split(), "--rack-rate", "2Gbit", "--nat", "--no-zones").out
+    assert "most entered" in lines
+    words = lines.splitlines()[1].split()[1:]
+    result = call(*words, "--json", env=environment(tmp_path), cwd=tmp_path).final
+    assert lines.split()[-1] == result["trace_digest"]
+    assert [site["rate_bytes_per_s"] for site in result["sites"]] == [None, 50e6, 50e6]
+    assert [zone["zone"] for zone in result["zones"][:2]] == ["region0", "region0/rack0"]
+
+
 def test_seed_and_every_option_come_first_and_the_digest_last(tmp_path: Path) -> None:
     done = sim(tmp_path, "--seed", "7")
     lines = done.out.splitlines()
@@ -176,6 +187,10 @@ def test_a_closed_output_gives_no_traceback(monkeypatch: pytest.MonkeyPatch) -> 
             "strategy chain does not support scenario die10",
         ),
         (["--scenario", "racks4", "--nodes", "3"], "3 nodes: scenario racks4 needs 4"),
+        (["--sites", "3x"], "--sites: '3x'"),
+        (["--sites", "3x10", "--nodes", "20"], "20 nodes are too few for 30 zones"),
+        (["--sites", "3", "--site-rate", "1Gbit,"], "--site-rate: "),
+        (["--nat"], "the network has no sites"),
         (["--plot", "nowhere/x.svg"], "--plot 'nowhere/x.svg': cannot write a file there"),
         (
             ["--plot", "x", "--strategy", "all", "--scenario", "all"],
