@@ -1,14 +1,18 @@
 """Lists what others rely on in the strew that runs this: commands, settings, JSON, HTTP, metrics,
-messages.
+messages, values of the chart, and the Python API.
 
     .venv/bin/python -m tests.released.listing > tests/released/0.2.0.txt
 
-With PYTHONPATH=FOLDER the strew in FOLDER is listed instead of the one installed. What can be seen
+With PYTHONPATH=FOLDER the strew in FOLDER is listed instead of the one installed, with the
+chart in FOLDER/../deploy. What can be seen
 from outside is asked of a small fleet; the rest is read from the modules that define it, so another
 layout of the source needs other code in `_declared` here, and no other list.
 """
 
+import asyncio
 import inspect
+import json
+import os
 import re
 import sys
 import tempfile
@@ -19,11 +23,14 @@ from collections.abc import Collection, Iterator
 from itertools import accumulate, chain
 from pathlib import Path
 from typing import Any, get_args
+from unittest import mock
 
+import fsspec
 from cyclopts import App
 from prometheus_client.parser import text_string_to_metric_families
 
-from strew import errors
+import strew
+from strew import aio, errors
 from strew.cli import main
 from strew.cli.call import root_app
 from strew.discovery.gossip.protocol import ExchangeMessage, Message, Rumour
@@ -39,6 +46,9 @@ Listing = dict[str, set[str]]
 
 _CASES = {"folder", "reason", "result", "source", "state", "type"}
 """Labels of metrics whose values are a few known words, which alerts ask for."""
+
+_PROTOCOLS = {"__aenter__", "__aexit__", "__fspath__"}
+"""Special methods that users of the Python API rely on."""
 
 _OPEN = {"causes", "classes", "idle"}
 """Fields of --json that hold only those cases that there were."""
@@ -68,7 +78,7 @@ def read(text: str) -> Listing:
 def everything(folder: Path) -> Listing:
     """All of it, with a fleet that lives in `folder` meanwhile."""
     found: Listing = defaultdict(set)
-    for name, part in chain(_commands(), _declared(), _seen(folder, found)):
+    for name, part in chain(_commands(), _declared(), _chart(), _python(), _seen(folder, found)):
         found[name].update(part.split())
     return dict(found)
 
@@ -126,6 +136,72 @@ def _declared() -> Iterator[tuple[str, str]]:
         for place, field in enumerate(kind.__struct_encode_fields__):
             yield f"message {number}", f"{place}:{field}"
         yield f"message {number}", ""
+
+
+def _chart() -> Iterator[tuple[str, str]]:
+    def walk(schema: dict[str, Any], path: str) -> Iterator[tuple[str, str]]:
+        yield from (("chart values", f"{path}={choice}") for choice in schema.get("enum", ()))
+        for name, inner in schema.get("properties", {}).items():
+            below = f"{path}.{name}".lstrip(".")
+            yield "chart values", below
+            yield from walk(inner, below)
+
+    file = Path(strew.__file__).parents[2] / "deploy/helm/strew/values.schema.json"
+    yield from walk(json.loads(file.read_text()), "")
+
+
+def _python() -> Iterator[tuple[str, str]]:
+    """The names that docs/python.md calls public, except FleetKey: see `_declared`."""
+    for module in (strew, aio):
+        for name in module.__all__:
+            yield f"python {module.__name__}", name
+            yield from _described(f"python {module.__name__}.{name}", getattr(module, name))
+
+
+def _described(name: str, value: Any) -> Iterator[tuple[str, str]]:
+    """The parameters and the result of a function; the fields, bases and methods of a class."""
+    if inspect.isclass(value):
+        yield name, " ".join(field for field in inspect.get_annotations(value) if field[0] != "_")
+        yield from ((name, f"is={base.__name__}") for base in value.__mro__[1:] if _is_public(base))
+        if issubclass(value, errors.StrewError):
+            yield name, f"code={value.code} exit_code={value.exit_code}"
+            yield name, " ".join(_attributes(value("message")) - _attributes(Exception()))
+        for member in vars(value):
+            if member in _PROTOCOLS or not member.startswith("_"):
+                yield name, member
+                yield from _described(f"{name}.{member}", getattr(value, member))
+    elif inspect.isroutine(value):
+        signature = inspect.signature(value)
+        yield name, "async" if inspect.iscoroutinefunction(value) else ""
+        if inspect.isclass(result := signature.return_annotation) and _is_public(result):
+            yield name, f"returns={result.__name__}"
+        parameters = (one for one in signature.parameters.values() if one.name != "self")
+        for place, parameter in enumerate(parameters):
+            yield name, _parameter(place, parameter)
+
+
+def _parameter(place: int, parameter: inspect.Parameter) -> str:
+    """Each way to pass it, and its default."""
+    name = parameter.name
+    ways = {
+        parameter.POSITIONAL_ONLY: f"{place}:{name}",
+        parameter.POSITIONAL_OR_KEYWORD: f"{place}:{name} {name}",
+        parameter.KEYWORD_ONLY: name,
+        parameter.VAR_POSITIONAL: "*",
+        parameter.VAR_KEYWORD: "**",
+    }[parameter.kind]
+    return ways if parameter.default is parameter.empty else f"{ways} {name}={parameter.default!r}"
+
+
+def _is_public(kind: type) -> bool:
+    """Whether programs can name it, and have a reason to."""
+    if kind.__module__.startswith("strew"):
+        return kind.__name__ in strew.__all__
+    return kind.__name__ in ("BufferedReader", "Exception", "Path")
+
+
+def _attributes(value: object) -> set[str]:
+    return {name for name in dir(value) if not name.startswith("_")}
 
 
 def _is_taken(setting: Setting, text: str) -> bool:
@@ -192,6 +268,13 @@ def _seen(folder: Path, commands: Collection[str]) -> Iterator[tuple[str, str]]:
         result_of("get app:9")
         for line in RELEASES.splitlines():
             result_of(line)
+        (folder / "root").mkdir()
+        port = running["node"].event("listening")["port"]
+        result_of(f"mirror install containerd --root root --listen 127.0.0.1:{port}")
+        result_of("mirror remove containerd --root root")
+        with mock.patch.dict(os.environ, env, clear=True):
+            opened = list(_opened(at))
+        yield from opened
         for name in ("serve", "node"):
             port = running[name].event("listening")["port"]
             yield from _metrics(name, f"http://127.0.0.1:{port}/metrics", key.viewer_token())
@@ -207,6 +290,22 @@ def _seen(folder: Path, commands: Collection[str]) -> Iterator[tuple[str, str]]:
         kind = event["type"]
         by = "strew ..." if kind in ("progress", "error", "warning") else name  # alike for all
         yield from ((f"{by} --json", path) for path in _fields(event, kind))
+
+
+def _opened(at: str) -> Iterator[tuple[str, str]]:
+    """What open files have, and what fsspec says at each form of address."""
+
+    async def of_async_file() -> set[str]:
+        async with aio.open("app:2", "a") as file:
+            return _attributes(file)
+
+    yield "python strew.aio.AsyncFile", " ".join(asyncio.run(of_async_file()))
+    with strew.open("app:2", "a") as file:
+        yield "python strew.File", " ".join(name for name in vars(file) if name[0] != "_")
+        forms = {"NAME:TAG": "app:2", "HOST:PORT/NAME:TAG": f"{at}/app:2", "ID": file.artifact}
+    for form, version in forms.items():
+        fs, path = fsspec.url_to_fs(f"strew://{version}/a", at=at)
+        yield f"fsspec strew://{form}/PATH", " ".join(fs.info(path))
 
 
 COMMANDS = """\
@@ -228,6 +327,7 @@ key ca authority
 key issue node --ca authority --host localhost
 token new --role publish --scope app:*
 token ls
+token read
 config
 config path
 config explain

@@ -84,3 +84,8 @@ def test_what_is_missing_is_named() -> None:
     assert missing(released, today) == ["strew ls: --quiet", "strew rm (all of it)"]
     report = {"show": {"causes", "causes[].text", "nodes[].id", f"notes{EMPTY}"}}
     assert missing(report, {"show": {"causes", f"causes{EMPTY}"}}) == ["show: nodes[].id"]
+
+
+def test_additions_are_allowed(today: Listing) -> None:
+    more = {name: parts | {"99:new"} for name, parts in today.items()} | {"setting new": set[str]()}
+    assert not missing(today, more)
