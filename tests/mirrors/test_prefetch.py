@@ -24,7 +24,7 @@ from tests.mirrors.pulls import request
 from tests.mirrors.registry import NODE, Front, Registry, docker_config, image, index, layer
 from tests.mirrors.runtimes import Skopeo
 from tests.test_strict import Strict
-from tests.upgrade.released import LAST, released
+from tests.upgrade.released import SECOND, released
 
 
 class Site:
@@ -402,10 +402,10 @@ def test_a_prefetch_outlasts_a_killed_process(empty: Site, victim: str) -> None:
 @pytest.mark.long
 def test_released_processes_install_nothing(empty: Site, tmp_path: Path) -> None:
     empty.registry.push("app:1", image(layer(120, 1000)))
-    last = released(tmp_path / "last", LAST)
+    second = released(tmp_path / "second", SECOND)
     empty.serve()
-    tracker = empty.fleet.tracker("old-tracker", "--join", empty.at, wrapped=last)
-    old = empty.fleet.member("old", by=[empty.at, tracker.at], follow="*", wrapped=last)
+    tracker = empty.fleet.tracker("old-tracker", "--join", empty.at, wrapped=second)
+    old = empty.fleet.member("old", by=[empty.at, tracker.at], follow="*", wrapped=second)
     empty.mirror("new", "--join", tracker.at)
     empty.fleet.all_know()
     result = empty.push("app:1", "app:1", "--wait")

@@ -2,13 +2,19 @@
 
 import pytest
 
-from tests.upgrade.released import FIRST, LAST, released
+from tests.upgrade.released import FIRST, LAST, SECOND, released
 
 
 @pytest.fixture(scope="session")
 def old(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     """Words that have a command run the first release."""
     return released(tmp_path_factory.mktemp("released"), FIRST)
+
+
+@pytest.fixture(scope="session")
+def second(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
+    """Words that have a command run the second release, whose mirrors work in another way."""
+    return released(tmp_path_factory.mktemp("released"), SECOND)
 
 
 @pytest.fixture(scope="session")

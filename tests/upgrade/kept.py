@@ -120,14 +120,22 @@ def fill(fleet: KeptFleet, wrapped: Sequence[str]) -> None:
 
 
 def opened(folder: Path, version: str) -> None:
-    """Unpack the folders of a version there, as if they had always been there: nodes know their
-    files by absolute path."""
+    """Unpack the folders of a version there."""
     unpack(f"data-{version}.tar.xz", folder)
+    relocate(folder, b"/fleet", {})
+
+
+def relocate(folder: Path, made_in: bytes, renamed: dict[bytes, bytes]) -> None:
+    """Make it seem that a fleet has always been in this folder: nodes know their files by absolute
+    path. `made_in` is the end of the path that it had; `renamed` are parts below that."""
     for index in folder.glob("*.data/index.sqlite"):
         with closing(sqlite3.connect(index)) as database, database:
             for table, column in (("artifacts", "root"), ("mounts", "folder")):
                 for (path,) in database.execute(f"SELECT {column} FROM {table}").fetchall():
-                    new_path = os.fsencode(folder) + path.partition(b"/fleet")[2]
+                    below = path.partition(made_in)[2]
+                    for old, new in renamed.items():
+                        below = below.replace(old, new)
+                    new_path = os.fsencode(folder) + below
                     change = f"UPDATE OR REPLACE {table} SET {column} = ? WHERE {column} = ?"
                     database.execute(change, (new_path, path))
 

@@ -10,7 +10,8 @@ from pathlib import Path
 HERE = Path(__file__).parent
 
 FIRST = "0.1.0"
-LAST = "49a1eb0"
+SECOND = "49a1eb0"
+LAST = "255167a6"
 
 
 def unpack(archive: str, folder: Path) -> None:

@@ -5,6 +5,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file
 
@@ -53,7 +55,11 @@ def goes_on(members: Members, tracker: Process, node: Process, files: dict[str, 
     (members.folder / "copy").unlink()
 
 
-def test_each_version_opens_the_folders_of_the_other(tmp_path: Path, old: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("release", ["old", "last"])
+def test_each_version_opens_the_folders_of_the_other(
+    tmp_path: Path, request: pytest.FixtureRequest, release: str
+) -> None:
+    old: tuple[str, ...] = request.getfixturevalue(release)
     source = tmp_path / "source"
     make_file(source / "site/index.html", 50_000)
     make_file(source / "site/pictures/one", 300_000)

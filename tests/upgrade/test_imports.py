@@ -1,4 +1,4 @@
-"""What the last release read from an address is not read again, and its commands still work."""
+"""What the second release read from an address is not read again, and its commands still work."""
 
 import random
 from pathlib import Path
@@ -10,7 +10,7 @@ from tests.mirrors.test_hub import COMMIT, FILES, publish
 from tests.mirrors.test_publishing import content_of
 
 
-def test_imports_across_an_upgrade(tmp_path: Path, last: tuple[str, ...]) -> None:
+def test_imports_across_an_upgrade(tmp_path: Path, second: tuple[str, ...]) -> None:
     files = {"/app.tar": random.Random(1).randbytes(2_000_000)}
     with Members(tmp_path) as fleet, Source(files) as hub:
         publish(hub, COMMIT, FILES)
@@ -18,7 +18,7 @@ def test_imports_across_an_upgrade(tmp_path: Path, last: tuple[str, ...]) -> Non
             if "Link" in headers:
                 headers["Link"] = headers["Link"].replace("https://hub.invalid", hub.url(""))
         flags = ("--hf-upstream", hub.url(""), "--door-upstream", "127.0.0.1")
-        serve = fleet.tracker("serve", *flags, wrapped=last)
+        serve = fleet.tracker("serve", *flags, wrapped=second)
 
         def push_both(tag: str) -> list[tuple[str, int]]:
             pushes = ((hub.url("/app.tar"), f"app:{tag}"), ("hf://org/model", f"model:{tag}"))
@@ -37,7 +37,7 @@ def test_imports_across_an_upgrade(tmp_path: Path, last: tuple[str, ...]) -> Non
 
         publish(hub, "2" * 40, FILES | {"more": b"more"}, "org/other")
         for words in (("get", "hf://org/other", "-o", "old"), ("push", "hf://org/other")):
-            done = run(*words, "--at", serve.at, env=fleet.env, cwd=tmp_path, wrapped=last)
+            done = run(*words, "--at", serve.at, env=fleet.env, cwd=tmp_path, wrapped=second)
             assert done.code == 0, done.err
         assert content_of(tmp_path / "new") == FILES
         assert content_of(tmp_path / "old") == FILES | {"more": b"more"}

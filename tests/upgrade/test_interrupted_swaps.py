@@ -11,14 +11,20 @@ SCRIPT = Path(__file__).with_name("swaps.py")
 
 @pytest.mark.parametrize("disk", ["same", "other"])
 @pytest.mark.parametrize(
-    ("killed", "completing"), [("today", "today"), ("last", "today"), ("today", "last")]
+    ("killed", "completing"),
+    [
+        *(("today", "today"), ("second", "today"), ("today", "second")),
+        pytest.param("last", "today", marks=pytest.mark.long),
+        pytest.param("today", "last", marks=pytest.mark.long),
+    ],
 )
 def test_an_update_that_was_killed_is_completed(
-    tmp_path: Path, last: tuple[str, ...], disk: str, killed: str, completing: str
+    tmp_path: Path, request: pytest.FixtureRequest, disk: str, killed: str, completing: str
 ) -> None:
     for verb, version in (("kill", killed), ("complete", completing)):
         command = [sys.executable, "-P", str(SCRIPT), verb, str(tmp_path), disk]
-        subprocess.run([*(last if version == "last" else ()), *command], check=True, timeout=100)
+        wrapped = () if version == "today" else request.getfixturevalue(version)
+        subprocess.run([*wrapped, *command], check=True, timeout=100)
     machines = list(tmp_path.glob("machine *"))
     assert len(machines) > 8
     assert not list(tmp_path.glob("machine */store/held/*/app/own"))

@@ -11,7 +11,7 @@ from tests.cli.processes import until
 from tests.members import make_file
 from tests.mirrors.sources import Source
 from tests.upgrade.kept import OUTSIDE, URL_PORT, KeptFleet, opened
-from tests.upgrade.released import LAST
+from tests.upgrade.released import SECOND
 
 IN_PLACE = {"flat": ["app:3", "tree:3"], "releases": ["rel:2", "rel:3", "rel:4"]}
 
@@ -52,9 +52,9 @@ def goes_on(fleet: KeptFleet, before: dict[str, object], *, has_cache: bool = Tr
     "goes_back", [False, pytest.param(True, marks=pytest.mark.long)], ids=["today", "and back"]
 )
 def test_names_files_edits_releases_and_outside_contents_are_as_before(
-    goes_back: bool, tmp_path: Path, last: tuple[str, ...]
+    goes_back: bool, tmp_path: Path, second: tuple[str, ...]
 ) -> None:
-    opened(tmp_path, LAST)
+    opened(tmp_path, SECOND)
     before = state(tmp_path / "flat", tmp_path / "releases")
     assert before[str(tmp_path / "releases/rel/current")] == "releases/2"
     with KeptFleet(tmp_path) as fleet:
@@ -63,7 +63,7 @@ def test_names_files_edits_releases_and_outside_contents_are_as_before(
         until(lambda: not (fleet.door.data / "doors").exists(), "the folder to be migrated")
         if goes_back:
             fleet.stop()
-            fleet.begin(last)
+            fleet.begin(second)
             goes_on(fleet, before, has_cache=False)
         file = make_file(tmp_path / "source/app.bin", 100_000)
         fleet.publish(file, "app:4", fleet.serve)

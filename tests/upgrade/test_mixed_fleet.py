@@ -9,7 +9,7 @@ from strew.client.notice import LARGE_BYTES
 from tests.cli.processes import run, until
 from tests.members import Members, Process, make_file
 
-Mixed = tuple[Members, Process, Process, Process]
+Mixed = tuple[Members, Process, Process, Process, Process]
 
 TODAY: tuple[str, ...] = ()
 WITHIN_S = 90.0
@@ -18,26 +18,38 @@ WITHIN_S = 90.0
 @pytest.fixture(
     params=[
         "last tracker",
+        pytest.param("second tracker", marks=pytest.mark.long),
         pytest.param("first tracker", marks=pytest.mark.long),
         pytest.param("tracker of today", marks=pytest.mark.long),
         pytest.param("no tracker", marks=pytest.mark.long),
     ]
 )
 def fleet(
-    request: pytest.FixtureRequest, tmp_path: Path, old: tuple[str, ...], last: tuple[str, ...]
+    request: pytest.FixtureRequest,
+    tmp_path: Path,
+    old: tuple[str, ...],
+    second: tuple[str, ...],
+    last: tuple[str, ...],
 ) -> Iterator[Mixed]:
-    """A fleet, and its nodes: of the first release, the last, and today. All follow app:*."""
+    """A fleet, and its nodes: of the first release, the second, the last, and today. All follow
+    app:*."""
     with Members(tmp_path) as members:
-        trackers = {"first tracker": old, "last tracker": last, "tracker of today": TODAY}
+        trackers = {
+            "first tracker": old,
+            "second tracker": second,
+            "last tracker": last,
+            "tracker of today": TODAY,
+        }
         by: list[str] = []
         if request.param in trackers:
             by = [members.tracker("tracker", wrapped=trackers[request.param]).at]
         before = members.member("before", by=by, follow="app:*", wrapped=old)
         by = by or [before.at]
-        between = members.member("between", by=by, follow="app:*", wrapped=last)
+        between = members.member("between", by=by, follow="app:*", wrapped=second)
+        recent = members.member("recent", by=by, follow="app:*", wrapped=last)
         after = members.member("after", by=by, follow="app:*")
         members.all_know()
-        yield members, before, between, after
+        yield members, before, between, recent, after
 
 
 def push(
@@ -53,10 +65,14 @@ def push(
 
 
 def test_all_versions_publish_and_follow(
-    fleet: Mixed, old: tuple[str, ...], last: tuple[str, ...], tmp_path: Path
+    fleet: Mixed,
+    old: tuple[str, ...],
+    second: tuple[str, ...],
+    last: tuple[str, ...],
+    tmp_path: Path,
 ) -> None:
     members, *nodes = fleet
-    before, between, after = nodes
+    before, between, recent, after = nodes
 
     def arrives(seed: int, reference: str, version: Sequence[str], receiver: Process) -> None:
         size_bytes = 300_000 if version else LARGE_BYTES  # with a notice
@@ -64,27 +80,30 @@ def test_all_versions_publish_and_follow(
         push(members, version, file, reference, receiver)
         until(lambda: all(node.shows(file) for node in nodes), f"{reference} everywhere", WITHIN_S)
 
-    arrives(1, "app:1", last, receiver=before)
+    arrives(1, "app:1", second, receiver=before)
     arrives(2, "app:2", TODAY, receiver=between)
     arrives(3, "app:2", old, receiver=after)
+    arrives(4, "app:2", last, receiver=after)
+    arrives(5, "app:2", TODAY, receiver=recent)
     for node in (before, after):
         assert node.running.stop() == 0
         node.start()
     members.all_know()
-    arrives(4, "app:3", TODAY, receiver=after)
+    arrives(6, "app:3", TODAY, receiver=after)
 
 
 @pytest.mark.long
 def test_a_name_that_is_taken_back_stays_so(
     fleet: Mixed, old: tuple[str, ...], tmp_path: Path
 ) -> None:
-    members, before, between, after = fleet
+    members, before, *later = fleet
+    after = later[-1]
     file = make_file(tmp_path / "pushed/app.bin", 300_000)
     push(members, old, file, "app:1", before)
-    until(lambda: all(node.shows(file) for node in (before, between, after)), "app:1", WITHIN_S)
+    until(lambda: all(node.shows(file) for node in (before, *later)), "app:1", WITHIN_S)
     taken_back = members.call("rm", "app:1", "--at", after.at)
     assert taken_back.code == 0, taken_back.err
-    for node in (between, after):
+    for node in later:
         until(
             lambda member=node: not (member.names("app:1") or member.shows(file)),
             "it to be gone",
