@@ -49,18 +49,40 @@ def test_each_image_has_a_valid_name_of_its_own() -> None:
     ],
 )
 def test_only_the_pattern_of_a_mirror_follows_an_image(group: Group, is_meant: bool) -> None:
-    name, pattern = str(group.name_for(APP)), Group("eu", "canary").pattern_for(421)
+    name, (pattern,) = str(group.name_for(APP)), Group("eu", "canary").patterns_for(421)
     assert follows(["*", pattern], name) == is_meant
     assert not follows(["*", "strew.image*", name], name)
     assert not follows([pattern], pattern.replace("*", "1"))
 
 
-def test_gossip_keeps_the_pattern_of_a_mirror() -> None:
-    pattern = ODD_GROUP.pattern_for(0)
-    sent = encoded_follows([*(f"app{number}:*" for number in range(9)), pattern])
-    assert parse_pattern(pattern) == pattern
+@pytest.mark.parametrize(
+    ("group", "is_meant"),
+    [
+        *((Group(zone), True) for zone in ("", "eu", "EU/Fra", "eu/fra/rack7")),
+        *((Group(zone), False) for zone in ("e", "fra", "eu/ams", "eu/fr", "eu/fra/rack7/a")),
+        (Group("eu", "canary"), True),
+        (Group("eu", "late"), False),
+    ],
+)
+def test_a_zone_includes_the_zones_below_it(group: Group, is_meant: bool) -> None:
+    patterns = Group("eu/fra/rack7", "canary").patterns_for(421)
+    assert follows(patterns, str(group.name_for(APP))) == is_meant
+    assert not any(follows(patterns, pattern.replace("*", "1")) for pattern in patterns)
+
+
+def test_earlier_releases_find_the_pattern_that_they_know() -> None:
+    group = Group("eu/fra/rack7")
+    assert group.patterns_for(421)[-1] == f"{group}.node-0421:*"
+
+
+@pytest.mark.parametrize("group", [ODD_GROUP, Group("/".join(30 * "a"), ODD_GROUP.wave)])
+def test_gossip_keeps_the_patterns_of_a_mirror(group: Group) -> None:
+    patterns = group.patterns_for(0)
+    sent = encoded_follows([*(f"app{number}:*" for number in range(9)), *patterns])
+    assert tuple(map(parse_pattern, patterns)) == patterns
+    assert follows(sent, str(Group(group.zone.partition("/")[0]).name_for(APP)))
     assert sum(map(len, sent)) <= FOLLOWS_CHARS_MAX
-    assert follows(sent, str(ODD_GROUP.name_for(APP)))
+    assert follows(sent, str(group.name_for(APP)))
     assert follows(sent, "app1:1")
 
 

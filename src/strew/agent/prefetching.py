@@ -113,19 +113,19 @@ class _Job:
     """Whether its parts were looked for in the cache."""
 
 
-def pattern_of(settings: Settings, peer: PeerId) -> str:
+def patterns_of(settings: Settings, peer: PeerId) -> tuple[str, ...]:
     """What a member announces in order to get the names of images; empty if it is no mirror."""
     group = Group(settings.zone, Deployment(labels=settings.label).wave)
-    return group.pattern_for(number_of(peer)) if "oci" in settings.mirror else ""
+    return group.patterns_for(number_of(peer)) if "oci" in settings.mirror else ()
 
 
 class Prefetches:
-    """One for each process. Without a `pattern` it only deletes the files of replaced names."""
+    """One for each process. Without `patterns` it only deletes the files of replaced names."""
 
     def __init__(
         self,
         settings: Settings,
-        pattern: str,
+        patterns: tuple[str, ...],
         driver: Driver,
         store: ChunkStore,
         swarms: Swarms,
@@ -133,8 +133,8 @@ class Prefetches:
         names: KnownNames,
         trusting: Trusting,
     ) -> None:
-        self._pattern = pattern
-        path = settings.data_folder / PREFETCHED_FILE if pattern else None
+        self._patterns = patterns
+        path = settings.data_folder / PREFETCHED_FILE if patterns else None
         self._file = SavedFile(path, dict[ArtifactText, _Fetched])
         self._driver = driver
         self._store = store
@@ -177,7 +177,7 @@ class Prefetches:
             return
         known = self._refused.get(record.reference)
         is_newer = known is None or rank(known) < rank(record)
-        if is_newer and not is_trusted and is_meant(self._pattern, record.reference):
+        if is_newer and not is_trusted and is_meant(self._patterns, record.reference):
             self._refused[record.reference] = record
         self._due.set()
 
@@ -241,7 +241,7 @@ class Prefetches:
         meant = (
             record
             for record in self._records.values()
-            if is_meant(self._pattern, record.reference)
+            if is_meant(self._patterns, record.reference)
             and not is_too_old(record.published_s, now_s)
         )
         before, self._jobs = self._jobs, {}

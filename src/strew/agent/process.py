@@ -42,7 +42,7 @@ from strew.agent.name_events import NameEvents
 from strew.agent.node_requests import NodeRequests
 from strew.agent.notices import Notices
 from strew.agent.places import FlatPlaces, Places, VersionPlaces
-from strew.agent.prefetching import Prefetches, pattern_of
+from strew.agent.prefetching import Prefetches, patterns_of
 from strew.agent.publishing import GossipPublisher
 from strew.agent.repairs import Repairs
 from strew.agent.retention import Retention
@@ -183,7 +183,7 @@ class Process:
         self.saved_names: SavedNames | None = None
         if seeds is not None and is_member:
             self.saved_names = SavedNames(self.driver, trusting, settings.data_folder)
-        self._mirror_pattern = pattern_of(settings, self.identity.node) if self.saved_names else ""
+        self._as_mirror = patterns_of(settings, self.identity.node) if self.saved_names else ()
         self._connect_downloads(transfers, trackers, into, on_transfer, announces=announces)
         self._connect_fleet()
         self.progress: Progress | None = None
@@ -285,7 +285,7 @@ class Process:
         if into is not None and self.settings.follow:
             self.follower = self._follower_into(into, versions)
         self.prefetches: Prefetches = Prefetches(
-            *(self.settings, self._mirror_pattern, self.driver, self.store, self.swarms),
+            *(self.settings, self._as_mirror, self.driver, self.store, self.swarms),
             *(self.fetches, self.names, self.trusting),
         )
         self._name_events = NameEvents(
@@ -296,9 +296,10 @@ class Process:
     def _follows(self) -> tuple[str, ...]:
         """The patterns that this node announces."""
         own = self.settings.follow
-        if not self._mirror_pattern:
+        if not self._as_mirror:
             return own
-        return (*(own if len(own) < FOLLOWS_MAX else FOLLOWS_ALL), self._mirror_pattern)
+        has_room = len(own) + len(self._as_mirror) <= FOLLOWS_MAX
+        return (*(own if has_room else FOLLOWS_ALL), *self._as_mirror)
 
     def _follower_into(self, into: Path, versions: Versions | None) -> Follower:
         """What keeps the folder of followed names up to date."""

@@ -169,6 +169,11 @@ def _host_name(node: NodeReport) -> str:
     return name_of(node) or node.host
 
 
+def _follows(node: NodeReport) -> str:
+    shown = ("images" if is_mirror_pattern(text) else text for text in node.follows)
+    return ",".join(dict.fromkeys(shown)) or "-"
+
+
 def _fleet(nodes: list[NodeReport]) -> list[str]:
     if not nodes:
         return ["no nodes have joined"]
@@ -178,7 +183,7 @@ def _fleet(nodes: list[NodeReport]) -> list[str]:
             name_of(node) or "-",
             address_of(node),
             node.zone or "-",
-            ",".join("images" if is_mirror_pattern(text) else text for text in node.follows) or "-",
+            _follows(node),
             "-" if node.away_s else str(node.complete),
             "-" if node.away_s else str(node.fetching),
             f"away {format_duration(node.away_s)}"

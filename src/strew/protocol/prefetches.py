@@ -1,12 +1,13 @@
 """Which machines fetch a container image before it is pulled, as published names define it.
 
     strew.image/ghcr.io/org/app:1                all nodes with `--mirror oci`
-    strew.image.zone-eu/ghcr.io/org/app:1        those in the zone `eu`
+    strew.image.zone-eu/ghcr.io/org/app:1        those in the zone `eu`, or in `eu/fra`
     strew.image.wave-canary/ghcr.io/org/app:1    those with the label `wave=canary`
     strew.image.wave-0999/ghcr.io/org/app:1      those whose number is 999 or below
 
 No wildcard follows these names. A mirror announces a pattern that describes its machine instead,
-such as `strew.image.zone-eu.wave-canary.node-0421:*`.
+such as `strew.image.zone-eu.wave-canary.node-0421:*`. If its zone has levels, a second pattern has
+a short hash of each wider zone: `strew.image.in-5d1c0a-e27b94:*`. Earlier releases ignore that one.
 
 The artifact of such a name is a small file with the image's digest (`Prefetch`), a new one for each
 push. Its record has the size of the image and no file name, so nodes install nothing, also those of
@@ -16,6 +17,7 @@ release 49a1eb0. A node has the file at once, so it reports on the layers under 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Annotated, NamedTuple
 
@@ -28,6 +30,7 @@ from strew.content.reference import NAME_MAX_CHARS, TAG_MAX_CHARS, Name
 from strew.errors import DeniedError
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.releases import applies_to, is_pointer
+from strew.protocol.zones import levels_of
 
 PREFIX = "strew.image"
 
@@ -48,9 +51,13 @@ DELETED = "the cache has deleted layers of it since (raise --mirror-keep, and pu
 _LABEL_CHARS_MAX = 20
 """Of a zone or a wave in a name. A member's patterns have 128 characters in all."""
 
+_WIDER_MAX = 5
+"""Wider zones that a mirror announces, the widest ones. More do not fit into these characters."""
+
 _GROUP = r"strew\.image(?:\.zone-(?P<zone>[\w-]+))?(?:\.wave-(?P<wave>[\w-]+))?"
 _NAME = re.compile(rf"{_GROUP}/", re.ASCII)
 _PATTERN = re.compile(rf"{_GROUP}\.node-(?P<number>[0-9]{{4}}):\*", re.ASCII)
+_WIDER = re.compile(r"strew\.image\.in((?:-[0-9a-f]{6})+):\*")
 _FILE = re.compile(r"strew\.image\.[0-9a-f]{32}\.([0-9]{1,18})")
 _WORD = r"[A-Za-z0-9](?:[\w-]|\.(?!\.))*"
 _PATH = re.compile(rf"{_WORD}(?:/{_WORD})*", re.ASCII)
@@ -81,9 +88,12 @@ class Group(NamedTuple):
         tag = _fitted(image.reference.replace(":", "-"), TAG_MAX_CHARS)
         return Name(f"{self}/{path}", _hashed(tag, TAG_MAX_CHARS) if is_pointer(tag) else tag)
 
-    def pattern_for(self, number: int) -> str:
+    def patterns_for(self, number: int) -> tuple[str, ...]:
         """What a mirror in this zone and wave announces."""
-        return f"{self}.node-{number:04}:*"
+        own, levels = f"{self}.node-{number:04}:*", levels_of(self.zone)
+        wider = ["/".join(levels[:count]) for count in range(1, len(levels))][:_WIDER_MAX]
+        marks = "".join(_mark(_label(zone)) for zone in wider)
+        return (f"{PREFIX}.in{marks}:*", own) if marks else (own,)
 
 
 def is_image_address(text: str) -> bool:
@@ -116,17 +126,20 @@ def is_image_name(reference: str) -> bool:
 
 def is_mirror_pattern(pattern: str) -> bool:
     """Whether a pattern describes a machine that fetches images."""
-    return _PATTERN.fullmatch(pattern) is not None
+    return (_PATTERN.fullmatch(pattern) or _WIDER.fullmatch(pattern)) is not None
 
 
-def is_meant(pattern: str, reference: str) -> bool:
-    """Whether the name of an image is meant for the machine that announces this pattern."""
-    machine, name = _PATTERN.fullmatch(pattern), _NAME.match(reference)
-    return (
-        machine is not None
-        and name is not None
-        and name["zone"] in (None, machine["zone"])
+def is_meant(patterns: Iterable[str], reference: str) -> bool:
+    """Whether the name of an image is meant for the machine that announces these patterns."""
+    name, patterns = _NAME.match(reference), tuple(patterns)
+    if name is None:
+        return False
+    wider = "".join(found[1] for found in map(_WIDER.fullmatch, patterns) if found)
+    return any(
+        (name["zone"] in (None, machine["zone"]) or _mark(name["zone"]) in wider)
         and applies_to(name["wave"], machine["wave"] or "", int(machine["number"]))
+        for machine in map(_PATTERN.fullmatch, patterns)
+        if machine is not None
     )
 
 
@@ -166,6 +179,11 @@ def _label(text: str) -> str:
     word = text.lower()
     is_plain = re.fullmatch(rf"[\w-]{{1,{_LABEL_CHARS_MAX}}}", word, re.ASCII)
     return word if is_plain else _hashed(word, _LABEL_CHARS_MAX)
+
+
+def _mark(label: str) -> str:
+    """A wider zone in a pattern."""
+    return f"-{blake3(label.encode()).hexdigest(3)}"
 
 
 def _fitted(text: str, chars_max: int) -> str:

@@ -29,7 +29,7 @@ def name_of(reference: str) -> str:
 def follows(patterns: Iterable[str], reference: str) -> bool:
     """Whether a node with these patterns downloads what a name names; case-sensitive."""
     if is_image_name(reference):
-        return any(is_meant(pattern, reference) for pattern in patterns)
+        return is_meant(patterns, reference)
     return any(
         not is_mirror_pattern(pattern) and matches(pattern, reference) for pattern in patterns
     )

@@ -376,11 +376,11 @@ def is_unicast(host: str) -> bool:
 
 
 def encoded_follows(patterns: Iterable[str]) -> tuple[str, ...]:
-    """The patterns that a node says it follows: all names, if there are too many patterns. That
-    of a mirror stays, as no wildcard stands for it."""
+    """The patterns that a node says it follows: all names, if there are too many patterns. Those
+    of a mirror stay, as no wildcard stands for them."""
     follows = tuple(patterns)
     if len(follows) > FOLLOWS_MAX or sum(map(len, follows)) > FOLLOWS_CHARS_MAX:
-        return (*FOLLOWS_ALL, *[pattern for pattern in follows if is_mirror_pattern(pattern)][-1:])
+        return (*FOLLOWS_ALL, *[pattern for pattern in follows if is_mirror_pattern(pattern)][-2:])
     return follows
 
 

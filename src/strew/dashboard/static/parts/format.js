@@ -72,10 +72,10 @@ export function decoded(text) {
 
 export const plural = (n, one, many = `${one}s`) => `${count(n)} ${n === 1 ? one : many}`;
 
-// A mirror of images announces a pattern that describes its machine.
-const MIRROR = /^strew\.image\b.*\.node-\d{4}:\*$/;
+// A mirror of images announces patterns that describe its machine.
+const MIRROR = /^strew\.image\b.*\.(node-\d{4}|in(-[0-9a-f]{6})+):\*$/;
 
-export const follows = (patterns) => patterns.map((pattern) => (MIRROR.test(pattern) ? "images" : pattern)).join(", ");
+export const follows = (patterns) => [...new Set(patterns.map((pattern) => (MIRROR.test(pattern) ? "images" : pattern)))].join(", ");
 
 export const isImage = (references) => references.some((reference) => /^strew\.image(\.(zone|wave)-[\w-]+)*\//.test(reference));
 
