@@ -221,6 +221,7 @@ class Agent:
 
     def link_lost(self, link: PeerLink, reason: str, fault: PeerFault) -> None:
         self.sampler.links.on_close(link)
+        self.sampler.entered.update()
         if self._arrivals.give_up(link):
             self.sampler.events.note(f"{link.host} lost in the middle of a chunk: {reason}")
         self._driver.tell(LinkLost(link.peer, reason, fault))

@@ -180,6 +180,9 @@ class Arrivals:
             raise ProtocolError(
                 f"chunk of {header.total} bytes, expected {manifest.wire_length(index)}"
             )
+        if link.is_far:
+            count = self._sampler.entered.on_chunk
+            link.data_loop.run_on_main(count, link, manifest.id, link.received_bytes)
         event = ChunkArriving(link.peer, header.swarm, index, header.role)
         self._drop(link)
         arrival = Arrival(manifest.id, header.swarm, index)

@@ -1,11 +1,13 @@
-"""Bytes moved by each link in the last seconds, and by all links since the process began."""
+"""Bytes moved by each link in the last seconds, and by all links since the process began; and
+those that came from other sites."""
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
+from strew.content.digest import ArtifactId
 from strew.protocol.messages import PeerId
 from strew.telemetry.protocol import LINKS_MAX, LINKS_OVER_S, LinkTelemetry
 from strew.transfer.peer import PeerLink
@@ -55,3 +57,36 @@ class LinkBytes:
                 found.append(LinkTelemetry(peer, max(0, sent), max(0, received)))
         found.sort(key=lambda link: (-link.sent_bytes - link.received_bytes, link.peer))
         return tuple(found[:LINKS_MAX])
+
+
+class EnteredBytes:
+    """Counts what far links receive, also of chunks that are discarded or break off. The bytes of a
+    link belong to the artifact whose chunk began last on it. `add` is told of them."""
+
+    def __init__(self, add: Callable[[ArtifactId, int], None]) -> None:
+        self._add = add
+        self._counted: dict[PeerLink, tuple[ArtifactId, int]] = {}
+        """The artifact of each far link, and up to where its bytes are counted."""
+        self.total_bytes = 0
+
+    def on_chunk(self, link: PeerLink, artifact: ArtifactId, received_bytes: int) -> None:
+        """A chunk began on a far link, when that had received so many bytes."""
+        self._counted[link] = (artifact, self._count(link, received_bytes))
+
+    def update(self) -> None:
+        """Count what has come since the last call."""
+        for link, (artifact, _) in list(self._counted.items()):
+            if link.is_far:
+                self._counted[link] = (artifact, self._count(link, link.received_bytes))
+            if link.closed or not link.is_far:
+                del self._counted[link]
+
+    def _count(self, link: PeerLink, until_bytes: int) -> int:
+        """Returns up to where the link is counted: a payload thread reports its chunks late."""
+        if link not in self._counted:
+            return until_bytes
+        artifact, counted_bytes = self._counted[link]
+        if until_bytes > counted_bytes:
+            self.total_bytes += until_bytes - counted_bytes
+            self._add(artifact, until_bytes - counted_bytes)
+        return max(until_bytes, counted_bytes)

@@ -234,6 +234,11 @@ class Readings(Collector):
         about = "Total time that transfers waited for the rate limit"
         waited_s = self._buckets.up.waited_s + self._buckets.down.waited_s
         yield CounterMetricFamily("strew_rate_limit_wait_seconds", about, waited_s)
+        self._sampler.entered.update()
+        about = "Bytes of chunks received from other sites, duplicates included"
+        yield CounterMetricFamily(
+            "strew_site_bytes_received", about, self._sampler.entered.total_bytes
+        )
 
     def _of_fleet(self) -> Iterator[Metric]:
         node = self._driver.node

@@ -11,6 +11,7 @@ from strew.agent.gossip_fleet import NodeGossip
 from strew.agent.gossiping import Gossiping
 from strew.agent.retention import Retention
 from strew.agent.securing import Security
+from strew.agent.site_reporter import SiteReporter
 from strew.agent.this_machine import ThisMachine
 from strew.agent.trusting import Trusting
 from strew.api.members import members_report
@@ -48,9 +49,11 @@ class NodeRequests:
         gossiping: Gossiping | None,
         security: Security | None,
         nodes: Callable[[], Iterable[NodeReport]],
+        site: SiteReporter,
     ) -> None:
         """`nodes`: all that are known, see Fleet."""
         self._nodes = nodes
+        self._site = site
         self._settings = settings
         self._machine = ThisMachine(settings)
         self._driver = driver
@@ -70,6 +73,7 @@ class NodeRequests:
             if not part.listed:  # else a push of these files would take the cache for its origin
                 del facts["swarms"][part.artifact]
         facts["follows"] = self._settings.follow
+        facts["site_links"] = self._site.site_links()
         return facts | {"dht_open": self._settings.dht_open, "machine": self._machine.facts()}
 
     def members(self) -> MembersReport:

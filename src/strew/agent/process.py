@@ -48,6 +48,7 @@ from strew.agent.repairs import Repairs
 from strew.agent.retention import Retention
 from strew.agent.saved_names import SavedNames
 from strew.agent.securing import Security
+from strew.agent.site_reporter import SiteReporter
 from strew.agent.stoppable import uninterrupted
 from strew.agent.storing import StoreThread
 from strew.agent.streaming import Streams
@@ -237,12 +238,14 @@ class Process:
             ),
             is_needed=lambda stored: self.follower is not None and self.follower.keeps(stored),
         )
+        self._site = SiteReporter(self.driver, self.port.links, self.sampler)
         self.trackers = Trackers(
             structs.replace(settings, follow=self._follows),
             self.driver,
             self.clients,
             self.port,
             self.swarms,
+            self._site,
             trackers,
             announces=announces,
             keeps_state=self.saved_names is not None,
@@ -428,6 +431,7 @@ class Process:
             self.gossiping,
             self.security,
             fleet.nodes,
+            self._site,
         )
         notices = Notices(self.fetches, self.names, self.trusting, tracker)
         transfers = TransferRequests(

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from strew.agent.driver import Driver
 from strew.agent.event_log import EventLog
-from strew.agent.link_bytes import LinkBytes
+from strew.agent.link_bytes import EnteredBytes, LinkBytes
 from strew.agent.transfer import Transfer
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
@@ -89,6 +89,7 @@ class Sampler:
         self.all_stats: dict[ArtifactId, TransferStats] = {}
         self.events = EventLog(driver.now)
         self.links = LinkBytes(port.links)
+        self.entered = EnteredBytes(self._add_entered)
         self.under_way = False
         """Whether anything is downloaded here, or lacked by a peer, as of the last sample."""
         self.on_change: Callable[[], None] = lambda: None
@@ -160,6 +161,7 @@ class Sampler:
         if node is None:
             return False
         self._throughput.add(now, *self.links.totals(now))
+        self.entered.update()
         limited = self._buckets.up.waited_s > self._waited_s
         self._waited_s = self._buckets.up.waited_s
         sends = under_way = False
@@ -308,6 +310,7 @@ class Sampler:
             return
         failed = transfer.stage == "failed"
         self._count_writes(stats)
+        self.entered.update()
         now = self._driver.now()
         part = self._part(transfer.artifact)
         stats.end(now, self._link_states(part, transfer, now, limited=False), failed=failed)
@@ -323,6 +326,16 @@ class Sampler:
         stats = self.all_stats.get(artifact)
         if stats is not None:
             stats.received(index, source, length_bytes)
+
+    def _add_entered(self, artifact: ArtifactId, length_bytes: int) -> None:
+        stats = self.all_stats.get(artifact)
+        if stats is not None:
+            stats.entered_bytes += length_bytes
+
+    def entered_bytes(self, artifact: ArtifactId) -> int:
+        """What came from other sites, duplicates included."""
+        stats = self.all_stats.get(artifact)
+        return stats.entered_bytes if stats is not None else 0
 
     def bytes_by_source(self, artifact: ArtifactId) -> dict[str, int]:
         """Payload received so far, by source."""

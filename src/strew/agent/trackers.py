@@ -13,6 +13,7 @@ import msgspec
 from strew.agent.driver import Driver
 from strew.agent.hooks import REPORT_WITHIN_S
 from strew.agent.saved_names import NAMES_FILE
+from strew.agent.site_reporter import SiteReporter
 from strew.agent.swarms import Swarms
 from strew.agent.this_machine import ThisMachine
 from strew.agent.transfer import Transfer
@@ -110,6 +111,7 @@ class Trackers:
         clients: Clients,
         port: Port,
         swarms: Swarms,
+        site: SiteReporter,
         addresses: tuple[tuple[str, int], ...],
         *,
         announces: bool,
@@ -124,6 +126,7 @@ class Trackers:
         self._connections = clients
         self._port = port
         self._swarms = swarms
+        self._site = site
         self._keeps_state = keeps_state
         self._is_tracker = is_tracker
         self._on_published = on_published
@@ -174,6 +177,8 @@ class Trackers:
     def start(self) -> None:
         """Listen to every tracker."""
         self._choose_streams()
+        if self.names:
+            self._driver.keep("site reports", self._site.keep)
 
     def _choose_streams(self) -> None:
         """Of trackers that tell of the same names, listen only to the one that answers. If it dies,
@@ -202,7 +207,7 @@ class Trackers:
         if action.announce.leaving and earlier is not None:
             await asyncio.wait({earlier}, timeout=IN_FLIGHT_WITHIN_S)
         announce = msgspec.structs.replace(
-            action.announce,
+            self._site.added_to(action.announce),
             machine=self._machine.facts(),
             stream=self._stream_ids.get(action.tracker, ""),
         )
@@ -225,6 +230,7 @@ class Trackers:
             self.answering = action.tracker
             self._choose_streams()
             self._on_date(handout.date_s)
+            self._site.interval_s = handout.interval_s
             self._driver.tell(AnnounceAnswered(action.tracker, handout))
 
     async def _on_denied(self, tracker: str, error: DeniedError) -> None:

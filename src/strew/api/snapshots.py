@@ -12,6 +12,7 @@ from strew.api.client import Clients
 from strew.api.values import NodeReport, NodeSnapshot
 from strew.content.reference import Address
 from strew.errors import StrewError
+from strew.telemetry.site_map import SiteLinks
 
 AT_ONCE: Final = 32
 """Nodes asked at the same time."""
@@ -29,17 +30,20 @@ async def snapshot_of(address: Address, clients: Clients) -> NodeSnapshot | None
         return None
 
 
-async def with_snapshots(nodes: Iterable[NodeReport], clients: Clients) -> list[NodeReport]:
-    """The reports, with the active versions and the machine of each node that answers."""
+async def with_snapshots(
+    nodes: Iterable[NodeReport], clients: Clients
+) -> list[tuple[NodeReport, SiteLinks | None]]:
+    """The reports, with the active versions, the machine and the links of each node that
+    answers."""
     turn = asyncio.Semaphore(AT_ONCE)
 
-    async def ask(node: NodeReport) -> NodeReport:
+    async def ask(node: NodeReport) -> tuple[NodeReport, SiteLinks | None]:
         async with turn:
             snapshot = await snapshot_of(Address(node.host, node.port), clients)
         if snapshot is None:
-            return node
-        return msgspec.structs.replace(
-            node, deployment=snapshot.deployment, machine=snapshot.machine
-        )
+            return node, None
+        deployment, machine = snapshot.deployment, snapshot.machine
+        node = msgspec.structs.replace(node, deployment=deployment, machine=machine)
+        return node, snapshot.site_links
 
     return await asyncio.gather(*map(ask, nodes))

@@ -29,6 +29,7 @@ from strew.protocol.publication import (
 from strew.protocol.releases import Deployment
 from strew.security.access.tokens import TokenRole
 from strew.telemetry.protocol import SwarmTelemetry
+from strew.telemetry.site_map import SiteLinks
 from strew.telemetry.traffic import Traffic
 from strew.telemetry.view import Cause, MachineBan, MachineEvent, MachineNeighbour, MachineSwarm
 
@@ -237,6 +238,10 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     """Why a download there has failed or is paused."""
     away_s: float = 0.0
     """For how long it has been away; 0 for a living node."""
+    site: str = ""
+    """The name of its site; empty if that is unknown, or the fleet is one site."""
+    round_trips_s: dict[str, float] = {}
+    """From it to some of the other sites."""
 
 
 class SwarmNode(Traffic, frozen=True, kw_only=True):
@@ -264,6 +269,8 @@ class SwarmNode(Traffic, frozen=True, kw_only=True):
     """The host name, as far as is known."""
     have: bytes | None = None
     """Which chunks, a Bitfield in its wire form (base64 in JSON); None if unknown."""
+    site: str = ""
+    """As in NodeReport."""
 
 
 class SwarmSummary(msgspec.Struct, frozen=True, kw_only=True):
@@ -376,6 +383,7 @@ class NodeSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     dht_open: bool = False
     deployment: Deployment | None = None
     machine: MachineFacts | None = None
+    site_links: SiteLinks | None = None
     swarms: dict[str, dict[str, Any]] = {}
     inactive: dict[str, dict[str, Any]] = {}
 

@@ -149,7 +149,7 @@ SORTINGS: tuple[Sorting, ...] = (
     ("progress", lambda row: (row.state == "seeding", row.have_chunks)),
     ("in", lambda row: -row.received_bytes_per_s),
     ("out", lambda row: -row.sent_bytes_per_s),
-    ("zone", lambda row: (row.zone_index, row.have_chunks)),
+    ("zone", lambda row: (row.site, row.zone_index, row.have_chunks)),
     ("address", lambda row: (row.host, row.port)),
     ("silence", lambda row: -row.silent_s),
 )
@@ -351,7 +351,7 @@ class ChunkMap(Widget):
         if columns <= 0 or lines <= 0:
             return
         rows = [row for row in board.machines if not row.is_origin and row.state != "gone"]
-        rows.sort(key=lambda row: (row.zone_index, -row.have_chunks))
+        rows.sort(key=lambda row: (row.site, row.zone_index, -row.have_chunks))
         self._legend = f"{len(rows)} machines, {board.columns} columns of chunks"
         if not board.columns:
             self._legend = "this tracker has no chunk map"

@@ -30,7 +30,8 @@ def lines(report: Report) -> list[str]:
     lines.append(f"last    {_seconds(report.seconds_last)}   {where}; the median machine {median}")
     rate = format_rate_both(round(report.link_bytes_per_s or 0.0))
     known = LINK_SOURCES.get(report.link_from, "")
-    lines.append(f"line    {_seconds(report.line_seconds)}   through its link of {rate}{known}")
+    link = f"the link of the site {report.link_site}," if report.link_site else "its link of"
+    lines.append(f"line    {_seconds(report.line_seconds)}   through {link} {rate}{known}")
     if report.bound_seconds and report.ratio_to_bound:
         ratio = f"the last machine took {report.ratio_to_bound:.3f} of it"
         lines.append(f"bound   {_seconds(report.bound_seconds)}   {ratio}")

@@ -2,7 +2,7 @@
 
 import asyncio
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Any
 
 from strew.api.client import NodeClient
@@ -24,14 +24,16 @@ from strew.cli.tables import table
 from strew.cli.transfer_text import (
     done_of,
     reason_of,
+    site_table,
     transfer_table,
     urgent_first,
     word_of,
 )
 from strew.client.addresses import address_of, name_of
 from strew.client.connection import connected
+from strew.client.sites import Site, sites_of
 from strew.client.status import FleetStatus, find, fleet_status, reference_in, transfer_status
-from strew.client.text import counted, one_line, short_id
+from strew.client.text import counted, first_few, one_line, short_id
 from strew.content.reference import Reference
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name, is_mirror_pattern
@@ -50,6 +52,12 @@ WATCH_EVERY_S = 1.0
 
 VERSIONS_NAMED_MAX = 5
 """Machines named for each older version."""
+
+NAMED_MAX = 3
+"""Zones and round trips that are named for each site."""
+
+_PLACE = 3
+"""The column that says where a machine is: its site, or in a fleet of one site its zone."""
 
 
 @app.default
@@ -106,12 +114,17 @@ async def _load(
         return _overview(fleet), fleet.facts()
     state = await transfer_status(client, wanted, trackerless=trackerless)
     lines = _swarm(state.found.shown, state.report, state.nodes, state.machines, state.away)
+    if state.sites:
+        lines += ["", *site_table(state.sites)]
     return [*lines, *map(_conflict, state.conflicts)], state.facts()
 
 
 def _overview(fleet: FleetStatus) -> list[str]:
     away = sorted(fleet.away, key=lambda node: node.away_s)
-    lines = _fleet([*away, *fleet.nodes]) + _versions(fleet.nodes)
+    nodes = sorted(fleet.nodes, key=lambda node: node.site)
+    lines = _fleet([*away, *nodes]) + _versions(fleet.nodes)
+    if sites := sites_of(nodes):
+        lines += ["", *_sites(sites)]
     if fleet.releases:
         lines += ["", *_active(fleet.releases)]
     if fleet.transfers:
@@ -122,6 +135,34 @@ def _overview(fleet: FleetStatus) -> list[str]:
         ]
         lines += ["", *transfer_table(urgent_first(fleet.transfers)), *outside]
     return lines
+
+
+def _sites(sites: list[Site]) -> list[str]:
+    rows = []
+    for site in sites:
+        zones = [zone.removeprefix(f"{site.name}/") for zone in site.zones if zone != site.name]
+        trips = [f"{1000 * trip.seconds:.3g} ms to {trip.site}" for trip in site.round_trips]
+        listed = (first_few(texts, NAMED_MAX) or "-" for texts in (zones, trips))
+        rows.append((site.name, str(site.machines), *listed))
+    return table(
+        [("SITE", "MACHINES", "ZONES", "ROUND TRIP"), *rows],
+        right=("MACHINES",),
+        cuts=("ZONES", "ROUND TRIP", "SITE"),
+        drops=("ZONES",),
+    )
+
+
+def _with_sites(
+    titles: Sequence[str], rows: Iterable[Sequence[str]], sites: Sequence[str]
+) -> list[Sequence[str]]:
+    """The rows of a table below their titles, with a column for the sites if there are any."""
+    if not any(sites):
+        return [titles, *rows]
+    place = titles.index("ZONE")
+    return [
+        (*row[:place], site or "-", *row[place:])
+        for row, site in zip((titles, *rows), ("SITE", *sites), strict=True)
+    ]
 
 
 def _active(releases: list[ReleaseReport]) -> list[str]:
@@ -194,9 +235,9 @@ def _fleet(nodes: list[NodeReport]) -> list[str]:
     ]
     titles = ("NODE", "NAME", "ADDRESS", "ZONE", "FOLLOWS", "HAS", "FETCHING", "UP")
     return table(
-        [titles, *rows],
+        _with_sites(titles, rows, [node.site for node in nodes]),
         right=("HAS", "FETCHING", "UP"),
-        cuts=("NAME", "FOLLOWS", "ZONE"),
+        cuts=("NAME", "FOLLOWS", "ZONE", _PLACE),
         drops=("NODE", "ZONE"),
     )
 
@@ -222,11 +263,12 @@ def _swarm(
     rows += [_away_row(node) for node in away]
     if not rows:
         return [head]
+    sites = [node.site for node in nodes] + [""] * len(away)
     titles = ("NODE", "NAME", "ADDRESS", "ZONE", "STATE", "HAS", "IN", "OUT", "DONE")
     lines = table(
-        [titles, *(row[:-1] for row in rows)],
+        _with_sites(titles, (row[:-1] for row in rows), sites),
         right=("HAS", "IN", "OUT", "DONE"),
-        cuts=("NAME", "ZONE"),
+        cuts=("NAME", "ZONE", _PLACE),
         drops=("NODE", "OUT", "IN", "ZONE"),
         notes=[row[-1] for row in rows],
     )

@@ -7,10 +7,10 @@
     bound 41.9 s at 119 MiB/s (measured), heading for 43.0 s: 1.03 × the bound
     rarest chunk: 1 copy, as of 73 chunks from 927 on
 
-Below it are the zones and the slow machines, each with the cause and the remedy. A log gets one
-line."""
+Below it are the sites or zones, and the slow machines, each with the cause and the remedy. A log
+gets one line."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 from strew.cli.tables import table
@@ -19,15 +19,20 @@ from strew.client.addresses import label_of
 from strew.client.expected_nodes import SILENT
 from strew.client.text import counted, first_few, one_line, short_id
 from strew.protocol.prefetches import is_image_name
+from strew.protocol.zones import common_zone
 from strew.settings import quantity
 from strew.telemetry.board_copy import BoardCopy
+from strew.telemetry.places import Place
 from strew.telemetry.stragglers import INSTALLING, VERIFYING
 from strew.telemetry.view import MachineRow, Progress, TransferSummary
 
 STRAGGLERS_MAX = 8
 """Slow machines shown, in two or three lines each; `strew status REF` lists all."""
 
-ZONES_MAX = 6
+PLACES_MAX = 6
+
+NAME_COLUMNS = (14, 24)
+"""Least and most for the name of a site or zone."""
 
 SPARK_COLUMNS = 12
 
@@ -191,12 +196,12 @@ def block(board: BoardCopy, shown: str, columns: int, lines_max: int) -> list[Li
     """The whole view, fitted to a terminal of this size."""
     lines = figures(board, shown, columns)
     lag = stragglers(board)[:STRAGGLERS_MAX]
-    zones = _zones(board, columns)
+    places = _places(board, columns)
     left = lines_max - len(lines)
     needed = 2 + 2 * len(lag) if lag else 0
-    if zones and left - len(zones) - 1 >= needed:
-        lines += [(), *zones]
-        left -= len(zones) + 1
+    if places and left - len(places) - 1 >= needed:
+        lines += [(), *places]
+        left -= len(places) + 1
     lines_each = 3 if left >= 2 + 3 * len(lag) else 2
     room = min(len(lag), max(0, (left - 2) // lines_each))
     if room:
@@ -290,42 +295,67 @@ def _bound(board: BoardCopy) -> Line:
     link = ""
     if progress.link_bytes_per_s is not None:
         link = f" at {rate(progress.link_bytes_per_s)}{LINK_SOURCES.get(progress.link_from, '')}"
+    if progress.link_site:
+        link += f" into {one_line(progress.link_site)}"
     text = f"bound {duration(bound_s)}{link}"
     verb = "it took" if progress.over else "heading for"
     text += f", {verb} {duration(times * bound_s)}: {ratio(times)} the bound"
     return ((text, "dim"),)
 
 
-def _zones(board: BoardCopy, columns: int) -> list[Line]:
-    """A bar for each zone, in a fixed order; the slowest ones if there are many."""
-    if len(board.zones) < 2:
+def _places(board: BoardCopy, columns: int) -> list[Line]:
+    """A bar for each site, or in one site for each zone, in a fixed order; the slowest ones if
+    there are many."""
+    sites = board.by_site()
+    if not sites and len(board.zones) < 2:
         return []
-    zones: dict[int, list[MachineRow]] = {}
-    for row in board.machines:
-        if not row.is_origin and row.state != "gone":
-            zones.setdefault(row.zone_index, []).append(row)
-    ratios = {
-        number: sum(row.have_chunks for row in rows) / (len(rows) * max(1, board.chunk_count))
-        for number, rows in zones.items()
-    }
-    slowest = sorted(zones, key=lambda number: (ratios[number], number))[:ZONES_MAX]
+    kind = "site" if sites else "zone"
+    places = [place for place in sites or board.by_zone() if place.total]
+    slowest = sorted(places, key=lambda place: (place.part, -(place.done_s_last or 0.0)))
+    shown = sorted(slowest[:PLACES_MAX], key=lambda place: place.name)
+    wider = "" if sites else common_zone([place.name for place in places])
+    names = [one_line(place.name.removeprefix(f"{wider}/")) or f"no {kind}" for place in shown]
+    least, most = NAME_COLUMNS
+    name_columns = min(most, max([least, *map(columns_of, names)]))
+    bar_columns = max(10, columns - name_columns - (54 if sites else 38))
     lines: list[Line] = []
-    for number in sorted(slowest):
-        rows, ratio = zones[number], ratios[number]
-        done = sum(row.state == "seeding" for row in rows)
-        bytes_per_s = sum(row.received_bytes_per_s for row in rows)
-        name = board.zones[number] if 0 <= number < len(board.zones) else ""
+    for name, place in zip(names, shown, strict=True):
+        end = rate(place.received_bytes_per_s)
+        if sites:
+            end = end if place.done_s_last is None else duration(place.done_s_last)
+            copies = "" if ratio(place.copies) == "-" else f"  {ratio(place.copies)} entered"
+            end = padded(end, 11) + copies
         lines.append(
             (
-                (padded(one_line(name) or "no zone", 14), ""),
-                (padded(f"{done} of {len(rows)}", 13, right=True) + "  ", ""),
-                *bar(ratio, max(10, columns - 52)),
-                (f"  {100 * ratio:5.1f} %  {rate(bytes_per_s)}", ""),
+                (padded(name, name_columns), ""),
+                (padded(f"{place.done} of {place.total}", 13, right=True) + "  ", ""),
+                *bar(place.part, bar_columns),
+                (f"  {100 * place.part:5.1f} %  {end}", ""),
             )
         )
-    if len(zones) > ZONES_MAX:
-        lines.append(((f"… and {len(zones) - ZONES_MAX} more zones", "dim"),))
+    if len(places) > PLACES_MAX:
+        lines.append(((f"… and {len(places) - PLACES_MAX} more {kind}s", "dim"),))
     return lines
+
+
+def site_table(sites: Sequence[Place]) -> list[str]:
+    """The sites of a transfer, below their titles."""
+    rows = [
+        (
+            (site.name or "unknown") + (" (origin)" if site.has_origin else ""),
+            f"{site.done} of {site.total}" if site.total else "-",
+            f"{100 * site.part:.1f} %",
+            ratio(site.copies),
+            "-" if site.done_s_last is None else duration(site.done_s_last),
+        )
+        for site in sites
+    ]
+    return table(
+        [("SITE", "DONE", "HAS", "ENTERED", "LAST"), *rows],
+        right=("DONE", "HAS", "ENTERED", "LAST"),
+        cuts=("SITE",),
+        notes=["its machines wait for its link" if site.waits_for_link else "" for site in sites],
+    )
 
 
 def _lagging(board: BoardCopy, room: int, lines_each: int, columns: int) -> list[Line]:
@@ -354,8 +384,8 @@ def _lagging(board: BoardCopy, room: int, lines_each: int, columns: int) -> list
 
 
 def where_of(board: BoardCopy, row: MachineRow) -> str:
-    """Name, address and zone of a machine."""
-    return f"{label_of(row)}  {one_line(board.zone_of(row))}".rstrip()
+    """Name, address and zone of a machine; its site if it has no zone."""
+    return f"{label_of(row)}  {one_line(board.zone_of(row) or row.site)}".rstrip()
 
 
 def word_of(row: MachineRow) -> str:

@@ -179,4 +179,6 @@ def _row(node: SwarmNode, zone_index: int) -> MachineRow:
         duplicate_bytes=node.duplicate_bytes,
         neighbours=0,
         cells="",
+        site=node.site,
+        entered_bytes=node.entered_bytes,
     )

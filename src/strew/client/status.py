@@ -1,6 +1,6 @@
 """Collects the state of a transfer, or of a whole fleet."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -9,11 +9,12 @@ import msgspec
 from strew.api.client import NodeClient
 from strew.api.releases import ReleaseReport
 from strew.api.values import NodeReport, SwarmNode, SwarmReport
-from strew.client.addresses import with_addresses
+from strew.client.addresses import name_of, with_addresses
 from strew.client.away import away_facts, away_from
 from strew.client.board_stream import fetch_board
 from strew.client.connection import Found, connected, resolve
 from strew.client.images import names_of
+from strew.client.sites import ask_for_sites, sites_of
 from strew.content.image import parse_image
 from strew.content.reference import Link, Name, Reference, parse_reference
 from strew.errors import NotFoundError, ProtocolError, UsageError
@@ -21,6 +22,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_address, is_image_name
 from strew.protocol.publication import Publication
 from strew.settings.settings import Settings
+from strew.telemetry.places import Place
 from strew.telemetry.view import MachineRow, TransferSummary
 
 _ORDER = {"seeding": 0, "fetching": 1, "waiting": 2, "paused": 3, "failed": 4}
@@ -36,6 +38,7 @@ class TransferStatus:
     machines: Mapping[PeerId, MachineRow]
     away: list[NodeReport]
     conflicts: list[Publication]
+    sites: list[Place]
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""
@@ -45,6 +48,7 @@ class TransferStatus:
             "conflicts": [msgspec.to_builtins(conflict) for conflict in self.conflicts],
             "nodes": [_facts(node) | _cause(self.machines.get(node.id)) for node in self.nodes],
             "away_nodes": away_facts(self.away),
+            "sites": msgspec.to_builtins(self.sites),
         }
 
 
@@ -64,6 +68,7 @@ class FleetStatus:
             "nodes": [msgspec.to_builtins(node) for node in self.nodes],
             "away_nodes": away_facts(self.away),
             "transfers": [msgspec.structs.asdict(transfer) for transfer in self.transfers],
+            "sites": msgspec.to_builtins(sites_of(self.nodes)),
         }
 
 
@@ -86,7 +91,10 @@ async def transfer_status(
 ) -> TransferStatus:
     """The present state; with `trackerless`, as known from gossip. StrewError."""
     found = await find(client, wanted, trackerless=trackerless)
-    report = await (client.gossip_swarm if trackerless else client.swarm)(found.artifact)
+    swarm = client.gossip_swarm if trackerless else client.swarm
+    report = await swarm(found.artifact)
+    if _lack_sites(report.nodes) and await ask_for_sites(client, len(report.nodes)):
+        report = await swarm(found.artifact)
     watched = await fetch_board(client, found.artifact, trackerless=trackerless)
     rows = {row.id: row for row in watched.machines}
     listed = {node.id for node in report.nodes}
@@ -96,16 +104,24 @@ async def transfer_status(
     away = await away_from(client, named, listed) if named and not trackerless else []
     nodes = sorted(with_addresses(report.nodes, client.address, away), key=_lag)
     lost = [c for c in await _conflicts(client) if c.reference == found.reference]
-    return TransferStatus(found, report, nodes, rows, away, lost)
+    return TransferStatus(found, report, nodes, rows, away, lost, watched.by_site())
 
 
 async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
     """The same for a whole fleet."""
     nodes = await (client.gossip_nodes() if trackerless else client.nodes())
+    if _lack_sites(nodes):
+        nodes = await ask_for_sites(client, len(nodes)) or nodes
     away = [] if trackerless else await client.away()
     transfers = [] if trackerless else await _transfers(client)
     releases = [] if trackerless else await _releases(client)
     return FleetStatus(with_addresses(nodes, client.address, away), away, transfers, releases)
+
+
+def _lack_sites(nodes: Iterable[NodeReport | SwarmNode]) -> bool:
+    """Whether some nodes are known by gossip alone, which has neither host names nor links. The
+    answer about their sites may be missing or old."""
+    return any(not name_of(node) or not node.heard_s for node in nodes)
 
 
 def _facts(node: SwarmNode) -> dict[str, Any]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 
 def levels_of(zone: str) -> list[str]:
     """The names in a zone; none for a machine without a zone."""
@@ -21,3 +23,10 @@ def shared_levels(one: str, other: str) -> int:
             break
         count += 1
     return count
+
+
+def common_zone(zones: Collection[str]) -> str:
+    """The narrowest zone that all of these are in: `eu` for `eu/fra` and `eu/ams/rack1`."""
+    first = next(iter(zones), "")
+    count = min((shared_levels(first, zone) for zone in zones), default=0)
+    return "/".join(levels_of(first)[:count])

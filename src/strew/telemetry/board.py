@@ -28,15 +28,24 @@ from strew.telemetry.progress import (
     counted_of,
     is_over,
     least_of,
-    medians_of,
+    medians_by_site,
     progress_of,
     superseded_in,
 )
 from strew.telemetry.protocol import LinkTelemetry, SwarmTelemetry
 from strew.telemetry.rows import CountedState, MachineAnnounce, Row, rounded
 from strew.telemetry.series import ZONES_MAX, Series
+from strew.telemetry.site_map import ONE_SITE, SiteMap
 from strew.telemetry.steps import ROWS, Steps
-from strew.telemetry.stragglers import FAILED, FINE, Diagnosis, Observation, Probe, diagnose
+from strew.telemetry.stragglers import (
+    FAILED,
+    FINE,
+    Diagnosis,
+    FleetMedians,
+    Observation,
+    Probe,
+    diagnose,
+)
 from strew.telemetry.view import (
     FLOWS_MAX,
     BoardView,
@@ -117,6 +126,7 @@ class Board:
         self._members: list[Row] = []
         """The rows of the last `set_members`, which was called at `_members_s`."""
         self._members_s = facts.named_unix_s if len(facts.references) == 1 else 0.0
+        self._sites = ONE_SITE
         self._waiting = 0
         self._copies = Availability()
         self._full = (1 << facts.chunk_count) - 1
@@ -143,6 +153,19 @@ class Board:
         if by_s >= 0.0:
             self.zones, self.series = earlier.zones, earlier.series
             self.series.shift(by_s)
+
+    def set_sites(self, sites: SiteMap) -> Steps[None]:
+        """Set the fleet's sites. A machine that has left stays in the site that it was in."""
+        if sites is self._sites:
+            return
+        self._sites = sites
+        for row in self.rows:
+            if row.number % ROWS == 0:
+                yield
+            site = self._sites.site_of(row.id)
+            if site != row.site and (site or row.is_live):
+                row.site = site
+                self.changes.note(row.number)
 
     def add_announce(self, announce: MachineAnnounce, now: float) -> None:
         """Process an announce. Ignored if there are too many machines."""
@@ -197,6 +220,7 @@ class Board:
             zone = announce.zone
             chunks, zone_index = self.facts.chunk_count, self._zone_index(zone)
             row = Row(number, announce.id, chunks, zone, zone_index, announce.state)
+            row.site = self._sites.site_of(row.id)
             row.add_announce(announce, 0.0)
             row.reported_s = row.received_s = reported_s
             self.rows.append(row)
@@ -316,14 +340,13 @@ class Board:
         yield
         over, counting = is_over(counted), {row.number for row, _ in counted}
         yield
-        medians = medians_of(self.rows)
-        yield
+        medians = yield from medians_by_site(self.rows)
         lost = self._lost_for_good(now)
         for row in self.rows:
             if row.number % ROWS == 0:
                 yield
             machine = self._observation(row, now, wait_s, bans, lost, is_over=over)
-            verdict = _lasting(row, diagnose(machine, medians), now)
+            verdict = _lasting(row, diagnose(machine, medians.get(row.site, FleetMedians())), now)
             if not row.is_live and row.number not in counting:
                 verdict = FINE  # it was not expected to download this, or has a newer version
             if verdict != row.verdict:
@@ -474,7 +497,8 @@ class Board:
             chunks = self._copies.rarest(self._full)
             first = (chunks & -chunks).bit_length() - 1
             rarest = RarestChunk(self._copies[first], chunks.bit_count(), first)
-        return (yield from progress_of(self.facts, self.rows, rarest, now, self.away))
+        rates = self._sites.rates
+        return (yield from progress_of(self.facts, self.rows, rates, rarest, now, self.away))
 
     def now_s(self, now: float) -> float:
         """Time since the publication."""
@@ -502,7 +526,7 @@ class Board:
     def summary(self, now: float) -> Steps[TransferSummary]:
         """The transfer for a list."""
         facts = self.facts
-        progress = yield from progress_of(facts, self.rows, None, now, self.away)
+        progress = yield from progress_of(facts, self.rows, self._sites.rates, None, now, self.away)
         times_s = self.done_times(now)
         yield
         is_late = now - facts.named_unix_s > WAITED_FOR_S
@@ -544,7 +568,7 @@ class Board:
     def as_previous(self) -> Previous:
         """The transfer for comparison with a later one."""
         facts, counted = self.facts, self.counted(self.reported_s)
-        least = least_of(facts, self.rows, counted)
+        least = least_of(facts, self.rows, counted, self._sites.rates)
         return Previous(
             reference=facts.references[0] if facts.references else "",
             artifact=facts.artifact,

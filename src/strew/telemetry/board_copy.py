@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 
 from strew.errors import ProtocolError
+from strew.telemetry.places import Place, places_of
 from strew.telemetry.series import Rates, Series
 from strew.telemetry.view import BoardChange, BoardView, Flow, MachineRow, Previous, Progress
 
@@ -77,6 +78,16 @@ class BoardCopy:
     def zone_of(self, row: MachineRow) -> str:
         """The name of a machine's zone; may be empty."""
         return self.zones[row.zone_index] if 0 <= row.zone_index < len(self.zones) else ""
+
+    def by_zone(self) -> list[Place]:
+        """The figures of each zone."""
+        return places_of(self.machines, self.zone_of, self.size_bytes, self.chunk_count)
+
+    def by_site(self) -> list[Place]:
+        """The figures of each site; none if the fleet is one. Machines whose site is unknown are in
+        a place without a name."""
+        found = places_of(self.machines, lambda row: row.site, self.size_bytes, self.chunk_count)
+        return found if any(place.name for place in found) else []
 
     def _row(self, number: int) -> MachineRow:
         if not 0 <= number < len(self.machines):

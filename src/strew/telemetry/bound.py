@@ -1,7 +1,8 @@
 """The lower bound for the duration of a transfer, and when a duration is compared with it. Used by
 boards, reports and recordings."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from statistics import median_high
 from typing import Final, Literal, NamedTuple
 
 BOUND_MIN_S: Final = 2.0
@@ -28,12 +29,76 @@ class Fetch(NamedTuple):
     rate_down: float
     fastest: float
     began_s: float = 0.0
+    site: str = ""
 
     @property
     def is_compared(self) -> bool:
         """Whether its time says how well the transfer went: it had something to download, and was
         there from the beginning."""
         return self.wanted_bytes > 0 and self.began_s <= LATE_S
+
+
+class Inflow(NamedTuple):
+    """A machine's part in what entered its site. `wanted_bytes` is as in Fetch; `fastest`: its best
+    second over far links; `until_s`: when it was done, or now."""
+
+    site: str
+    is_origin: bool
+    is_done: bool
+    wanted_bytes: float
+    entered_bytes: float
+    fastest: float
+    began_s: float
+    until_s: float
+
+
+class SiteLink(NamedTuple):
+    """The link of a site to all others, and the payload that has to cross it."""
+
+    needed_bytes: float
+    bytes_per_s: float
+    link_from: LinkFrom
+
+    def limit(self, wanted_bytes: float, link_bytes_per_s: float) -> float:
+        """The rate at which a machine of the site can get its payload, given that of its own
+        link."""
+        crossing_bytes = min(wanted_bytes, self.needed_bytes)
+        if crossing_bytes <= 0.0:
+            return link_bytes_per_s
+        return min(link_bytes_per_s, self.bytes_per_s * wanted_bytes / crossing_bytes)
+
+
+def needed_of(wanted_bytes: Iterable[float]) -> float:
+    """What a site needs from others: as much as its median machine, of those that need anything.
+    The least would be that of a machine that was restarted, the most that of a new one."""
+    return median_high([size for size in wanted_bytes if size > 0] or [0.0])
+
+
+def site_links_of(inflows: Iterable[Inflow], rates: Mapping[str, float]) -> dict[str, SiteLink]:
+    """The links of the sites that data entered. Their rates are the configured `rates`, or else
+    measured: the best second of one machine, or the average of all together if that is higher."""
+    sites: dict[str, list[Inflow]] = {}
+    for inflow in inflows:
+        if inflow.site and inflow.began_s <= LATE_S:
+            sites.setdefault(inflow.site, []).append(inflow)
+    links = {site: _site_link(machines, rates.get(site, 0.0)) for site, machines in sites.items()}
+    return {site: link for site, link in links.items() if link.bytes_per_s > 0.0}
+
+
+def _site_link(machines: Sequence[Inflow], configured: float) -> SiteLink:
+    origins = [machine for machine in machines if machine.is_origin]
+    machines = origins or machines  # where there is an origin, only its upload has to enter
+    entered_bytes = sum(machine.entered_bytes for machine in machines)
+    needed_bytes = entered_bytes if origins else needed_of(m.wanted_bytes for m in machines)
+    if all(machine.is_done for machine in machines):
+        needed_bytes = min(needed_bytes, entered_bytes)  # one of them may have had the rest
+    if configured:
+        return SiteLink(needed_bytes, configured, "rate")
+    best = max(machine.fastest for machine in machines)
+    seconds = max(m.until_s for m in machines) - min(m.began_s for m in machines)
+    if seconds > 0.0 and not origins:
+        best = max(best, entered_bytes / seconds)
+    return SiteLink(needed_bytes, best, "measured")
 
 
 def equal_links_s(line_s: float, machines: int, chunks: int) -> float:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from statistics import median
 from typing import Final, NamedTuple
 
@@ -12,7 +13,16 @@ from strew.content.digest import ArtifactId
 from strew.content.pattern import matches
 from strew.protocol.prefetches import layers_id
 from strew.protocol.publication import ReferenceText
-from strew.telemetry.bound import Fetch, LinkFrom, least_s, links_of, ratio_of
+from strew.telemetry.bound import (
+    Fetch,
+    Inflow,
+    LinkFrom,
+    SiteLink,
+    least_s,
+    links_of,
+    ratio_of,
+    site_links_of,
+)
 from strew.telemetry.rows import CountedState, Row, rounded
 from strew.telemetry.steps import Steps
 from strew.telemetry.stragglers import FleetMedians
@@ -53,9 +63,14 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def progress_of(
-    facts: Facts, rows: Sequence[Row], rarest: RarestChunk | None, now: float, away: int = 0
+    facts: Facts,
+    rows: Sequence[Row],
+    site_rates: Mapping[str, float],
+    rarest: RarestChunk | None,
+    now: float,
+    away: int = 0,
 ) -> Steps[Progress]:
-    """The current figures. `away` is as in Progress."""
+    """The current figures. `site_rates` are configured ones; `away` is as in Progress."""
     counted = counted_of(facts, rows, now)
     yield
     states = dict.fromkeys(("seeding", "failed", "paused", "fetching", "waiting"), 0)
@@ -74,7 +89,7 @@ def progress_of(
     origin_sent = max(sum(row.traffic.sent_bytes for row in rows if row.is_origin), from_origin)
     origin_rate = sum(row.sent_bytes_per_s for row in rows if row.is_origin)
     chunk_bytes = facts.size_bytes / facts.chunk_count if facts.chunk_count else 0.0
-    least = least_of(facts, rows, counted)
+    least = least_of(facts, rows, counted, site_rates)
     bound = least.bound_s if least is not None else None
     yield
     over = is_over(counted)
@@ -104,6 +119,7 @@ def progress_of(
         bound_seconds=_short(bound),
         link_bytes_per_s=rounded(least.link_bytes_per_s) if least is not None else None,
         link_from=least.link_from if least is not None else "",
+        link_site=least.site if least is not None else "",
         ratio_now=ratio_of(ends_s, bound),
         ratio_end=ratio_of(last_s if over else None, bound),
         rarest=rarest,
@@ -139,7 +155,8 @@ def superseded_in(facts: Facts) -> Callable[[Row], bool]:
 
 class Least(NamedTuple):
     """F/B and T* for the last machine, in seconds, the rate of its link, and when it was done.
-    `waits_for_late`: a machine that began late is still downloading."""
+    `waits_for_late`: a machine that began late is still downloading. `site`: the one whose
+    link that is, if it is slower than the machine's own."""
 
     line_s: float
     bound_s: float
@@ -147,14 +164,19 @@ class Least(NamedTuple):
     link_from: LinkFrom
     last_s: float | None
     waits_for_late: bool
+    site: str = ""
 
 
 def least_of(
-    facts: Facts, rows: Iterable[Row], counted: Sequence[tuple[Row, CountedState]]
+    facts: Facts,
+    rows: Sequence[Row],
+    counted: Sequence[tuple[Row, CountedState]],
+    site_rates: Mapping[str, float],
 ) -> Least | None:
     """The lower bound for the machine that finished last, or while none has, for the one with the
-    most to download. None if no link's rate is known, or no machine had to download something from
-    the beginning. Calculated as in reports."""
+    most to download. While machines wait for the links of their sites, it is for the slowest of
+    them. None if no link's rate is known, or no machine had to download something from the
+    beginning. Calculated as in reports."""
     fetching = [row for row, _ in counted if row.state != "seeding" or row.done_unix_s is not None]
     # an origin may have got it from a publisher on the same machine
     found = [
@@ -164,27 +186,67 @@ def least_of(
     links, link_from = links_of(fetches)
     if not any(links):
         return None
-    last, link = max(
-        zip(fetches, links, strict=True),
-        key=lambda pair: (pair[0].done_s or 0.0, pair[0].wanted_bytes),
-    )
+    sites = site_links_of((_inflow_of(row, facts) for row in rows if row.site), site_rates)
+    last, own_link = _last_of(list(zip(fetches, links, strict=True)), sites)
+    link = _limited(last, own_link, sites)
+    site = last.site if link < own_link else ""
+    link_from = sites[site].link_from if site else link_from
     line_s = last.wanted_bytes / link
     origin_rates = [row.rates[1] for row in rows if row.is_origin and row.telemetry is not None]
     bound_s = least_s(line_s, len(fetching), facts.chunk_count, facts.size_bytes, origin_rates)
     waits = any(fetch.done_s is None and not fetch.is_compared for fetch in found)
-    return Least(line_s, bound_s, link, link_from, last.done_s, waits)
+    return Least(line_s, bound_s, link, link_from, last.done_s, waits, site)
+
+
+def _last_of(
+    fetches: Sequence[tuple[Fetch, float]], sites: Mapping[str, SiteLink]
+) -> tuple[Fetch, float]:
+    """Of downloads with the rates of their own links, the one for which the bound is calculated."""
+
+    def line_s(pair: tuple[Fetch, float]) -> float:
+        return pair[0].wanted_bytes / _limited(*pair, sites)
+
+    last = max(fetches, key=lambda pair: (pair[0].done_s or 0.0, pair[0].wanted_bytes))
+    waiting = [pair for pair in fetches if pair[0].done_s is None and pair[0].site in sites]
+    return max([last, *waiting], key=line_s)
+
+
+def _limited(fetch: Fetch, link: float, sites: Mapping[str, SiteLink]) -> float:
+    return sites[fetch.site].limit(fetch.wanted_bytes, link) if fetch.site in sites else link
+
+
+def _wanted_bytes(row: Row, facts: Facts) -> int:
+    is_whole = row.have_chunks == row.chunk_count and row.traffic.received_bytes
+    return row.traffic.received_bytes if is_whole else facts.size_bytes - row.reused_bytes
+
+
+def _inflow_of(row: Row, facts: Facts) -> Inflow:
+    """Machines that announce to another tracker have no telemetry here, but their bytes count."""
+    telemetry, published_s = row.telemetry, facts.published_unix_s
+    began_s = row.telemetry_s - telemetry.elapsed_s - published_s if telemetry else 0.0
+    is_done = not row.is_under_way
+    return Inflow(
+        site=row.site,
+        is_origin=row.is_origin,
+        is_done=is_done,
+        wanted_bytes=_wanted_bytes(row, facts),
+        entered_bytes=row.traffic.entered_bytes,
+        fastest=telemetry.fastest_entered_bytes_per_s if telemetry else 0.0,
+        began_s=0.0 if row.is_origin else max(0.0, began_s),
+        until_s=(row.done_s(published_s) or 0.0) if is_done else row.reported_s - published_s,
+    )
 
 
 def _fetch_of(row: Row, facts: Facts) -> Fetch:
     telemetry = row.telemetry
     assert telemetry is not None
-    is_whole = row.have_chunks == row.chunk_count and row.traffic.received_bytes
     return Fetch(
-        row.traffic.received_bytes if is_whole else facts.size_bytes - row.reused_bytes,
+        _wanted_bytes(row, facts),
         row.done_s(facts.published_unix_s),
         row.rates[0],
         max(telemetry.fastest_received_bytes_per_s, telemetry.fastest_sent_bytes_per_s),
         row.telemetry_s - telemetry.elapsed_s - facts.published_unix_s,
+        row.site,
     )
 
 
@@ -194,8 +256,20 @@ def is_over(counted: Iterable[tuple[Row, CountedState]]) -> bool:
     return bool(following) and all(standing in ("seeding", "failed") for standing in following)
 
 
-def medians_of(rows: Sequence[Row]) -> FleetMedians:
-    """The medians of a fleet, for comparing single machines."""
+def medians_by_site(rows: Sequence[Row]) -> Steps[dict[str, FleetMedians]]:
+    """What single machines are compared with: the others of their site, which share its link."""
+    sites: dict[str, list[Row]] = {}
+    for row in rows:
+        sites.setdefault(row.site, []).append(row)
+    medians = {}
+    for site, machines in sites.items():
+        medians[site] = _medians_of(machines)
+        yield
+    reporting = sum(found.machines for found in medians.values())
+    return {site: replace(found, fleet_machines=reporting) for site, found in medians.items()}
+
+
+def _medians_of(rows: Sequence[Row]) -> FleetMedians:
     live = [row for row in rows if row.is_live and row.telemetry is not None]
     reporting = [(row, row.telemetry) for row in live if row.telemetry and not row.is_origin]
     if not reporting:
@@ -209,6 +283,8 @@ def medians_of(rows: Sequence[Row]) -> FleetMedians:
         sent_bytes_per_s=median(sent) if sent else 0.0,
         senders=len(sent),
         neighbours=median(report.neighbours for _, report in reporting),
+        is_site=bool(rows[0].site),
+        entering_part=max((row.part for row in live if row.is_entering), default=None),
     )
 
 

@@ -121,7 +121,8 @@ class Timeline(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
 class PayloadCounters(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Payload of one artifact at one node since the download began. `fastest_*` are the best rates
-    over a second. `bad_chunks` did not match their digest."""
+    over a second. `bad_chunks` did not match their digest. `entered_bytes` came from other sites,
+    duplicates included."""
 
     received_origin_bytes: Count = 0
     received_near_bytes: Count = 0
@@ -132,6 +133,8 @@ class PayloadCounters(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=T
     bad_chunks: Count = 0
     fastest_received_bytes_per_s: Rate = 0.0
     fastest_sent_bytes_per_s: Rate = 0.0
+    entered_bytes: Count = 0
+    fastest_entered_bytes_per_s: Rate = 0.0
 
     @property
     def fetched_bytes(self) -> int:
@@ -154,6 +157,7 @@ class SwarmTelemetry(PayloadCounters, frozen=True, omit_defaults=True, kw_only=T
     origin: bool = False
     received_bytes_per_s: Rate = 0.0
     sent_bytes_per_s: Rate = 0.0
+    entered_bytes_per_s: Rate = 0.0
     down: DownShares = ()
     up: UpShares = ()
     neighbours: Count = 0

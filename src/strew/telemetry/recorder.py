@@ -14,7 +14,7 @@ from strew.content.bitfield import Bitfield
 from strew.errors import ProtocolError
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import COUNT_MAX, Publication
-from strew.telemetry.bound import Fetch, LinkFrom, links_of
+from strew.telemetry.bound import Fetch, Inflow, LinkFrom, links_of, site_links_of
 from strew.telemetry.causes import losses_of
 from strew.telemetry.protocol import TICKS_PER_S, SwarmTelemetry, Telemetry, Timeline, Uplink
 from strew.telemetry.recording import (
@@ -25,6 +25,7 @@ from strew.telemetry.recording import (
     RecordedMachine,
     Recording,
 )
+from strew.telemetry.site_map import ONE_SITE, SiteMap
 from strew.telemetry.timeline import BinLog
 
 FLEET_WIDTH_FIRST_S: Final = 0.05
@@ -69,6 +70,12 @@ class _Machine:
         self.swarm: SwarmTelemetry | None = None
         self.timeline = b""
         self.done_s: float | None = None
+
+    @property
+    def began_s(self) -> float:
+        """When its download began, since the publication."""
+        elapsed_s = self.swarm.elapsed_s if self.swarm is not None else 0.0
+        return max(0.0, (self.reported_s or 0.0) - elapsed_s)
 
 
 _pack = msgspec.msgpack.Encoder().encode
@@ -267,6 +274,7 @@ class Recorder:
         kind: Kind = "fleet",
         bound_s: float | None = None,
         latency_s: float = 0.0,
+        sites: SiteMap = ONE_SITE,
     ) -> Snapshot:
         """The data so far, from which the recording can be calculated in another thread."""
         if self._left_out and not partial:
@@ -275,6 +283,8 @@ class Recorder:
         rows = [_row(machine) for machine in machines]
         links, link_from = _links(rows)
         carried = sum(row.rate_up_bytes_per_s or links[row.id] for row in rows)
+        if sites.sites:
+            rows = _behind_site_links(machines, rows, links, sites)
         publication = self.publication
         base = Recording(
             artifact=publication.artifact,
@@ -310,7 +320,7 @@ class Snapshot(NamedTuple):
         machines = []
         last: tuple[float, Timeline] | None = None
         for row, packed in zip(self.rows, self.timelines, strict=True):
-            done_s, link = row.done_s, self.links[row.id]
+            done_s, link = row.done_s, row.link_bytes_per_s or self.links[row.id]
             if not packed or done_s is None:
                 machines.append(row)
                 continue
@@ -347,6 +357,40 @@ def _row(machine: _Machine) -> RecordedMachine:
         rate_up_bytes_per_s=machine.rates[1],
         **counters,
     )
+
+
+def _behind_site_links(
+    machines: list[_Machine],
+    rows: list[RecordedMachine],
+    links: dict[PeerId, float],
+    sites: SiteMap,
+) -> list[RecordedMachine]:
+    """The rows, with the rate of their site's link where that is slower than their own `links`."""
+    inflows = [
+        Inflow(
+            site=sites.site_of(row.id),
+            is_origin=row.origin,
+            is_done=machine.complete,
+            wanted_bytes=row.fetched_bytes,
+            entered_bytes=row.entered_bytes,
+            fastest=row.fastest_entered_bytes_per_s,
+            began_s=0.0 if row.origin else machine.began_s,
+            until_s=row.done_s or (0.0 if machine.complete else machine.reported_s or 0.0),
+        )
+        for machine, row in zip(machines, rows, strict=True)
+    ]
+    site_links = site_links_of(inflows, sites.rates)
+
+    def limited(row: RecordedMachine) -> RecordedMachine:
+        site, own = sites.site_of(row.id), links[row.id]
+        link = site_links.get(site)
+        if link is None or (rate := link.limit(row.fetched_bytes, own)) >= own:
+            return row
+        return msgspec.structs.replace(
+            row, link_bytes_per_s=rate, link_site=site, site_link_from=link.link_from
+        )
+
+    return list(map(limited, rows))
 
 
 def _links(rows: list[RecordedMachine]) -> tuple[dict[PeerId, float], LinkFrom]:

@@ -71,6 +71,9 @@ class RecordedMachine(PayloadCounters, frozen=True, omit_defaults=True, kw_only=
     link_bytes_per_s: Rate = 0.0
     """The link's rate for which `lost_s` was calculated."""
     lost_s: Lost = ()
+    link_site: Annotated[str, msgspec.Meta(max_length=300)] = ""
+    """Its site, if the link of that limits `link_bytes_per_s`."""
+    site_link_from: LinkFrom = ""
 
     @property
     def is_measured(self) -> bool:

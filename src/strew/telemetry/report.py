@@ -55,7 +55,8 @@ class OriginShares(msgspec.Struct, frozen=True):
 class Report(msgspec.Struct, frozen=True, kw_only=True):
     """`line_seconds`: minimum time of the last machine, its payload through its link. `causes` add
     up to `lost_seconds`, the rest of `seconds_last`. `mean`: causes for the average machine.
-    `measured` of `nodes` machines sent a timeline. `partial`: why the report is incomplete."""
+    `measured` of `nodes` machines sent a timeline. `partial`: why the report is incomplete.
+    `link_site`: the site whose link limited the last machine, if its own did not."""
 
     artifact: str
     reference: str
@@ -81,6 +82,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     mean: tuple[LostTime, ...]
     failed: int = 0
     partial: str = ""
+    link_site: str = ""
 
 
 def report_of(recording: Recording) -> Report:
@@ -113,7 +115,8 @@ def report_of(recording: Recording) -> Report:
         line_seconds=line_s,
         bound_seconds=bound_s,
         link_bytes_per_s=last.link_bytes_per_s if last is not None else None,
-        link_from=recording.link_from if last is not None else "",
+        link_from=(last.site_link_from or recording.link_from) if last is not None else "",
+        link_site=last.link_site if last is not None else "",
         ratio_to_line=ratio_of(compared_s, line_s),
         ratio_to_bound=ratio_of(compared_s, bound_s),
         lost_seconds=lost_s,

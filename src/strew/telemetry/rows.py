@@ -77,6 +77,7 @@ class Row:
     host: str = ""
     port: int = 0
     name: str = ""
+    site: str = ""
     replaced_by: tuple[str, ...] = ()
     is_origin: bool = False
     follows: bool = False
@@ -139,6 +140,12 @@ class Row:
     def is_source_only(self) -> bool:
         """Whether it only gives the artifact to others: an origin that does not follow it."""
         return self.is_origin and not self.follows
+
+    @property
+    def is_entering(self) -> bool:
+        """Whether it is receiving from other sites."""
+        rate = self.telemetry.entered_bytes_per_s if self.telemetry is not None else 0.0
+        return bool(self.site and rate) and self.is_under_way and not self.probe
 
     def counted_state(
         self, now: float, superseded: Callable[[Row], bool] = lambda _: False
@@ -265,6 +272,8 @@ class Row:
             neighbours=telemetry.neighbours if telemetry is not None else 0,
             cells=self.cells(),
             name=self.name,
+            site=self.site,
+            entered_bytes=traffic.entered_bytes,
         )
 
     def done_s(self, published_s: float) -> float | None:

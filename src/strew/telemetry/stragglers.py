@@ -1,9 +1,9 @@
 """Finds the cause why a machine is slow, or slows down others, with an explanation and a remedy.
 
 Clear causes come first: a paused or failed download, or silence, explained by a probe. Otherwise
-the machine is compared with the median of its fleet; if all are equally slow, it has no cause of
-its own. If several causes apply, the most specific one is chosen: bad chunks, then the disk, the
-link, and few neighbours.
+the machine is compared with the median of its site; if all are equally slow, it has no cause of
+its own, and may be waiting for the link of that site. If several causes apply, the most specific
+one is chosen: bad chunks, then the disk, the link, and few neighbours.
 
 Only a machine that needs others can lag: one that copies from its own disk, or installs what it
 has, is not compared. Nor is a rate that was held for less than SETTLING_S."""
@@ -76,6 +76,9 @@ FAILED: Final = "its download failed"
 INSTALLING: Final = "installing the files"
 """What a machine does that needs no other one, instead of a cause."""
 
+SITE_LINK: Final = "it waits for the link of its site"
+"""Also instead of a cause: the machine keeps up with what enters its site."""
+
 COMMAND_RESULT: Final = "its command "
 """How the message about a failed command begins. What the command printed follows."""
 
@@ -95,7 +98,7 @@ FINE = Diagnosis("", "", "")
 
 @dataclass(frozen=True, slots=True)
 class FleetMedians:
-    """Medians over the machines that sent telemetry, and their number."""
+    """Medians over the machines of a site that sent telemetry, and their number."""
 
     machines: int = 0
     part: float = 0.0
@@ -105,6 +108,12 @@ class FleetMedians:
     sent_bytes_per_s: float = 0.0
     senders: int = 0
     neighbours: float = 0.0
+    fleet_machines: int = 0
+    """`machines` of all sites together."""
+    is_site: bool = False
+    """Whether the fleet has other sites."""
+    entering_part: float | None = None
+    """The best progress of the machines that are receiving from them, if any is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +170,7 @@ def diagnose(machine: Observation, medians: FleetMedians) -> Diagnosis:
     if telemetry is None or machine.since_s < SETTLING_S:
         return _beginning(machine)
     if not is_done:
-        for judge in (_chunks, _disk, _stopped, _peers, _downlink):
+        for judge in (_chunks, _disk, _site_link, _stopped, _peers, _downlink):
             verdict = judge(machine, telemetry, medians)
             if verdict is not FINE:
                 return verdict
@@ -276,7 +285,8 @@ def _chunks(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMedia
             f"{telemetry.bad_chunks} corrupt chunks received",
             "it downloads them again from other nodes, and bans a node that sent two",
         )
-    if machine.banned_by >= 1 and machine.banned_by >= medians.machines * BANNED_BY_PART:
+    reporting = max(medians.machines, medians.fleet_machines)
+    if machine.banned_by >= 1 and machine.banned_by >= reporting * BANNED_BY_PART:
         return Diagnosis(
             "banned",
             f"{machine.banned_by} machines have banned it: {machine.ban_reason}",
@@ -300,6 +310,14 @@ def _disk(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMedians
         f"{waits}{pace}",
         "other nodes send it less; run 'strew doctor' and iostat there",
     )
+
+
+def _site_link(
+    machine: Observation, _telemetry: SwarmTelemetry, medians: FleetMedians
+) -> Diagnosis:
+    entered = medians.entering_part
+    is_waiting = entered is not None and machine.part >= entered - BEHIND
+    return Diagnosis("", SITE_LINK, "") if is_waiting else FINE
 
 
 def _peers(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMedians) -> Diagnosis:
@@ -347,6 +365,8 @@ def _downlink(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMed
 def _uplink(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMedians) -> Diagnosis:
     if medians.senders < PEERS_MIN or machine.is_over:
         return FINE
+    if medians.is_site and (medians.part >= 1.0 or medians.entering_part is not None):
+        return FINE  # it sends to other sites, or no faster than chunks enter its own
     best, middle = telemetry.fastest_sent_bytes_per_s, medians.sent_bytes_per_s
     busy = _share(machine.up, Uplink.SENDING) + _share(machine.up, Uplink.LIMITED)
     has_held = telemetry.sent_bytes >= SETTLING_S * best > 0

@@ -22,6 +22,8 @@ class Traffic(msgspec.Struct, frozen=True):
     duplicate_bytes: Count = 0
     """Received and discarded."""
     sent_bytes: Count = 0
+    entered_bytes: Count = 0
+    """Received from other sites, duplicates included. The agent counts it, not the swarm."""
 
 
 NO_TRAFFIC: Final = Traffic()

@@ -91,6 +91,8 @@ class TransferStats:
         """Verified payload by source; LOCAL was already on this machine."""
         self.duplicate_bytes = 0
         self.sent_bytes = 0
+        self.entered_bytes = 0
+        """Received from other sites, duplicates included."""
         self.bad_chunks = 0
         self.store_s = 0.0
         """Time that the store spent on hashing, comparing and writing."""
@@ -102,6 +104,8 @@ class TransferStats:
         self.throughput = Throughput()
         self.fastest_received_bytes_per_s = 0.0
         self.fastest_sent_bytes_per_s = 0.0
+        self._entering = Throughput()
+        self._fastest_entered_bytes_per_s = 0.0
         self._held_whole = False
         self.is_reported = not fetches
         """Whether the end of the download was reported."""
@@ -196,6 +200,8 @@ class TransferStats:
         self._up_s[link_states.up] += over_s
         self._shares_s += over_s
         self.throughput.add(now, counts[0] + counts[1], counts[2])
+        if self.entered_bytes:
+            self._sample_entering(now)
         if self._log is None or self.ended_s is not None:
             return
         amounts = [(DOWN + link_states.down, over_s), (UP + link_states.up, over_s)]
@@ -208,10 +214,19 @@ class TransferStats:
                 amounts.append((column, is_now - was))
         self._log.add(before_s - self.began_s, now - self.began_s, amounts)
 
+    def _sample_entering(self, now: float) -> None:
+        entering = self._entering
+        entering.add(now, self.entered_bytes, 0)
+        if entering.is_whole:
+            self._fastest_entered_bytes_per_s = max(
+                self._fastest_entered_bytes_per_s, entering.received_bytes_per_s
+            )
+
     def skip_to(self, now: float) -> None:
         """Nothing is in progress: time until the next sample does not count."""
         self._sampled_s = now
         self.throughput.reset()
+        self._entering.reset()
 
     def end(self, now: float, link_states: LinkStates, *, failed: bool) -> None:
         """The download is complete or has failed."""
@@ -263,6 +278,9 @@ class TransferStats:
             sent_bytes_per_s=round(self.throughput.sent_bytes_per_s),
             fastest_received_bytes_per_s=round(self.fastest_received_bytes_per_s),
             fastest_sent_bytes_per_s=round(self.fastest_sent_bytes_per_s),
+            entered_bytes=self.entered_bytes,
+            entered_bytes_per_s=round(self._entering.received_bytes_per_s),
+            fastest_entered_bytes_per_s=round(self._fastest_entered_bytes_per_s),
             down=down,
             up=up,
             neighbours=self.neighbours,

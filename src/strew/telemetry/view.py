@@ -74,6 +74,10 @@ class MachineRow(msgspec.Struct, array_like=True, kw_only=True):
     """A character for each column, see strew.telemetry.cells."""
     name: str = ""
     """The host name, as far as is known."""
+    site: str = ""
+    """The name of its site; empty if that is unknown, or the fleet is one site."""
+    entered_bytes: int = 0
+    """Received from other sites, duplicates included."""
 
 
 class RarestChunk(msgspec.Struct, frozen=True):
@@ -123,6 +127,8 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     missing: int = 0
     away: int = 0
     """Machines that follow the name and are away, also since before the publication."""
+    link_site: str = ""
+    """The site whose link B is; empty if it is a machine's own."""
 
 
 class Previous(msgspec.Struct, frozen=True, kw_only=True):

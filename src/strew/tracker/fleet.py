@@ -13,6 +13,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import starmap
 from typing import Final, NamedTuple, Protocol
 
+import msgspec
+
 from strew.api.arriving import Arriving
 from strew.api.client import Clients
 from strew.api.snapshots import AT_ONCE, snapshot_of, with_snapshots
@@ -38,6 +40,7 @@ from strew.telemetry.progress import Facts
 from strew.telemetry.recording import Recording
 from strew.telemetry.rows import MachineAnnounce
 from strew.telemetry.steps import Steps
+from strew.tracker.fleet_sites import FleetSites
 from strew.tracker.followers import Followers
 from strew.tracker.recordings import Recordings
 from strew.tracker.state import MemoryState, StateStore
@@ -137,6 +140,7 @@ class FleetView:
         self.followers = followers
         self.gossip = gossip
         self.recordings = recordings
+        self.sites = recordings.sites if recordings is not None else FleetSites()
         self.own: PeerId | None = None
         """The node in this process."""
 
@@ -185,7 +189,7 @@ class FleetView:
         members, now = self.members(), self._clock()
         if not (members or self.is_tracker):
             raise NotFoundError("this node takes no part in gossip")
-        return self._node_reports(members, now)
+        return map(self._with_site, self._node_reports(members, now))
 
     def _node_reports(self, members: Iterable[Member], now: float) -> Iterator[NodeReport]:
         records = {record.peer.id: record for record in self._state.nodes()}
@@ -194,6 +198,13 @@ class FleetView:
             yield self._member_report(member, now) if record is None else node_report(record, now)
         for record in records.values():
             yield node_report(record, now)
+
+    def _with_site(self, node: NodeReport) -> NodeReport:
+        site = self.sites.map.site_of(node.id)
+        if site == node.site == "":
+            return node
+        round_trips_s = self.sites.round_trips_s(node.id)
+        return msgspec.structs.replace(node, site=site, round_trips_s=round_trips_s)
 
     def _member_report(self, member: Member, now: float) -> NodeReport:
         assert self.gossip is not None
@@ -204,9 +215,9 @@ class FleetView:
         """One of `nodes`."""
         record = self._state.node(peer)
         if record is not None:
-            return node_report(record, self._clock())
+            return self._with_site(node_report(record, self._clock()))
         member = self.member(peer)
-        return self._member_report(member, self._clock()) if member is not None else None
+        return self._with_site(self._member_report(member, self._clock())) if member else None
 
     async def deployments(self, clients: Clients) -> list[NodeReport]:
         nodes: dict[PeerId, NodeReport] = {}
@@ -216,11 +227,17 @@ class FleetView:
             await pace.step()
         self.update_followers()
         by_gossip = [node for peer, node in nodes.items() if self._state.node(peer) is None]
-        for node in await with_snapshots(by_gossip, clients):
+        asked = await with_snapshots(by_gossip, clients)
+        for node, _ in asked:
             nodes[node.id] = node
             if node.machine is not None:
                 self.followers.set_host_name(node.id, node.machine.name)
-        return list(nodes.values())
+        self.sites.set_asked(asked)
+        if not (asked and self.sites.is_due(self._clock())):
+            return list(nodes.values())
+        for _ in self.sites.update(self._clock()):
+            await pace.step()
+        return list(map(self._with_site, nodes.values()))
 
     def away(self) -> list[NodeReport]:
         self.update_followers()  # one that left just now is not in `nodes`

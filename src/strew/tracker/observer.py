@@ -177,6 +177,7 @@ class Observer:
         """A node announced: what its record is now."""
         now = self._clock()
         self._followers.on_announce(record)
+        self._fleet.sites.on_announce(record)
         for artifact, kept in self._kept.items():
             board = kept.board
             self._new.put(board, record.peer.id)
@@ -197,6 +198,7 @@ class Observer:
         the last time, if that was earlier."""
         now = self._clock()
         self._followers.on_leave(peer, now if heard_s is None else heard_s)
+        self._fleet.sites.on_leave(peer)
         is_member = self._fleet.member(peer) is not None
         for kept in self._kept.values():
             self._new.put(kept.board, peer)
@@ -317,6 +319,7 @@ class Observer:
         kept.needs_members = False
         machines = self._fleet.machines_by_gossip(board.facts)
         has_changed = yield from board.set_members(machines, self._clock())
+        yield from board.set_sites(self._fleet.sites.map)
         if has_changed and self._kept.get(artifact) is kept:  # one that is not kept is always new
             self._on_change(artifact)
 
@@ -348,6 +351,8 @@ class Observer:
         """Read members, add points to the curves, find slow machines and set the interval of
         telemetry. Called every TICK_S; `late_s` is by how much the event loop delayed that."""
         now = self._clock()
+        if self._fleet.sites.is_due(now):
+            await self._turns.take(self._fleet.sites.update(now))
         self._reporting.drop_old(now)
         bans = self._reporting.bans(now)
         waiting = 0

@@ -22,6 +22,7 @@ from strew.protocol.releases import is_pointer
 from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.telemetry.recorder import MachineAddress, Recorder, Snapshot
 from strew.telemetry.recording import Recording
+from strew.tracker.fleet_sites import FleetSites
 from strew.tracker.recording_files import RecordingFiles, Summary
 
 RUNNING_MAX: Final = 16
@@ -80,6 +81,8 @@ class Recordings:
     def __init__(self, view: View, files: RecordingFiles) -> None:
         self._view = view
         self._files = files
+        self.sites = FleetSites()
+        """Those of the tracker, whose view of the fleet keeps them up to date."""
         self._running: dict[ArtifactId, _Running] = {}
         self._closed_unix_s = {
             ArtifactId(summary.artifact): summary.published_unix_s
@@ -133,7 +136,7 @@ class Recordings:
                 continue
             if not running.recorder.is_empty:  # else nobody fetched: a later one may
                 self._closed_unix_s[artifact] = running.recorder.publication.published_s
-                snapshot = running.recorder.snapshot(partial)
+                snapshot = running.recorder.snapshot(partial, sites=self.sites.map)
                 try:
                     await asyncio.to_thread(self._keep, snapshot)
                 except StrewError as error:
@@ -185,7 +188,7 @@ class Recordings:
         NotFoundError."""
         running = self._running.get(artifact)
         if running is not None:
-            snapshot = running.recorder.snapshot("it is still under way")
+            snapshot = running.recorder.snapshot("it is still under way", sites=self.sites.map)
             return await asyncio.to_thread(snapshot.recording)
         for summary in self.summaries():
             if summary.artifact == artifact:

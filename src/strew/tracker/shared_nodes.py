@@ -22,6 +22,7 @@ from strew.discovery.announce.registry import IDLE_INTERVAL_MAX_S, LEASE_INTERVA
 from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId
 from strew.protocol.releases import Deployment
+from strew.telemetry.site_map import SiteLinks
 from strew.tracker.database import Database, notify
 
 NODES: Final = "nodes"
@@ -63,6 +64,7 @@ class SharedNode(msgspec.Struct, frozen=True, array_like=True):
     manifest_format: int
     deployment: Deployment | None = None
     machine: MachineFacts | None = None
+    site_links: SiteLinks | None = None
 
 
 class Row(NamedTuple):
@@ -122,12 +124,16 @@ class SharedNodes:
             record.wants,
             record.deployment,
             _rounded(record.machine),
+            record.site_links,
             [
                 (artifact, t.holding.state, t.holding.complete, t.holding.reason)
                 for artifact, t in holdings
             ],
         )
-        amounts = [(t.holding.have_chunks, t.holding.sent_bytes) for _, t in holdings]
+        amounts = [
+            (t.holding.have_chunks, t.holding.sent_bytes, t.holding.entered_bytes)
+            for _, t in holdings
+        ]
         written = self._written.get(peer)
         if written is not None and written.facts == facts:
             apart_s = PROGRESS_PER_NODE_S * (len(self._written) + len(self._trackers))
@@ -211,6 +217,7 @@ class SharedNodes:
                 record.manifest_format,
                 record.deployment,
                 record.machine,
+                record.site_links,
             )
         )
 
@@ -296,5 +303,6 @@ def _record(node: SharedNode, lease_until_s: float, now: float) -> NodeRecord:
         manifest_format=node.manifest_format,
         deployment=node.deployment,
         machine=node.machine,
+        site_links=node.site_links,
         announced_here=False,
     )

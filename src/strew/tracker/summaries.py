@@ -366,4 +366,5 @@ def _swarm_node(
         why=row.verdict.why,
         remedy=row.verdict.remedy,
         name=row.name,
+        site=row.site,
     )

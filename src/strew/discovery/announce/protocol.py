@@ -25,6 +25,7 @@ from strew.protocol.publication import (
     parse_valid,
 )
 from strew.protocol.releases import Deployment
+from strew.telemetry.site_map import SiteLinks
 from strew.telemetry.traffic import Traffic
 
 CONTROL_BODY_BYTES_MAX = 1 << 20
@@ -141,6 +142,8 @@ class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     stream: Annotated[str, msgspec.Meta(max_length=32)] = ""
     """Id of the node's event stream at this tracker (strew.api.events.Opened). While the stream is
     open, the tracker knows that the node is alive, and needs fewer announces."""
+    site_links: SiteLinks | None = None
+    """None from releases that know no sites."""
 
 
 _PEERS_LIMIT = msgspec.Meta(max_length=PEERS_MAX)

@@ -20,6 +20,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import image_size_in
 from strew.protocol.publication import Publication, ReferenceText
 from strew.protocol.releases import Deployment
+from strew.telemetry.site_map import SiteLinks
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +68,7 @@ class NodeRecord:
     has died since."""
     stream: str = ""
     """Id of the event stream in its last announce."""
+    site_links: SiteLinks | None = None
 
     @property
     def is_elsewhere(self) -> bool:

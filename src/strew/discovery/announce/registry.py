@@ -416,6 +416,7 @@ def record_after(
         manifest_format=announce.manifest_format,
         deployment=announce.deployment,
         machine=announce.machine,
+        site_links=announce.site_links,
         stream=announce.stream,
     )
 

@@ -374,10 +374,10 @@ export class ChunkMap {
 }
 
 // The lines of a board: sorted rows, with spaces between zones. `sort` is "zone" (zone, then
-// progress), "progress", "rate", "trouble" or "name". `zone` selects one zone; "" selects all.
+// progress), "progress", "rate", "trouble" or "name". `zone` selects one zone or site; "" selects all.
 export function linesOf(board, sort, zone) {
   const machines = board.machines.filter(
-    (machine) => zone === "" || board.zones[machine.zone_index] === zone,
+    (machine) => zone === "" || board.zones[machine.zone_index] === zone || machine.site === zone,
   );
   const byName = (a, b) =>
     nameOf(a).localeCompare(nameOf(b), "en", { numeric: true }) || a.port - b.port;
@@ -389,21 +389,23 @@ export function linesOf(board, sort, zone) {
     name: byName,
   }[sort];
   machines.sort(order);
-  if (sort !== "zone" || board.zones.length < 2) {
+  const places = new Map();
+  for (const machine of sort === "zone" ? machines : []) {
+    const name = board.placeOf(machine);
+    if (!places.has(name)) places.set(name, []);
+    places.get(name).push(machine);
+  }
+  if (sort !== "zone" || (board.zones.length < 2 && places.size < 2)) {
     return { lines: Int32Array.from(machines, (machine) => machine.row), groups: [] };
   }
   const groups = [];
   const lines = [];
   // in a small fleet the line between two zones is enough
   const space = machines.length < SMALL_FLEET ? 0 : Math.max(1, Math.round(machines.length / 160));
-  const zones = [...board.zones.keys()].sort((a, b) =>
-    board.zones[a].localeCompare(board.zones[b], "en", { numeric: true }),
-  );
-  for (const index of zones) {
-    const rows = machines.filter((machine) => machine.zone_index === index);
-    if (!rows.length) continue;
+  for (const name of [...places.keys()].sort((a, b) => a.localeCompare(b, "en", { numeric: true }))) {
+    const rows = places.get(name);
     if (lines.length) lines.push(...new Array(space).fill(-1));
-    groups.push({ zone: board.zones[index] || "no zone", first: lines.length, count: rows.length });
+    groups.push({ zone: name || "no zone", first: lines.length, count: rows.length });
     lines.push(...rows.map((machine) => machine.row));
   }
   return { lines: Int32Array.from(lines), groups };

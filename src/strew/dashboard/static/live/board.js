@@ -24,6 +24,8 @@ export const FIELDS = [
   "neighbours",
   "cells",
   "name",
+  "site",
+  "entered_bytes",
 ];
 
 const PLACE = Object.fromEntries(FIELDS.map((name, place) => [name, place]));
@@ -50,6 +52,9 @@ export const CAUSES = {
   paused: { text: "paused", weight: 7 },
   failed: { text: "failed", weight: 9 },
 };
+
+// What is said of a machine that keeps up with what enters its site. It does not lag.
+export const SITE_LINK = "it waits for the link of its site";
 
 export class Machine {
   constructor(row, values) {
@@ -101,6 +106,17 @@ export class Board {
   lastDone() {
     const times = this.machines.filter((machine) => !machine.is_origin && machine.done_s !== null).map((machine) => machine.done_s);
     return times.length ? Math.max(...times) : undefined;
+  }
+
+  // Where a machine is: its zone, or else its site.
+  placeOf(machine) {
+    return this.zones[machine.zone_index] || machine.site || "";
+  }
+
+  // The names of all zones and sites.
+  places() {
+    const names = new Set([...this.zones, ...this.machines.map((machine) => machine.site)]);
+    return [...names].filter(Boolean).sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
   }
 
   share(machine) {
@@ -168,7 +184,7 @@ export class Board {
 
   // Machines that are done, with a note about the installation.
   notes() {
-    return this.machines.filter((machine) => machine.isDone && !machine.is_origin && machine.why);
+    return this.machines.filter((machine) => machine.isDone && !machine.is_origin && machine.why && machine.why !== SITE_LINK);
   }
 
   // Machines that lag, the worst first.

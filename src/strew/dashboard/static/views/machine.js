@@ -43,7 +43,7 @@ export function Machine({ subject }) {
       <div>
         <h1>${nameOf(node) || format.shortId(subject)} ${value.cause && html`<${Cause} cause=${value.cause} />`}</h1>
         <p class="sub">
-          ${node.name ? `${address} · ` : ""}${node.zone ? `zone ${node.zone} · ` : ""}
+          ${node.name ? `${address} · ` : ""}${node.site ? `site ${node.site} · ` : ""}${node.zone ? `zone ${node.zone} · ` : ""}
           ${node.follows.length > 0 && `follows ${format.follows(node.follows)} · `}
           ${value.node ? `up for ${format.seconds(node.up_s)}` : html`<strong class="tone bad">away${node.away_s ? ` for ${format.seconds(node.away_s)}` : ""}</strong>`} ·${" "}
           node <code>${format.shortId(node.id)}</code>

@@ -37,7 +37,7 @@ export function MapPanel({ board, version, query }) {
   const [pointer, setPointer] = useState(null);
   const [isZoomed, setZoomed] = useState(false);
   const sort = SORTS.some(([name]) => name === query.sort) ? query.sort : "zone";
-  const zone = board.zones.includes(query.zone) ? query.zone : "";
+  const zone = query.zone && board.places().includes(query.zone) ? query.zone : "";
   const arranged = useArranged(board, version, sort, zone);
 
   // before the first frame, because the keyboard and pointer handlers need the map
@@ -256,14 +256,14 @@ function openMachine(board, row) {
 }
 
 function Tools({ board, sort, zone, isZoomed, onWhole }) {
-  const zones = [...board.zones].sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
+  const zones = board.places();
   return html`<div class="tools">
     ${isZoomed && html`<button class="quiet" onClick=${onWhole}>whole fleet</button>`}
-    ${zones.length > 1 &&
+    ${(zones.length > 1 || board.zones.length > 1) &&
     html`<label>zone
       <select value=${zone} onChange=${(event) => show({ zone: event.target.value, zoom: "" })}>
         <option value="">all</option>
-        ${zones.filter(Boolean).map((name) => html`<option value=${name}>${name}</option>`)}
+        ${zones.map((name) => html`<option value=${name}>${name}</option>`)}
       </select>
     </label>`}
     <label>sort by
@@ -293,7 +293,7 @@ function Tip({ board, at, map }) {
   return html`<div class="tip" style=${style}>
     <p class="head"><span><${MachineName} machine=${machine} isLink=${false} /></span>
       <${State} state=${machine.state} origin=${machine.is_origin} /></p>
-    <p>${board.zones[machine.zone_index] || "no zone"} · ${format.progress(board.share(machine))} ·
+    <p>${board.placeOf(machine) || "no zone"} · ${format.progress(board.share(machine))} ·
       ↓ ${format.rate(machine.received_bytes_per_s)} ↑ ${format.rate(machine.sent_bytes_per_s)}</p>
     ${machine.cause && html`<p><${Cause} cause=${machine.cause} /> ${machine.why}</p>`}
     <p class="cell"><i class=${source}></i>${chunks(board, at.column)}: ${machine.is_origin ? "here from the start" : level === 0 ? "not here" : level === 9 ? sourceText(source) : `partly here, ${sourceText(source)}`}

@@ -122,7 +122,7 @@ function providedNote(table) {
 function List({ machines, count, own }) {
   const [wanted, want] = useState("");
   const matches = (machine) =>
-    [machine.name, `${hostOf(machine.host)}:${machine.port}`, machine.zone, machine.state, machine.version, machine.trouble, machine.id]
+    [machine.name, `${hostOf(machine.host)}:${machine.port}`, machine.zone, machine.site, machine.state, machine.version, machine.trouble, machine.id]
       .join(" ")
       .toLowerCase()
       .includes(wanted.toLowerCase());
@@ -143,6 +143,7 @@ function List({ machines, count, own }) {
           : []),
         ["Disk free", (machine) => machine.disk_bytes > 0 && html`<span class=${`tone ${diskTone(machine)}`}>${format.size(machine.free_bytes)}</span>`, "number"],
         ["Version", (machine) => machine.version && html`<${Version} version=${machine.version} />`, "version"],
+        ["Site", (machine) => machine.site, "named"],
         ["Zone", (machine) => machine.zone, "named"],
         ["Follows", (machine) => format.follows(machine.follows), "named"],
         ["Started", (machine) => format.ago(machine.since_s), "number"],

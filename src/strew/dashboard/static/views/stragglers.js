@@ -18,7 +18,7 @@ export function Stragglers({ board }) {
       columns=${[
         [
           "Machine",
-          (machine) => html`<${MachineName} machine=${machine} zone=${board.zones[machine.zone_index]} />`,
+          (machine) => html`<${MachineName} machine=${machine} zone=${board.placeOf(machine)} />`,
           "label",
         ],
         ["Has", (machine) => format.progress(board.share(machine)), "number"],

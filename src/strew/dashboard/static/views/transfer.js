@@ -11,8 +11,8 @@ import { Figure, FleetBar, Legend, Panel, Trouble, Waiting } from "../parts/piec
 import { Awaited } from "./awaited.js";
 import { FlowGraph } from "./flowgraph.js";
 import { MapPanel } from "./mappanel.js";
+import { Sites, Zones } from "./places.js";
 import { Notes, Stragglers } from "./stragglers.js";
-import { Zones } from "./zones.js";
 
 export function Transfer({ subject, query }) {
   const { board, error, isAwaited, version } = useBoard(subject);
@@ -41,6 +41,7 @@ export function Transfer({ subject, query }) {
       <div class="stacked">
         <${Stragglers} board=${board} />
         <${Notes} board=${board} />
+        <${Sites} board=${board} />
         <${Zones} board=${board} />
       </div>
       ${!isImage && html`<${FlowGraph} board=${board} version=${version} />`}
@@ -101,9 +102,10 @@ function legendEntry([tone, count, word]) {
 
 const LINKS = { measured: "links as measured", rate: "the configured rate" };
 
-function boundNote({ bound_seconds: bound, link_from: from }, toBound) {
+function boundNote({ bound_seconds: bound, link_from: from, link_site: site }, toBound) {
   if (!bound) return "no link known yet";
-  return toBound ? `${format.seconds(bound)} with ${LINKS[from] ?? "these links"}` : "too little data to compare";
+  const links = site ? `the link of ${site}` : (LINKS[from] ?? "these links");
+  return toBound ? `${format.seconds(bound)} with ${links}` : "too little data to compare";
 }
 
 function Figures({ board, isImage }) {
