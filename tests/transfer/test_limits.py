@@ -10,6 +10,7 @@ from strew.transfer.limits import (
     MEASURE_S,
     QUANTUM_BYTES_MAX,
     QUANTUM_BYTES_MIN,
+    QUANTUM_S,
     Buckets,
     ByteRate,
 )
@@ -39,7 +40,8 @@ def test_what_passes_is_the_rate_and_at_most_one_quantum_and_one_take_more(
         bucket.take(take)
         passed += take
     seconds = clock.now - 100.0
-    assert passed <= rate * seconds + bucket.quantum_bytes + max(takes) + 1
+    burst_bytes = max(bucket.quantum_bytes, rate * QUANTUM_S)
+    assert passed <= rate * seconds + burst_bytes + max(takes) + 1
     assert passed >= rate * (seconds - 1e-4 * len(takes)) - 1, "and it wastes nothing"
 
 

@@ -24,7 +24,8 @@ from strew.protocol.codec import (
 from strew.transfer.limits import Buckets
 from strew.transfer.secured import SecuredTransport
 from strew.transfer.secured_sending import SecuredChunkSender
-from strew.transfer.sending import ChunkSender, Outgoing
+from strew.transfer.sending import ChunkSender
+from strew.transfer.turns import Outgoing
 from tests.security.certificates.issued import Issuer
 from tests.transfer.ends import StoredChunk, header, loop_turns, socket_pair, until
 

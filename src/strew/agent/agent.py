@@ -6,11 +6,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from strew.agent.arrivals import Arrivals
 from strew.agent.driver import Driver
 from strew.agent.metrics import AgentMetrics
+from strew.agent.priorities import Priorities
 from strew.agent.sampling import Sampler
 from strew.agent.securing import Security
 from strew.agent.storing import StoreThread
@@ -21,6 +23,7 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, NotFoundError, StrewError
 from strew.fleet import FleetKey
 from strew.logs import Logger
+from strew.node.sites import NEAR_S
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import (
     Banned,
@@ -34,6 +37,7 @@ from strew.protocol.messages import (
     DialFailed,
     Disconnect,
     DistanceChanged,
+    Join,
     LinkLost,
     LinkUp,
     MessageReceived,
@@ -45,8 +49,10 @@ from strew.protocol.messages import (
     SendChunk,
     Wire,
 )
+from strew.protocol.pacing import PACING_MESSAGES, Priority
 from strew.store.store import ChunkStore
 from strew.transfer.limits import Buckets
+from strew.transfer.pacing import Pacer
 from strew.transfer.payload_loops import Threads
 from strew.transfer.peer import PeerLink
 from strew.transfer.port import Identity, Port
@@ -57,7 +63,7 @@ _log = Logger(__name__)
 
 class Agent:
     """The owner of the port's links. `repair` downloads the damaged chunks of an artifact again;
-    `disk_failed` pauses its transfer."""
+    `disk_failed` pauses its transfer. The priorities of artifacts are saved in `saves_in`."""
 
     def __init__(
         self,
@@ -73,6 +79,8 @@ class Agent:
         security: Security | None,
         *,
         payload_threads: Threads,
+        pacer: Pacer,
+        saves_in: Path | None,
         repair: Callable[[Manifest], None],
         disk_failed: Callable[[ArtifactId, DiskError], None],
     ) -> None:
@@ -84,6 +92,8 @@ class Agent:
         self._metrics = metrics
         self._repair = repair
         self.port = Port(identity, key, self, buckets, security, payload_threads)
+        self._pacer = pacer
+        self.priorities = Priorities(driver, self.port.links, pacer.background, saves_in)
         self.sampler = Sampler(identity.node, driver, self.port, buckets, store, transfers)
         self._arrivals = Arrivals(
             driver,
@@ -113,6 +123,7 @@ class Agent:
 
     async def close(self) -> None:
         """End all links, and the threads that moved their payload."""
+        self._pacer.stop()
         await self.port.close()
         await asyncio.to_thread(self._arrivals.stop)
 
@@ -121,6 +132,8 @@ class Agent:
     def _send(self, action: Send) -> None:
         link = self.port.links.get(action.peer)
         if link is not None:
+            if type(action.message) is Join:
+                self.priorities.before_join(link, action.message.swarm)
             link.send(action.message)
 
     def _send_chunk(self, action: SendChunk) -> None:
@@ -132,6 +145,7 @@ class Agent:
         total = manifest.wire_length(action.index)
         header = ChunkHeader(TYPE_CHUNK, action.swarm, action.index, 0, total, action.role, 0, 0)
         opener = partial(self._store.reader, manifest.id, action.index)
+        self._pacer.chunk_queued(link)
         link.send_chunk(header, opener)
 
     def _cancel_send(self, action: CancelSend) -> None:
@@ -164,6 +178,7 @@ class Agent:
         link = self.port.links.get(action.peer)
         if link is not None:
             link.is_far = action.is_far
+            self._pacer.distance_changed(link)
 
     def _on_stored(self, artifact: ArtifactId) -> None:
         transfer = self._transfers.get(artifact)
@@ -215,19 +230,28 @@ class Agent:
         self.sampler.wake()
         event = LinkUp(link.peer, link.host, link.port, link.zone, link.dialled, link.rtt_s)
         self._driver.tell(event)
+        if not link.closed:
+            self._pacer.link_up(link)
 
     def round_trip_fell(self, link: PeerLink) -> None:
         self._driver.tell(RoundTripFell(link.peer, link.rtt_s))
+        self._pacer.distance_changed(link)
 
     def link_lost(self, link: PeerLink, reason: str, fault: PeerFault) -> None:
         self.sampler.links.on_close(link)
+        self._pacer.link_lost(link)
         self.sampler.entered.update()
         if self._arrivals.give_up(link):
             self.sampler.events.note(f"{link.host} lost in the middle of a chunk: {reason}")
         self._driver.tell(LinkLost(link.peer, reason, fault))
 
     def on_message(self, link: PeerLink, message: Wire) -> None:
-        self._driver.tell(MessageReceived(link.peer, message))
+        if type(message) not in PACING_MESSAGES:
+            self._driver.tell(MessageReceived(link.peer, message))
+        elif type(message) is Priority and message.swarm:
+            self.priorities.on_message(link, message)
+        else:
+            self._pacer.on_message(link, message)
 
     def chunk_begins(self, link: PeerLink, header: ChunkHeader) -> bool:
         manifest = self._swarms.manifests.get(header.swarm)
@@ -235,6 +259,8 @@ class Agent:
         link.is_filling = transfer is not None and (
             transfer.is_upload or (transfer.is_provisional and header.role == Role.OWNED)
         )
+        if link.is_far or link.rtt_s > NEAR_S:
+            link.data_loop.run_on_main(self._pacer.chunk_begins, link, header.swarm)
         return self._arrivals.begins(link, header)
 
     def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None:

@@ -102,6 +102,7 @@ from strew.transfer.clients import (
     ClientConnections,
 )
 from strew.transfer.limits import Buckets
+from strew.transfer.pacing import Pacer
 from strew.transfer.payload_loops import threads_for
 from strew.transfer.port import HttpFactory, Identity
 
@@ -165,6 +166,8 @@ class Process:
             self.buckets,
             self.security,
             payload_threads=threads_for(settings.payload_threads, self.buckets),
+            pacer=Pacer(self.identity.node, settings.site_rate_bytes_per_s, settings.background),
+            saves_in=settings.data_folder if seeds is not None and is_member else None,
             repair=lambda manifest: self.repairs.verify(manifest),
             disk_failed=lambda artifact, error: self.fetches.disk_failed(artifact, error),
         )
@@ -436,7 +439,7 @@ class Process:
         notices = Notices(self.fetches, self.names, self.trusting, tracker)
         transfers = TransferRequests(
             *(self.driver, self.swarms, self.fetches, self.trackers, self.sampler),
-            *(self._attempts, notices, self.follower),
+            *(self._attempts, notices, self.follower, self._agent.priorities),
         )
         catalogue = tracker.state.manifest if tracker is not None else None
         handlers |= {
@@ -486,6 +489,7 @@ class Process:
         cannot be used now."""
         tracker = self.tracker
         self.clients.open()
+        await self._agent.priorities.load()
         host, port = self.settings.listen
         if tracker is None:
             clients = ClientConnections(CLIENTS_MAX, CLIENTS_PER_HOST_MAX)

@@ -9,12 +9,13 @@ from strew.agent.driver import Driver
 from strew.agent.fetches import Fetches
 from strew.agent.following import Follower
 from strew.agent.notices import Notices
+from strew.agent.priorities import Priorities
 from strew.agent.sampling import Sampler
 from strew.agent.swarms import Swarms
 from strew.agent.trackers import Trackers
 from strew.agent.transfer import Transfer
 from strew.api.transfers import Report
-from strew.api.values import FetchRequest, NoticeRequest
+from strew.api.values import FetchRequest, NoticeRequest, PriorityRequest
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
@@ -37,6 +38,7 @@ class TransferRequests:
         attempts: Attempts,
         notices: Notices,
         follower: Follower | None,
+        priorities: Priorities,
     ) -> None:
         self._driver = driver
         self._swarms = swarms
@@ -46,6 +48,7 @@ class TransferRequests:
         self._attempts = attempts
         self._notices = notices
         self._follower = follower
+        self._priorities = priorities
 
     async def fetch(self, request: FetchRequest) -> Report:
         gossip = self._driver.node.gossip if self._driver.node is not None else None
@@ -69,6 +72,9 @@ class TransferRequests:
 
     async def give_notice(self, reference: str, request: NoticeRequest) -> Publication:
         return await self._notices.give(reference, request)
+
+    async def set_priority(self, artifact: ArtifactId, request: PriorityRequest) -> None:
+        await self._priorities.set(artifact, is_background=request.background)
 
     def transfer(self, artifact: ArtifactId) -> Report:
         transfer = self._fetches.transfers.get(artifact)

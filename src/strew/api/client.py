@@ -53,6 +53,7 @@ from strew.api.values import (
     NodeReport,
     NodeSnapshot,
     NoticeRequest,
+    PriorityRequest,
     ProbeReport,
     ProbeRequest,
     PublishRequest,
@@ -416,6 +417,13 @@ class NodeClient(Connection):
         path = f"/api/v1/notices/{name.name}/{name.tag}"
         body = await self._exchange("PUT", path, self._publisher, data=msgspec.json.encode(request))
         return self._decode(body, Publication)
+
+    async def set_priority(self, artifact: ArtifactId, name: Name, *, background: bool) -> None:
+        """Say whether an artifact that is pushed under this name yields to other traffic.
+        NotFoundError, ProtocolError or UsageError from a version without this route."""
+        path = f"/api/v1/priorities/{artifact}?name={quote(str(name))}"
+        body = msgspec.json.encode(PriorityRequest(background))
+        await self._exchange("PUT", path, self._publisher, data=body)
 
     async def publish(self, name: Name, artifact: ArtifactId, upload_s: float = 0.0) -> Publication:
         """Give an artifact a name, signed by the process asked. UnavailableError while that does

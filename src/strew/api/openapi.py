@@ -47,6 +47,7 @@ from strew.api.values import (
     MembersReport,
     NodeSnapshot,
     NoticeRequest,
+    PriorityRequest,
     ProbeReport,
     ProbeRequest,
     PublishRequest,
@@ -201,6 +202,10 @@ OPERATIONS: Final[dict[str, Operation]] = {
     "import-model": Operation(
         "Have this process read a public model of the hub.",
         *(ImportReport, ImportRequest, 200, (DIRECT,)),
+    ),
+    "priority": Operation(
+        "Have the transfers of an artifact yield to other traffic, or no longer.",
+        *(PriorityRequest, PriorityRequest, 200, ("name",)),
     ),
     "notice": Operation(
         "Have machines download an artifact while it is uploaded.", Publication, NoticeRequest

@@ -14,7 +14,7 @@ from strew.api.bodies import body_of
 from strew.api.gate import Gate, Handler, check_readable, named_in, port_of, reference_of
 from strew.api.names import require_final
 from strew.api.responses import json_response
-from strew.api.values import FetchRequest, NoticeRequest
+from strew.api.values import FetchRequest, NoticeRequest, PriorityRequest
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.content.reference import Address
@@ -44,6 +44,9 @@ class Transfers(Protocol):
         """Have the machines that follow a name download an artifact that this process is receiving
         as its origin. Returns the notice. NotFoundError, UsageError; DeniedError if its signature
         is not trusted here."""
+
+    async def set_priority(self, artifact: ArtifactId, request: PriorityRequest) -> None:
+        """Tell the fleet whether an artifact is sent in the background."""
 
     def transfer(self, artifact: ArtifactId) -> Report:
         """The progress of a transfer. NotFoundError."""
@@ -103,6 +106,7 @@ class TransferHandlers:
             "fetch": self._fetch,
             "take": self._receive,
             "notice": self._give_notice,
+            "priority": self._set_priority,
             "transfer": self._transfer,
             "uploads": self._list_uploads,
         }
@@ -140,6 +144,14 @@ class TransferHandlers:
         self._gate.note(request, "notice", reference=notice.reference, artifact=notice.artifact)
         return json_response(notice)
 
+    async def _set_priority(self, request: web.Request) -> web.Response:
+        artifact = parse_artifact_id(request.match_info["id"])
+        body = await body_of(request, REQUEST_BYTES_MAX)
+        priority = decoded(body, _priority_decoder, "priority")
+        check_readable(artifact)
+        await self._transfers.set_priority(artifact, priority)
+        return json_response(priority)
+
     def _drop_old_uploads(self) -> None:
         """Of uploads that have ended or were given up nothing is kept."""
         for artifact, upload in list(self._uploads.items()):
@@ -168,4 +180,5 @@ class TransferHandlers:
 
 
 _fetch_decoder = msgspec.json.Decoder(FetchRequest)
+_priority_decoder = msgspec.json.Decoder(PriorityRequest)
 _notice_decoder = msgspec.json.Decoder(NoticeRequest)

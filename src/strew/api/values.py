@@ -178,6 +178,13 @@ class NoticeRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A notice that was signed elsewhere; without it, the process that gets the request signs."""
 
 
+class PriorityRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Body of PUT /api/v1/priorities/{id}: whether transfers of an artifact yield to other
+    traffic."""
+
+    background: bool
+
+
 class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Body of POST /api/v1/names/{name}/{tag}: what is about to be pushed under that name. `name`
     is that of the file or folder."""

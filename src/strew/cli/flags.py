@@ -164,6 +164,15 @@ class RateFlags:
 
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SiteFlags:
+    """For processes that take part in swarms. `strew push` has a --background of its own."""
+
+    site_rate: Annotated[Text, setting("site-rate")] = None
+    background: Annotated[bool | None, setting("background")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class TlsFlags:
     """For all commands that use TLS in profile strict."""
 
@@ -263,7 +272,7 @@ class StoreFlags(DataFlags):
 
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ProcessFlags:
+class ProcessFlags(SiteFlags):
     """For processes that run until they are stopped."""
 
     listen: Annotated[Text, setting("listen")] = None
@@ -338,7 +347,7 @@ FlagGroup = (
     | SigningFlags
     | FollowFlags
     | DataFlags
-    | ProcessFlags
+    | SiteFlags
     | MirrorFlags
     | NodeFlags
 )

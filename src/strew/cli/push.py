@@ -35,6 +35,12 @@ _FILE_NAME = flag("--file-name", "Name on the machines for the file or folder at
 _ZONE = Parameter(  # not by `flag`: STREW_ZONE is the zone of this machine
     name="--zone", help="Fetch an image (oci://) only in this zone.", metavar="ZONE"
 )
+_BACKGROUND = Parameter(  # not by `flag`: STREW_BACKGROUND is the setting of this machine
+    name="--background",
+    help="Yield to other traffic between sites, and to other pushes, on all machines.",
+    negative="",
+    show_default=False,
+)
 _WAVE = flag("--wave", "Fetch an image only on this wave: a label such as canary, or 10%.")
 
 app = command_app(
@@ -132,6 +138,7 @@ async def push(
             "install it at once.",
         ),
     ] = False,
+    background: Annotated[bool, _BACKGROUND] = False,
     digest: Annotated[Text, _DIGEST] = None,
     hf_cache: Annotated[bool, _HF_CACHE] = False,
     file_name: Annotated[Text, _FILE_NAME] = None,
@@ -158,6 +165,7 @@ async def push(
         expect=waiting.expect,
         fail_if_away=waiting.fail_if_away,
         stage=stage,
+        background=background,
         digest=digest,
         hf_cache=hf_cache,
         file_name=file_name,

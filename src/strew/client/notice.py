@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING
 from strew.api.client import NodeClient
 from strew.api.failover import MovedError
 from strew.api.values import NoticeRequest
+from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Name
 from strew.discovery.announce.naming import next_version
-from strew.errors import NotFoundError, StrewError
+from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
 from strew.security.trust.notice import NOTICE_LIFE_S
@@ -32,8 +33,13 @@ RENEW_EVERY_S = NOTICE_LIFE_S / 3
 class Notice:
     """That of one upload to one process. With `signatory` it is signed here, otherwise there."""
 
-    def __init__(self, client: NodeClient, name: Name, signatory: Signatory | None) -> None:
+    def __init__(
+        self, client: NodeClient, name: Name, signatory: Signatory | None, background: bool = False
+    ) -> None:
         self.name = name
+        self.is_priority_refused = False
+        self._background = background
+        self._prioritised: set[ArtifactId] = set()
         self.given_s: float | None = None
         """When the process first took it, by the event loop's clock."""
         self._client = client
@@ -51,9 +57,26 @@ class Notice:
         is_version = not is_pointer(str(self.name))
         return is_version and is_worth_it and now - self._sent_s >= RENEW_EVERY_S
 
+    async def give_priority(self, artifact: ArtifactId) -> None:
+        """Say once whether an artifact is pushed in the background. MovedError."""
+        if artifact in self._prioritised:
+            return
+        self._prioritised.add(artifact)
+        try:
+            await self._client.set_priority(artifact, self.name, background=self._background)
+        except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
+            self.is_priority_refused = True
+
+    async def before_sending(self, artifact: ArtifactId) -> None:
+        """A background artifact must be known as such before its first chunk. Any other need not
+        wait for that request. MovedError."""
+        if self._background:
+            await self.give_priority(artifact)
+
     async def give(self, manifest: Manifest) -> None:
         """Send it; see NoticeRequest. If the process is an earlier release or refuses it, machines
         wait for the name. MovedError."""
+        await self.before_sending(manifest.id)
         self._sent_s = self._now()
         try:
             request = NoticeRequest(manifest.id, await self._signed(manifest))

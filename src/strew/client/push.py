@@ -54,6 +54,7 @@ class Push:
     expect: int | None = None
     fail_if_away: bool = False
     stage: bool = False
+    background: bool = False
     digest: str | None = None
     hf_cache: bool = False
     file_name: str | None = None
@@ -73,6 +74,10 @@ class Push:
         if is_image_address(text):
             if self.stage or self.kept != PLAIN:
                 raise UsageError("--stage and the flags for files are not for images")
+            if self.background:
+                raise UsageError(
+                    "--background is not for images", hint="set 'background' on the nodes instead"
+                )
         elif self.zone is not None or self.wave is not None:
             raise UsageError("--zone and --wave are for images, such as oci://alpine:3")
 
@@ -110,6 +115,7 @@ async def run_push(request: Push, settings: Settings, out: Listener, limit: Dead
             hand_over = partial(_uploaded, settings, ingest, out)
         pushing = Pushing(tracker, settings, name, signatory, hand_over, out)
         pushing.activates, pushing.waits = not request.stage, request.waits
+        pushing.background = request.background
         published = await pushing.run()
         facts = _report_published(published.publication, pushing.new_bytes, out)
         if pushing.waits and len(settings.at) == 1:  # nothing can be sent again

@@ -46,6 +46,7 @@ class Pushing:
     """Whether the version is still to be activated."""
     waits: bool = False
     """Whether the command also waits for nodes."""
+    background: bool = False
     second_name: Name | None = None
     """Is published first, for the same artifact."""
     published: Published | None = None
@@ -89,11 +90,14 @@ class Pushing:
         self.out.warn(f"{moved.message}: continuing at {self.tracker.address}")
 
     async def _run_at(self, tracker: NodeClient) -> Published:
-        notice = Notice(tracker, self.name, self.signatory)
+        notice = Notice(tracker, self.name, self.signatory, self.background)
         try:
             artifact, raw, new_bytes = await self.hand_over(tracker, notice)
         finally:
             self.begun_s = self.begun_s or notice.given_s
+        await notice.before_sending(artifact)
+        if self.background and notice.is_priority_refused:
+            self.out.warn(f"{tracker.address} is an earlier release: --background has no effect")
         if self.published is not None:
             await keep_published(tracker, self.published.publication, raw)
         else:
@@ -108,6 +112,7 @@ class Pushing:
                 *(tracker, self.name, artifact, raw, self.signatory, self.out, begun_s)
             )
             self.published, self.new_bytes = published, new_bytes
+        await notice.give_priority(artifact)  # it may have been pushed in the background before
         if self.activates:
             # asked again: a machine that came during the upload would activate no version by itself
             checked = await check(tracker, self.name, Path(self.name.name), 0, self.signatory)

@@ -151,6 +151,7 @@ async def upload(
     known = (await client.node()).swarms.get(manifest.id, {})
     if known.get("origin") and known.get("complete") and known.get("state") != "fetching":
         return 0
+    await notice.before_sending(manifest.id)
     with without_collection():
         from strew.agent.process import open_process
         from strew.agent.trusting import trust_nobody

@@ -89,6 +89,7 @@ def push(
     expect: int | None = None,
     fail_if_away: bool = False,
     stage: bool = False,
+    background: bool = False,
     digest: str | None = None,
     hf_cache: bool = False,
     file_name: str | None = None,
@@ -106,7 +107,8 @@ def push(
 
     `wait` returns once all nodes that follow the name have it, `expect` once so many have;
     PartialError otherwise. With `stage` they keep it for `activate`. An image (oci://) is fetched
-    by the mirrors of `zone` and `wave`, by default by all."""
+    by the mirrors of `zone` and `wave`, by default by all. With `background` the transfer yields to
+    other traffic."""
     settings = settings_of(options)
     source = os.fspath(path)
     request = Push(
@@ -116,6 +118,7 @@ def push(
         expect=expect,
         fail_if_away=fail_if_away,
         stage=stage,
+        background=background,
         digest=digest,
         hf_cache=hf_cache,
         file_name=file_name,

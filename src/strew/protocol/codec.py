@@ -38,6 +38,7 @@ from strew.protocol.messages import (
     Wire,
     ZoneText,
 )
+from strew.protocol.pacing import Claims, Echo, Pace, Priority
 
 PREFACE = b"\x00strew\r\n"
 """First bytes of a peer connection. No HTTP request begins with a zero byte."""
@@ -77,6 +78,10 @@ _TYPES: dict[int, type[Wire]] = {
     0x1C: Unfit,
     0x1D: Gone,
     0x1E: Distance,
+    0x28: Priority,
+    0x29: Pace,
+    0x2A: Echo,
+    0x2B: Claims,
 }
 _NUMBERS = {kind: number for number, kind in _TYPES.items()}
 _DECODERS = {number: msgspec.msgpack.Decoder(kind) for number, kind in _TYPES.items()}

@@ -19,6 +19,7 @@ from strew.security.access.tokens import parse_token
 from strew.security.trust.policy import Anchor
 from strew.security.trust_file import parse_anchor
 from strew.settings.command import Command, parse_command
+from strew.settings.networks import BACKGROUND, SITE_RATE
 from strew.settings.quantity import (
     MIB,
     UNLIMITED,
@@ -384,6 +385,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             lowering="leaves room for other traffic; below the uplink's rate it is the bottleneck",
         ),
     ]
+    site_rate_bytes_per_s: Annotated[int | None, SITE_RATE]
+    background: Annotated[bool, BACKGROUND]
     upload_slots: Annotated[
         int,
         Setting(

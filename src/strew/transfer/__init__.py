@@ -7,8 +7,8 @@ chunks.
   `handshaking` authenticate them.
 * `peer` is a link, and `data` its data connection, which runs on an event loop from
   `payload_loops`.
-* `sending` and `receiving` transfer chunks. `limits`, `window`, `progress` and `paths` deal with
-  rate limits, congestion, slow peers and lost packets.
+* `sending` and `receiving` transfer chunks. `turns` is the order of sending. `limits`, `pacing`,
+  `window`, `progress` and `paths` deal with rate limits, congestion, slow peers and lost packets.
 * `secured` and `secured_sending` are the same with TLS.
 * `web` protects the HTTP server from slow clients. `datagram` and `sealing` are for UDP.
   `introduction` asks for the identity of a node without a link.

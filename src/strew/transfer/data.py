@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Protocol
 
 from strew.logs import Logger
@@ -20,7 +20,8 @@ from strew.transfer.payload_loops import DataLoop, PayloadLoops, ThreadLoop
 from strew.transfer.receiving import ChunkReceiver, SliceBuffer
 from strew.transfer.secured import HELD_BYTES_MAX, SecuredTransport
 from strew.transfer.secured_sending import SecuredChunkSender
-from strew.transfer.sending import ChunkSender, Outgoing
+from strew.transfer.sending import ChunkSender, Rates
+from strew.transfer.turns import Outgoing
 from strew.transfer.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
 
 _log = Logger(__name__)
@@ -65,7 +66,7 @@ class DataConnection:
         self._task: asyncio.Task[None] | None = None
         self._closed = False
 
-    def open(self, transport: asyncio.Transport) -> socket.socket:
+    def open(self, transport: asyncio.Transport, rtt_s: float) -> socket.socket:
         """Take over a transport whose reading is paused. Returns a socket that stays the same on
         any loop. OSError."""
         self._transport = transport
@@ -83,6 +84,7 @@ class DataConnection:
             )
         held_bytes = HELD_BYTES_MAX if isinstance(transport, SecuredTransport) else 0
         self._window = Window(self._sender.socket, buckets, self._loops, held_bytes)
+        self._window.fix_buffer(rtt_s)
         self._receiver = ChunkReceiver(self.data_loop.pool, buckets.down, self, self._window)
         self._receiver.before_chunk = lambda header: self._consider_move(header, receives=True)
         transport.set_protocol(self._receiver)
@@ -102,6 +104,28 @@ class DataConnection:
 
     def cancel(self, swarm: int, index: int) -> None:
         self.data_loop.run(self._do, lambda sender: sender.cancel(swarm, index))
+
+    def set_background(self, swarms: Container[int]) -> None:
+        self.data_loop.run(self._do, lambda sender: sender.set_background(swarms))
+
+    def set_rates(self, rates: Rates) -> None:
+        self.data_loop.run(self._do, lambda sender: sender.set_rates(rates))
+
+    def set_far(self, is_far: bool) -> None:
+        if self._window is not None:
+            self._window.is_far = is_far
+
+    def hold_back(self, until_s: float) -> None:
+        if self._receiver is not None:
+            self._receiver.held_back_until_s = until_s
+
+    @property
+    def is_sending(self) -> bool:
+        return self._sender is not None and self._sender.is_sending
+
+    @property
+    def is_receiving(self) -> bool:
+        return self._receiver is not None and not self._receiver.is_between_chunks
 
     def close(self) -> None:
         if isinstance(self.data_loop, ThreadLoop):

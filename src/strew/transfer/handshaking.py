@@ -10,14 +10,15 @@ from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableErro
 from strew.protocol.codec import Hello
 from strew.security.certificates.identity import require_certified
 from strew.transfer.handshake import Handshake
+from strew.transfer.paths import min_rtt_s
 
 HANDSHAKE_S = 10.0
 """Timeout for the handshake of a connection."""
 
-CROSSING_S = 1.0
+CROSSING_S, CROSSING_ROUND_TRIPS = 1.0, 3
 """When two nodes dial each other at once, only one of the two links is kept. The node whose dial
-wins delays its answer to the other until its own dial has ended, at most for this time. Otherwise
-messages would be sent over a link that is about to be replaced."""
+wins delays its answer to the other until its own dial has ended, at most for this time and so many
+round trips. Otherwise messages would be sent over a link that is about to be replaced."""
 
 Established = Callable[[Hello, asyncio.Transport, bytes, bool], None]
 """Called with the peer's Hello, the transport with reading paused, data that was read after the
@@ -90,7 +91,9 @@ class HandshakeProtocol(asyncio.Protocol):
                 transport.write(unsent.pop())
 
         own_dial.add_done_callback(send)
-        asyncio.get_running_loop().call_later(CROSSING_S, send)
+        sock = transport.get_extra_info("socket")
+        rtt_s = min_rtt_s(sock) if sock is not None else 0.0
+        asyncio.get_running_loop().call_later(CROSSING_S + CROSSING_ROUND_TRIPS * rtt_s, send)
 
     def connection_lost(self, exc: Exception | None) -> None:
         closed = UnavailableError("peer closed the connection during the handshake")

@@ -1,14 +1,16 @@
-"""Rate limits (token buckets) and TCP keep-alive."""
+"""Rate limits (token buckets), and the options of TCP for keep-alive and congestion control."""
 
 from __future__ import annotations
 
+import contextlib
+import math
 import socket
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass
 
 from strew.limits.token_bucket import TokenBucket
-from strew.transfer.linux import TCP_USER_TIMEOUT
+from strew.transfer.linux import TCP_CONGESTION, TCP_USER_TIMEOUT
 
 QUANTUM_S = 0.004
 """Interval at which a rate-limited sender wakes up. Lower: more wake-ups; higher: bursts."""
@@ -16,46 +18,64 @@ QUANTUM_S = 0.004
 QUANTUM_BYTES_MIN = 16 << 10
 QUANTUM_BYTES_MAX = 256 << 10
 
+PACED_QUANTUM_BYTES_MIN = 2800
+"""The least quantum on a paced link: about two segments. A larger burst would be a queue of its own
+on a slow link."""
+
 MEASURE_S = 0.25
 """Minimum interval over which a node's rate is measured."""
 
 RECEIVE_QUEUE_LIMITED_BYTES = 64 << 10
-"""Receive buffer with a download limit. It is small, so that senders slow down quickly."""
+"""Receive buffer with a download limit. It is small, so that senders slow down quickly. It is not
+used where the limit needs more in two round trips."""
 
 
 class ByteRate:
     """A rate limit in bytes/s; None is unlimited. The balance may be negative, then callers wait.
 
-    The bucket holds at most one quantum, so there is no burst after a pause. Without a limit
+    The bucket holds QUANTUM_S at most, so there is no burst after a pause. Without a limit
     several threads may use it.
     """
 
     __slots__ = (
         "_bucket",
-        "_clock",
         "_lock",
         "_measured_s",
         "_moved_bytes",
         "_pace_bytes_per_s",
+        "_quantum_bytes_min",
+        "clock",
         "quantum_bytes",
         "rate_bytes_per_s",
         "waited_s",
     )
 
-    def __init__(self, rate_bytes_per_s: float | None, clock: Callable[[], float]) -> None:
-        self.rate_bytes_per_s = rate_bytes_per_s
-        self._clock = clock
+    def __init__(
+        self,
+        rate_bytes_per_s: float | None,
+        clock: Callable[[], float],
+        quantum_bytes_min: int = QUANTUM_BYTES_MIN,
+    ) -> None:
+        self._quantum_bytes_min = quantum_bytes_min
+        self.clock = clock
         self._lock = threading.Lock()
         self.waited_s = 0.0
         self._measured_s = clock()
         self._moved_bytes = 0
         self._pace_bytes_per_s = 0.0
-        if rate_bytes_per_s is None:
-            self.quantum_bytes = QUANTUM_BYTES_MAX
-        else:
-            wanted = int(rate_bytes_per_s * QUANTUM_S)
-            self.quantum_bytes = min(max(wanted, QUANTUM_BYTES_MIN), QUANTUM_BYTES_MAX)
-        self._bucket = TokenBucket.full(rate_bytes_per_s or 0.0, self.quantum_bytes, clock())
+        self._bucket = TokenBucket.full(0.0, math.inf, clock())
+        self.set_rate(rate_bytes_per_s)
+
+    def set_rate(self, rate_bytes_per_s: float | None) -> None:
+        """Change the limit. What was moved in advance remains to be waited for."""
+        self.rate_bytes_per_s = rate_bytes_per_s
+        burst = max((rate_bytes_per_s or 0.0) * QUANTUM_S, self._quantum_bytes_min)
+        self.quantum_bytes = QUANTUM_BYTES_MAX
+        if rate_bytes_per_s is not None:
+            self.quantum_bytes = min(int(burst), QUANTUM_BYTES_MAX)
+        now = self.clock()
+        tokens = min(burst, self._bucket.balance(now))
+        self._bucket = TokenBucket(rate_bytes_per_s or 0.0, burst, tokens, now)
 
     @property
     def limited(self) -> bool:
@@ -65,7 +85,7 @@ class ByteRate:
         """Seconds until more bytes may be moved; 0 if they may be now."""
         if self.rate_bytes_per_s is None:
             return 0.0
-        self._bucket = self._bucket.spent(self._clock(), 0)
+        self._bucket = self._bucket.spent(self.clock(), 0)
         if self._bucket.tokens > 0:
             return 0.0
         wait_s = -self._bucket.tokens / self.rate_bytes_per_s + 1e-6
@@ -82,7 +102,7 @@ class ByteRate:
     @property
     def pace_bytes_per_s(self) -> float:
         """Total rate of all users of the bucket, measured over at least MEASURE_S."""
-        now = self._clock()
+        now = self.clock()
         seconds = now - self._measured_s
         if seconds >= MEASURE_S:
             with self._lock:
@@ -134,3 +154,24 @@ def keep_alive(sock: socket.socket, user_timeout_s: float = STANDS_STILL_S) -> N
         if hasattr(socket, option):
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
     sock.setsockopt(socket.IPPROTO_TCP, TCP_USER_TIMEOUT, int(user_timeout_s * 1000))
+
+
+class CongestionControl:
+    """That of one connection. A far link gets BBR, because CUBIC takes every lost packet for
+    congestion: at 60 ms and 0.5 % loss it sends less than 3 Mbit/s. Where the kernel lacks BBR or
+    does not allow it, the default stays."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._sock = sock
+        self._replaced: bytes | None = None
+
+    def choose(self, *, is_far: bool) -> None:
+        """Ask for BBR, or go back to what the connection had."""
+        with contextlib.suppress(OSError):
+            present = self._sock.getsockopt(socket.IPPROTO_TCP, TCP_CONGESTION, 16).rstrip(b"\0")
+            if is_far and not present.startswith(b"bbr"):
+                self._sock.setsockopt(socket.IPPROTO_TCP, TCP_CONGESTION, b"bbr")
+                self._replaced = present
+            elif not is_far and self._replaced is not None:
+                self._sock.setsockopt(socket.IPPROTO_TCP, TCP_CONGESTION, self._replaced)
+                self._replaced = None

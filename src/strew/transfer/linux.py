@@ -5,3 +5,4 @@ import socket
 
 TCP_USER_TIMEOUT: int = getattr(socket, "TCP_USER_TIMEOUT", 18)
 TCP_NOTSENT_LOWAT: int = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
+TCP_CONGESTION: int = getattr(socket, "TCP_CONGESTION", 13)

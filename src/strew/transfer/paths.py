@@ -54,6 +54,20 @@ def min_rtt_s(sock: socket.socket) -> float:
     return 0.0 if rtt_us == 0xFFFF_FFFF else 1e-6 * rtt_us
 
 
+_BYTES_RECEIVED = struct.Struct("=128xQ")
+"""From TCP_INFO: tcpi_bytes_received."""
+
+
+def arrived_bytes(sock: socket.socket) -> int:
+    """Bytes that have arrived in order, read or not. 0 for a closed connection."""
+    try:
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_RECEIVED.size)
+    except OSError:
+        return 0
+    count: int = _BYTES_RECEIVED.unpack(info)[0] if len(info) == _BYTES_RECEIVED.size else 0
+    return count
+
+
 class Sent(NamedTuple):
     """TCP statistics of the sending side of a connection."""
 

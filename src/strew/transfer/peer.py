@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Protocol
 
 from strew.errors import ProtocolError
@@ -23,11 +23,19 @@ from strew.protocol.codec import (
 from strew.protocol.messages import PeerFault, PeerId, Wire
 from strew.security.access.wire import on_link
 from strew.transfer.data import DataConnection
-from strew.transfer.limits import LOST_AFTER_S, Buckets, keep_alive
-from strew.transfer.paths import PASSED_BYTES, RETRIES_MIN, loses_large, min_rtt_s, sent_on
+from strew.transfer.limits import LOST_AFTER_S, Buckets, CongestionControl, keep_alive
+from strew.transfer.paths import (
+    PASSED_BYTES,
+    RETRIES_MIN,
+    arrived_bytes,
+    loses_large,
+    min_rtt_s,
+    sent_on,
+)
 from strew.transfer.payload_loops import DataLoop, PayloadLoops
 from strew.transfer.receiving import SliceBuffer
-from strew.transfer.sending import Outgoing, ReadableChunk
+from strew.transfer.sending import Rates
+from strew.transfer.turns import Outgoing, ReadableChunk
 
 CONTROL_BACKLOG_BYTES_MAX = 4 << 20
 """Messages that may wait for a peer. One that does not read them is disconnected above this."""
@@ -146,8 +154,8 @@ class PeerLink:
         self.is_filling = False
         self.rtt_s = 0.0
         """The shortest round trip, as last reported to the owner; 0 if the kernel tells none."""
-        self.is_far = False
-        """Whether the peer is in another site; set by the owner."""
+        self._is_far = False
+        self._congestion_control: CongestionControl | None = None
         self._encoder = encoder
         self._on_close = on_close
         self._control: ControlConnection | None = None
@@ -172,16 +180,29 @@ class PeerLink:
         keep_alive(data[0].get_extra_info("socket"))
         self._control = ControlConnection(self, loops)
         self._data = DataConnection(self, loops, buckets)
-        self.sockets = (transport.get_extra_info("socket"), self._data.open(data[0]))
+        self.rtt_s = min(min_rtt_s(end.get_extra_info("socket")) for end, _ in (control, data))
+        self.sockets = (transport.get_extra_info("socket"), self._data.open(data[0], self.rtt_s))
+        self._congestion_control = CongestionControl(self.sockets[1])
         transport.set_protocol(self._control)
         self._control.connection_made(transport)
         transport.resume_reading()
-        self.rtt_s = min(map(min_rtt_s, self.sockets))
         self.owner.link_up(self)
         if rest:
             self._control.data_received(rest)
         if not self.closed:
             self._data.start(data[1])
+
+    @property
+    def is_far(self) -> bool:
+        """Whether the peer is in another site; set by the owner."""
+        return self._is_far
+
+    @is_far.setter
+    def is_far(self, is_far: bool) -> None:
+        self._is_far = is_far
+        if self._data is not None and self._congestion_control is not None and not self.closed:
+            self._data.set_far(is_far)
+            self._congestion_control.choose(is_far=is_far)
 
     @property
     def data_loop(self) -> DataLoop:
@@ -240,6 +261,38 @@ class PeerLink:
     def cancel_chunk(self, swarm: int, index: int) -> None:
         if self._data is not None and not self.closed:
             self._data.cancel(swarm, index)
+
+    # --- pacing (strew.transfer.pacing) ----------------------------------------------------------
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether a chunk is being sent."""
+        return self._data is not None and self._data.is_sending
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a chunk is being received."""
+        return self._data is not None and self._data.is_receiving
+
+    @property
+    def arrived_bytes(self) -> int:
+        """Bytes that have reached this machine on the data connection, read or not."""
+        return arrived_bytes(self.sockets[1]) if self.sockets and not self.closed else 0
+
+    def set_background(self, swarms: Container[int]) -> None:
+        """These are the keys of background swarms, live."""
+        if self._data is not None and not self.closed:
+            self._data.set_background(swarms)
+
+    def set_rates(self, rates: Rates) -> None:
+        """Limit the rate at which chunks are sent."""
+        if self._data is not None and not self.closed:
+            self._data.set_rates(rates)
+
+    def hold_back(self, until_s: float) -> None:
+        """Until then the peer is slow on purpose, and must not be closed for that."""
+        if self._data is not None:
+            self._data.hold_back(until_s)
 
     # --- events of the data connection (DataOwner) -----------------------------------------------
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-import socket
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -30,7 +29,7 @@ from strew.transfer.accepting import Acceptor
 from strew.transfer.clients import ClientConnections
 from strew.transfer.handshake import Handshake
 from strew.transfer.handshaking import HANDSHAKE_S, HandshakeProtocol
-from strew.transfer.limits import RECEIVE_QUEUE_LIMITED_BYTES, Buckets, ByteRate
+from strew.transfer.limits import Buckets, ByteRate
 from strew.transfer.listening import stream_sockets
 from strew.transfer.paths import (
     Paths,
@@ -38,6 +37,7 @@ from strew.transfer.paths import (
     connected,
     has_our_address,
     is_own_address,
+    min_rtt_s,
     small_socket,
 )
 from strew.transfer.payload_loops import PayloadLoops, Threads
@@ -47,6 +47,10 @@ from strew.transfer.web import WebConnection
 
 DIAL_S = 5.0
 """Timeout for a dial, with both handshakes. The kernel's timeout for lost SYNs is over a minute."""
+
+DIAL_ROUND_TRIPS = 8
+"""A dial that has reached its peer gets so many round trips more: TCP, TLS and the handshake take
+three, and a lost packet or a crossing dial as many again."""
 
 PEER_CONNECTIONS_MAX = 16
 """Connections of one node that finished their handshake and wait for the second one of their link.
@@ -197,9 +201,6 @@ class Port:
             self.clients = clients
         sockets = await stream_sockets(host, port, BACKLOG)
         self.port = sockets[0].getsockname()[1]
-        if self._buckets.down.limited:
-            for sock in sockets:
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_QUEUE_LIMITED_BYTES)
         self._acceptor = Acceptor(
             sockets,
             lambda: Sniffer(self),
@@ -254,15 +255,25 @@ class Port:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[PeerLink] = loop.create_future()
         self._dials[session] = self._dials_by_address[host, port] = future
+        began_s = loop.time()
+        timeout = asyncio.timeout_at(began_s + DIAL_S)
+
+        def reached(rtt_s: float) -> None:
+            if not (future.done() or timeout.expired()):
+                timeout.reschedule(began_s + DIAL_S + DIAL_ROUND_TRIPS * rtt_s)
+
         tasks = [
-            loop.create_task(self._dial_one(host, port, session, channel, future))
+            loop.create_task(self._dial_one(host, port, session, channel, future, reached))
             for channel in ("control", "data")
         ]
         try:
-            async with asyncio.timeout(DIAL_S):
+            async with timeout:
                 return await future
         except TimeoutError:
-            raise UnavailableError(f"{host}:{port} did not answer within {DIAL_S:.0f} s") from None
+            within_s = loop.time() - began_s
+            raise UnavailableError(
+                f"{host}:{port} did not answer within {within_s:.0f} s"
+            ) from None
         finally:
             for task in tasks:
                 task.cancel()
@@ -274,9 +285,16 @@ class Port:
                 self._half_open.pop(key)[1].abort()
 
     async def _dial_one(
-        self, host: str, port: int, session: str, channel: str, future: asyncio.Future[PeerLink]
+        self,
+        host: str,
+        port: int,
+        session: str,
+        channel: str,
+        future: asyncio.Future[PeerLink],
+        reached: Callable[[float], None],
     ) -> None:
-        """Open one connection of a link. If that fails, `future` gets the error."""
+        """Open one connection of a link. If that fails, `future` gets the error. `reached` gets the
+        round trip as soon as TCP has connected."""
         hello = self._hello(session, channel, secrets.token_bytes(32))
 
         def failed(error: StrewError) -> None:
@@ -295,10 +313,9 @@ class Port:
                     self.security.met, protocol, server_side=False
                 )
             sock = await connected(host, port, socket_for)
+            reached(min_rtt_s(sock))
             transport, _ = await loop.create_connection(lambda: protocol, sock=sock)
             future.add_done_callback(partial(_close_if_failed, secured or transport))
-            if is_data and self._buckets.down.limited:
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_QUEUE_LIMITED_BYTES)
         except (ValueError, OverflowError):  # addresses come from other nodes
             failed(UnavailableError(f"{host!r}:{port} is not an address"))
         except Exception as error:
@@ -412,7 +429,8 @@ class Port:
         if old is None:
             return True
         me = self._identity.node
-        is_recent = asyncio.get_running_loop().time() < old.since_s + DIAL_S
+        dial_s = DIAL_S + DIAL_ROUND_TRIPS * old.rtt_s
+        is_recent = asyncio.get_running_loop().time() < old.since_s + dial_s
         crossed = is_recent and old.epoch == new.epoch and old.dialled != new.dialled
         if crossed and (me < new.peer) != new.dialled:
             return False

@@ -33,7 +33,7 @@ class Receiver(Protocol):
 
     @property
     def is_under_way(self) -> bool:
-        """Whether a chunk is incomplete and this node is ready to read it."""
+        """Whether a chunk is incomplete, and nothing but the peer delays it."""
 
     @property
     def arrived_bytes(self) -> int:

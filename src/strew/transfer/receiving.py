@@ -151,6 +151,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         self._early = b""
         """Data received with the handshake, while reading is paused."""
         self.received_bytes = 0
+        self.held_back_until_s = 0.0
+        """Until then the sender is slow on purpose (strew.transfer.pacing)."""
         self.before_chunk: Callable[[ChunkHeader], None] | None = None
         """Called before a chunk begins. If it calls `pause`, the chunk begins with `resume`."""
 
@@ -173,8 +175,10 @@ class ChunkReceiver(asyncio.BufferedProtocol):
 
     @property
     def is_under_way(self) -> bool:
-        """Whether a chunk is incomplete and this node is ready to read it."""
-        return not (self.is_between_chunks or self._paused)
+        """Whether a chunk is incomplete, this node is ready to read it, and no pace holds it
+        back."""
+        is_held_back = self._loop.time() < self.held_back_until_s
+        return not (self.is_between_chunks or self._paused or is_held_back)
 
     @property
     def arrived_bytes(self) -> int:

@@ -11,9 +11,8 @@ import errno
 import os
 import select
 import socket
-from collections import deque
-from collections.abc import Callable, Sequence
-from typing import Protocol
+from collections.abc import Callable, Container
+from typing import NamedTuple
 
 from strew.protocol.codec import (
     SLICE_BYTES_MAX,
@@ -22,8 +21,9 @@ from strew.protocol.codec import (
     ChunkHeader,
     pack_chunk_header,
 )
-from strew.transfer.limits import Buckets
+from strew.transfer.limits import PACED_QUANTUM_BYTES_MIN, Buckets, ByteRate
 from strew.transfer.linux import TCP_NOTSENT_LOWAT
+from strew.transfer.turns import Outgoing, ReadableChunk, SendQueue
 
 TURN_BYTES_MAX = SLICE_BYTES_MAX
 """Maximum number of bytes sent in one iteration of the event loop."""
@@ -38,25 +38,12 @@ _READ_ERRORS = (errno.EIO, errno.ESTALE)
 """Errors of sendfile(2) that come from the file and not from the socket."""
 
 
-class ReadableChunk(Protocol):
-    """A stored chunk, opened for reading."""
+class Rates(NamedTuple):
+    """The limits of one connection in bytes/s, besides that of the node; None is unlimited."""
 
-    @property
-    def spans(self) -> Sequence[tuple[int, int, int]]:
-        """(file descriptor, offset in bytes, length in bytes), in order."""
-
-    def close(self) -> None:
-        """Must be called once, after the last read."""
-
-
-class Outgoing:
-    """A queued chunk. `open` opens it for reading when its turn comes."""
-
-    __slots__ = ("header", "open")
-
-    def __init__(self, header: ChunkHeader, opener: Callable[[], ReadableChunk]) -> None:
-        self.header = header
-        self.open = opener
+    any_chunk: float | None = None
+    background: float | None = None
+    """For the chunks of background swarms, while no other chunk waits behind them."""
 
 
 class ChunkSender:
@@ -85,7 +72,10 @@ class ChunkSender:
         self._bucket = buckets.up
         self._sent = sent
         self._lost = lost
-        self._queue: deque[Outgoing] = deque()
+        self._rates = Rates()
+        self._pace = ByteRate(None, loop.time, PACED_QUANTUM_BYTES_MIN)
+        self._unsent_bytes_max = 0
+        self._queue = SendQueue()
         self._current: Outgoing | None = None
         self._reader: ReadableChunk | None = None
         self._span = 0
@@ -105,18 +95,48 @@ class ChunkSender:
 
     def put(self, outgoing: Outgoing) -> None:
         """Queue a chunk."""
-        self._queue.append(outgoing)
+        self._queue.put(outgoing)
         if self._current is None and self._leaving is None and self._timer is None:
             self._pump()
+        else:
+            self._review_pace()
+
+    def set_background(self, swarms: Container[int]) -> None:
+        """These are the keys of background swarms, live."""
+        self._queue.background = swarms
+
+    def set_rates(self, rates: Rates) -> None:
+        """Change the limits, also for the chunk that is being sent."""
+        self._rates = rates
+        self._review_pace()
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether a chunk is being sent. Any thread may ask."""
+        return self._current is not None or self._leaving is not None
+
+    def _review_pace(self) -> None:
+        """Do not sleep on at a rate that no longer applies."""
+        is_asleep = self._timer is not None and not self._pumping
+        if is_asleep and self._rate_now() != self._pace.rate_bytes_per_s:
+            assert self._timer is not None
+            self._timer.cancel()
+            self._pump()
+
+    def _rate_now(self) -> float | None:
+        """The limit for the current chunk."""
+        rate, background = self._rates
+        current, queue = self._current, self._queue
+        if background is None or current is None or current.header.swarm not in queue.background:
+            return rate
+        return rate if queue.has_foreground else min(background, rate or background)
 
     def cancel(self, swarm: int, index: int) -> bool:
         """Remove a chunk from the queue and report it as not sent; False if it is not queued."""
-        for outgoing in self._queue:
-            if outgoing.header.swarm == swarm and outgoing.header.chunk == index:
-                self._queue.remove(outgoing)
-                self._loop.call_soon(self._sent, outgoing.header, False)
-                return True
-        return False
+        outgoing = self._queue.cancel(swarm, index)
+        if outgoing is not None:
+            self._loop.call_soon(self._sent, outgoing.header, False)
+        return outgoing is not None
 
     def leave_loop(self) -> None:
         """Stop sending, also in the middle of a chunk, until `enter_loop`."""
@@ -172,7 +192,7 @@ class ChunkSender:
                 return
             if self._closed or (self._current is None and not self._next()):
                 break
-            wait_s = self._bucket.wait_s()
+            wait_s = self._wait_s()
             if wait_s > 0:
                 self._want_writable(False)
                 self._timer = self._loop.call_later(wait_s, self._pump)
@@ -183,6 +203,16 @@ class ChunkSender:
                 return
             turn_bytes += self._send_some()
         self._want_writable(False)
+
+    def _wait_s(self) -> float:
+        """Seconds until the limits allow more. A paced connection keeps little in the kernel, which
+        would send that faster than a lowered rate."""
+        pace, rate = self._pace, self._rate_now()
+        if rate != pace.rate_bytes_per_s:
+            pace.set_rate(rate)
+        paced_bytes = max(UNSENT_BYTES_MAX, 4 * pace.quantum_bytes)
+        self._set_low_watermark(_UNSENT_BYTES_ANY if rate is None else paced_bytes)
+        return pace.wait_s() or self._bucket.wait_s()
 
     def _must_wait(self) -> bool:
         """Report the last chunk if it has left. Until then the next one must not begin."""
@@ -206,14 +236,13 @@ class ChunkSender:
     def _next(self) -> bool:
         """Open the next chunk of the queue; False if there is none."""
         while self._queue:
-            outgoing = self._queue.popleft()
+            outgoing = self._queue.take()
             try:
                 self._reader = outgoing.open()
             except Exception:  # whatever the reason: this chunk cannot be sent
                 self._loop.call_soon(self._sent, outgoing.header, False)
                 continue
             self._current = outgoing
-            self._set_low_watermark(_UNSENT_BYTES_ANY)
             self._span = self._span_done = self._chunk_done = 0
             self._begin_slice(outgoing.header)
             return True
@@ -236,12 +265,14 @@ class ChunkSender:
             return 0
         fd, offset, length = reader.spans[self._span]
         wanted = min(length - self._span_done, self._slice_left)
-        if self._bucket.limited:
-            wanted = min(wanted, self._bucket.quantum_bytes)
+        for bucket in (self._bucket, self._pace):
+            if bucket.limited:
+                wanted = min(wanted, bucket.quantum_bytes)
         count = self._move(current.header, fd, offset + self._span_done, wanted)
         if count == 0:
             return 0
         self._bucket.take(count)
+        self._pace.take(count)
         self.payload_bytes += count
         self._span_done += count
         self._chunk_done += count
@@ -292,7 +323,9 @@ class ChunkSender:
         self._set_low_watermark(UNSENT_BYTES_MAX)
 
     def _set_low_watermark(self, unsent_bytes: int) -> None:
-        self.socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, unsent_bytes)
+        if unsent_bytes != self._unsent_bytes_max:
+            self._unsent_bytes_max = unsent_bytes
+            self.socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, unsent_bytes)
 
     def _break_off(self, header: ChunkHeader) -> None:
         """The file became shorter, or cannot be read: fill the announced slice with zeros, which

@@ -5,6 +5,9 @@ them uses. So the receiver divides the data in flight among them (as in H. Wu et
 Congestion Control for TCP", CoNEXT 2010). Senders write whole chunks to the socket, so the kernels
 keep the link busy while the processes wait for a CPU.
 
+No window is less than twice what its connection delivered in a round trip, so that it never holds a
+distant sender below the rate of the path. The windows of far links are left to the kernel.
+
 The process sleeps until much of a slice has arrived (SO_RCVLOWAT). Else a link that is slower than
 the processor wakes it for every few packets, which costs more than hashing and writing them.
 """
@@ -20,7 +23,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Protocol
 
-from strew.transfer.limits import Buckets
+from strew.transfer.limits import RECEIVE_QUEUE_LIMITED_BYTES, Buckets, ByteRate
 
 WINDOW_BYTES_MIN = 16 << 10
 """Minimum window, approximately. Lower: segments arrive one by one and are acknowledged late;
@@ -60,8 +63,9 @@ SO_BUF_LOCK, SOCK_RCVBUF_LOCK = 72, 2
 
 _INT = struct.Struct("=i")
 
-_TCP_INFO = struct.Struct("=6xB141xI")
-"""From TCP_INFO (linux/tcp.h): the window scale in the upper four bits, and tcpi_min_rtt in us."""
+_TCP_INFO = struct.Struct("=6xB121xQ12xI")
+"""From TCP_INFO (linux/tcp.h): the window scale in the upper four bits, tcpi_bytes_received, and
+tcpi_min_rtt in us."""
 
 
 def minimum_bytes(segment_bytes: int) -> int | None:
@@ -76,14 +80,20 @@ def minimum_bytes(segment_bytes: int) -> int | None:
 
 
 def window_bytes(
-    node_bytes_per_s: float, min_rtt_s: float, senders: int, minimum: int, slack_s: float = SLACK_S
+    node_bytes_per_s: float,
+    min_rtt_s: float,
+    senders: int,
+    minimum: int,
+    slack_s: float = SLACK_S,
+    own_bytes_per_s: float = 0.0,
 ) -> int | None:
-    """The window for each of `senders`, when the node receives or sends at this total rate. None:
-    leave it to the kernel."""
+    """The window for each of `senders`, when the node receives or sends at this total rate, and
+    this connection at `own_bytes_per_s`. None: leave it to the kernel."""
     if node_bytes_per_s >= FAST_BYTES_PER_S:
         return None
     rate = max(node_bytes_per_s, RATE_MIN_BYTES_PER_S)
     share = rate * (2 * min_rtt_s + slack_s) / max(1, senders)
+    share = max(share, own_bytes_per_s * 2 * min_rtt_s)
     return None if share >= WIDE_BYTES else max(int(share), minimum)
 
 
@@ -113,6 +123,19 @@ class Window:
         self._minimum = minimum_bytes(max(1, segment_bytes))
         self._is_buffer_locked: bool | None = None
         """None at first: a connection to a source may have had another Window."""
+        self._is_buffer_fixed = False
+        self._arrivals = ByteRate(None, buckets.down.clock)
+        self._arrived_bytes: int | None = None
+        self.is_far = False
+        """Whether the sender is in another site."""
+
+    def fix_buffer(self, rtt_s: float) -> None:
+        """With a download limit, make the receive buffer small if the round trip allows it. Else
+        the kernel fits it to the rate at which it is read."""
+        rate = self._buckets.down.rate_bytes_per_s
+        if rate is not None and 2 * rate * rtt_s <= RECEIVE_QUEUE_LIMITED_BYTES:
+            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_QUEUE_LIMITED_BYTES)
+            self._is_buffer_fixed = True
 
     @property
     def unread_bytes(self) -> int:
@@ -150,9 +173,14 @@ class Window:
         info = self._sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
         if len(info) < _TCP_INFO.size:  # Linux before 4.6
             return None
-        scales, min_rtt_us = _TCP_INFO.unpack(info)
-        rate = self._buckets.pace_bytes_per_s
-        wanted = window_bytes(rate, 1e-6 * min_rtt_us, senders, self._minimum, slack_s)
+        scales, arrived_bytes, min_rtt_us = _TCP_INFO.unpack(info)
+        if self._arrived_bytes is not None:
+            self._arrivals.take(arrived_bytes - self._arrived_bytes)
+        self._arrived_bytes = arrived_bytes
+        rate, own = self._buckets.pace_bytes_per_s, self._arrivals.pace_bytes_per_s
+        wanted = None
+        if not self.is_far:
+            wanted = window_bytes(rate, 1e-6 * min_rtt_us, senders, self._minimum, slack_s, own)
         scale = scales >> 4
         clamp = _UNLIMITED_BYTES if wanted is None else wanted >> scale << scale
         self._lock_buffer(wanted is not None)
@@ -162,7 +190,7 @@ class Window:
     def _lock_buffer(self, lock: bool) -> None:
         """Stop the kernel from resizing the receive buffer, or allow it again. Each time the buffer
         grows, the kernel forgets the clamp."""
-        if lock == self._is_buffer_locked or self._buckets.down.limited:  # has a fixed buffer
+        if lock == self._is_buffer_locked or self._is_buffer_fixed:
             return
         try:
             value = SOCK_RCVBUF_LOCK if lock else 0

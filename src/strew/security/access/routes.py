@@ -132,6 +132,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("PUT", f"{_V1}/artifacts/{{id}}/manifest", "upload", PUBLISH),
     Route("PUT", f"{_V1}/uploads/{{id}}", "take", PUBLISH, scoped=True),
     Route("POST", f"{_V1}/imports", "import", PUBLISH, held=True, scoped=True),
+    Route("PUT", f"{_V1}/priorities/{{id}}", "priority", PUBLISH, scoped=True),
     Route("PUT", f"{_V1}/notices/{_NAME}", "notice", PUBLISH, scoped=True),
     Route("PUT", f"{_V1}/names/{_NAME}", "publish", PUBLISH, scoped=True),
     Route("POST", f"{_V1}/names/{_NAME}", "check", PUBLISH, scoped=True),

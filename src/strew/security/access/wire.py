@@ -15,6 +15,7 @@ from strew.discovery.gossip import protocol
 from strew.protocol import messages
 from strew.protocol.codec import TYPE_BREAK, TYPE_CHUNK, TYPE_HELLO, TYPE_PROOF
 from strew.protocol.messages import Datagram, Wire
+from strew.protocol.pacing import PACING_MESSAGES
 
 
 class Proof(Enum):
@@ -56,6 +57,7 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     messages.Unfit: Proof.LINK,
     messages.Gone: Proof.LINK,
     messages.Distance: Proof.LINK,
+    **dict.fromkeys(PACING_MESSAGES, Proof.LINK),
 }
 """Messages on a control connection."""
 

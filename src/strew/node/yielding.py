@@ -1,0 +1,117 @@
+"""The rate of background transfers, which yield to other traffic when the round trip rises.
+
+As in LEDBAT at the receiver (RFC 6817, RFC 9840), the receiver takes the round trip above its
+minimum for the time in a queue, and steers that towards a small target. Ordinary TCP builds a
+longer queue, so it gets the link.
+
+The result is a rate for the senders, and not a receive window. A sender with BBR would take a small
+window for the rate of the path, and need many seconds to speed up for a foreground chunk. A window
+also cannot be less than two segments for each connection.
+
+All steps are relative to the rate and to the round trip. So the same rule fits any link, and
+several controllers behind one bottleneck act together like one.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+
+TARGET_RATIO, TARGET_MIN_S, TARGET_MAX_S = 0.17, 0.003, 0.04
+"""The target is this share of the round trip, within these bounds. It must stay well below one
+round trip, which is the longest queue that BBR builds. Lower: jitter is taken for a queue."""
+
+RATE_START = 128 << 10
+RATE_MIN = 16 << 10
+"""Bytes/s of all links behind one bottleneck: at first, and however long the queue is."""
+
+STEP_MIN_S, STEPS = 0.01, 4
+"""The rate is adjusted this many times in a round trip, but not more often than this."""
+
+SAMPLES = 3
+"""The delay is the least of this many samples, as single probes wait for a busy process."""
+
+DAMPING, GAIN = 0.5, 0.12
+"""Proportional and integral gain, for an error in round trips. A change shows a round trip later,
+so twice these values would oscillate."""
+
+GROWTH_MAX, GROWTH_STEP, CALM_ROUNDS = 0.4, 0.02, 4
+"""After CALM_ROUNDS round trips without a queue, the growth in a round trip rises by GROWTH_STEP in
+each further one, up to GROWTH_MAX. A transfer starts with that."""
+
+CUT_MAX = 0.7
+"""The rate falls to about a half in one round trip at most."""
+
+AHEAD_RATIO, AHEAD_QUEUED_RATIO = 3.0, 1.05
+"""How far the rate may be above what arrives: without a queue, and with one above the target."""
+
+REBASE_S = 120.0
+"""After this long at the minimum rate, the shortest round trip of that time is the new minimum: the
+route may have changed. Lower: a long download beside this one is taken for such a change."""
+
+
+class BaseDelay:
+    """The round trip of one link without queues."""
+
+    def __init__(self, rtt_s: float) -> None:
+        """`rtt_s` is the shortest round trip so far; 0 if none is known."""
+        self._base_s = rtt_s or math.inf
+        self._least_s = math.inf
+        self._starved_s: float | None = None
+
+    def queued_s(self, rtt_s: float, now: float, *, is_starved: bool) -> float:
+        """How long a probe with this round trip has waited in queues. `is_starved`: the link has
+        the minimum rate, so that any queue is not its own."""
+        self._base_s = min(self._base_s, rtt_s)
+        self._least_s = min(self._least_s, rtt_s)
+        if not is_starved or self._starved_s is None:
+            self._starved_s, self._least_s = now, rtt_s
+        elif now - self._starved_s >= REBASE_S:
+            self._base_s, self._starved_s = self._least_s, None
+        return rtt_s - self._base_s
+
+
+class Yielding:
+    """The controller of all links behind one bottleneck, whose round trip is about `rtt_s`."""
+
+    def __init__(self, rtt_s: float, now: float) -> None:
+        self.target_s = min(max(TARGET_RATIO * rtt_s, TARGET_MIN_S), TARGET_MAX_S)
+        self.round_s = max(rtt_s + self.target_s, STEPS * STEP_MIN_S)
+        """The time after which a change of the rate shows."""
+        self.step_s = self.round_s / STEPS
+        self.bytes_per_s = float(RATE_START)
+        self._steady = float(RATE_START)
+        """The rate at which the queue would stay as it is."""
+        self._queued_at_s = -math.inf
+        self._stepped_s = now
+        self._samples: deque[float] = deque(maxlen=SAMPLES)
+
+    @property
+    def is_starved(self) -> bool:
+        """Whether the rate is at about its minimum."""
+        return self.bytes_per_s < 2 * RATE_MIN
+
+    def add_sample(self, queued_s: float) -> None:
+        """A probe on one of the links has waited this long in queues."""
+        self._samples.append(queued_s)
+
+    def step(self, arriving_per_s: float, now: float) -> None:
+        """Adjust the rate to the delay, and to the rate that arrived in the last `round_s`."""
+        queued_s = min(self._samples, default=0.0)
+        rounds = min(now - self._stepped_s, 2 * self.step_s) / self.round_s
+        self._stepped_s = now
+        error = (self.target_s - queued_s) / self.round_s
+        growth = GAIN * error
+        if queued_s > self.target_s / 2:
+            if self._queued_at_s == -math.inf:  # the start has overshot by a round trip's growth
+                self._steady = min(self._steady, max(arriving_per_s, self._steady / 2))
+            self._queued_at_s = now
+        calm_rounds = (now - self._queued_at_s) / self.round_s - CALM_ROUNDS
+        growth = min(growth + GROWTH_STEP * max(0.0, calm_rounds), GROWTH_MAX)
+        ahead = self._steady / max(arriving_per_s, 1.0)
+        if error < 0.0 and ahead > AHEAD_QUEUED_RATIO:
+            growth -= math.log(ahead / AHEAD_QUEUED_RATIO)
+        elif ahead > AHEAD_RATIO:
+            growth = min(growth, 0.0)
+        self._steady = max(self._steady * math.exp(max(growth, -CUT_MAX) * rounds), RATE_MIN)
+        self.bytes_per_s = max(self._steady * math.exp(max(DAMPING * error, -CUT_MAX)), RATE_MIN)

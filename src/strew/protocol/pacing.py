@@ -1,0 +1,72 @@
+"""Messages about how fast chunks may be sent. The agent handles them; no swarm sees them.
+
+Earlier releases skip all of them. Rates are in bytes/s, and 0 stands for none.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import msgspec
+
+from strew.protocol.messages import Wire
+
+CLAIMS_MAX = 4096
+"""Machines of one site that move chunks between sites at the same time."""
+
+Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+
+UNBOUNDED = 1 << 60
+"""The demand of a machine that could use more than it has."""
+
+
+class Priority(Wire, frozen=True, array_like=True, gc=False):
+    """Whether the artifact of this swarm is sent in the background. The highest `version` holds.
+
+    With swarm 0 it follows the first `Distance` of a link, and says whether all chunks on that link
+    yield, in both directions.
+    """
+
+    is_background: bool
+    version: Number = 0
+
+
+class Pace(Wire, frozen=True, array_like=True, gc=False):
+    """Send me chunks at `rate` at most, and background chunks at `background_rate` at most. It
+    replaces the last one, and is about no swarm.
+
+    `is_held_back`: the sender's own chunks come slowly on purpose. A `probe` other than 0 is
+    answered by an `Echo`.
+    """
+
+    rate: Number = 0
+    background_rate: Number = 0
+    is_held_back: bool = False
+    probe: Number = 0
+
+
+class Echo(Wire, frozen=True, array_like=True, gc=False):
+    """Answers the `probe` of a `Pace` at once."""
+
+    probe: Number
+
+
+class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What one machine wants of its site's link, for the next `life_ms`. The highest `version`
+    holds. `limit` is its setting `site-rate`."""
+
+    node: Annotated[str, msgspec.Meta(max_length=32)]
+    version: Number
+    life_ms: Number
+    limit: Number
+    up: Number
+    down: Number
+
+
+class Claims(Wire, frozen=True, array_like=True, gc=False):
+    """Claims that are new to the sender. It goes to near peers only, and is about no swarm."""
+
+    claims: Annotated[list[Claim], msgspec.Meta(max_length=CLAIMS_MAX)]
+
+
+PACING_MESSAGES: frozenset[type[Wire]] = frozenset((Priority, Pace, Echo, Claims))
