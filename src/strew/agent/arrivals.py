@@ -333,8 +333,8 @@ class Arrivals:
         part = self._driver.participation(arrival.swarm)
         neighbour = part.swarm.neighbours.get(peer) if part is not None else None
         source = ChunkSource.FAR
-        if neighbour is not None and (neighbour.origin or neighbour.near):
-            source = ChunkSource.ORIGIN if neighbour.origin else ChunkSource.NEAR
+        if neighbour is not None and (neighbour.publishes or neighbour.near):
+            source = ChunkSource.ORIGIN if neighbour.publishes else ChunkSource.NEAR
         self._metrics.chunk_received(source, total_bytes)
         if part is None or arrival.index not in part.swarm.have:
             self._sampler.chunk_received(arrival.artifact, arrival.index, source, total_bytes)

@@ -190,6 +190,6 @@ class NodeGossip:
                 artifact=artifact,
                 have=neighbour.have.to_wire(),
                 chunk_count=neighbour.have.size,
-                origin=neighbour.origin,
+                origin=neighbour.publishes,
             )
             yield Telemetry(node=neighbour.id, at_s=time.time(), swarms=(swarm,))

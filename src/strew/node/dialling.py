@@ -183,7 +183,7 @@ class Dialler:
 
     def _lacks_planned(self, key: int, part: Participation | None) -> bool:
         """Whether this node did not send its Join yet to machines that it needs."""
-        if part is None or (part.swarm.have.complete and not part.origin):
+        if part is None or (part.swarm.have.complete and not part.swarm.assigns):
             return False
         known = self.book.known.get(key, {}).values()
         return any(_is_needed(p, part) and p.id not in part.joined for p in known)

@@ -23,6 +23,7 @@ from strew.node.peers import Address, PeerBook
 from strew.node.pending import SourceNamed
 from strew.node.sites import Sites
 from strew.node.sources import Sources
+from strew.protocol.gateways import InletIsSlow, MemberIsFar
 from strew.protocol.messages import (
     Action,
     Ban,
@@ -35,6 +36,7 @@ from strew.protocol.messages import (
     Discard,
     Disconnect,
     Distance,
+    DistanceChanged,
     Drop,
     Event,
     Join,
@@ -80,7 +82,7 @@ idle before this time, because its peer may be about to join a swarm."""
 _BAN_FOR = {PeerFault.TOO_SLOW: Ban.STALLED, PeerFault.BREACH: Ban.BREACH}
 """Bans for peers whose link ended by their own fault."""
 
-_HANDLED_HERE = frozenset((Meet, Drop, Completed))
+_HANDLED_HERE = frozenset((Meet, Drop, InletIsSlow, Completed))
 """Actions of swarms that the node handles. It passes on all others."""
 
 
@@ -184,13 +186,24 @@ class Node:
             if type(action) is JoinPeer:
                 self._join(action.swarm, action.peer)
             elif type(action) is PlanWith:
-                self._to_swarm(action.swarm, action.event, now)
+                members = self.sites.without_far(action.event.members)
+                self._to_swarm(action.swarm, MembersNamed(members), now)
             else:
                 self._out_last.append(action)
 
     def _from_sites(self, actions: list[Action], now: float) -> None:
-        """Pass on what `Sites` returned."""
+        """Pass on what `Sites` returned, and tell the swarms of links that are far or near now."""
         self._out += actions
+        for peer in [action.peer for action in actions if type(action) is DistanceChanged]:
+            for key, part in self.participations.items():
+                self._on_moved(key, part, peer, now)
+
+    def _on_moved(self, key: int, part: Participation, peer: PeerId, now: float) -> None:
+        neighbour = part.swarm.neighbours.get(peer)
+        if neighbour is not None:
+            self._meet(
+                key, peer, neighbour.have, neighbour.zone, neighbour.publishes, neighbour.fit, now
+            )
 
     def _on_other(self, event: Event, now: float) -> None:
         match event:
@@ -332,6 +345,8 @@ class Node:
             elif isinstance(action, Meet):
                 self._from_discovery(self._discovery.connect_planned(action, now), now)
                 self._look_ahead()
+            elif isinstance(action, InletIsSlow):
+                self._from_sites(self.sites.set_apart(now), now)
             elif isinstance(action, Drop):
                 if self._ban(action.peer, action.ban, action.reason, now):
                     self._out.append(Disconnect(action.peer, action.reason))
@@ -416,7 +431,9 @@ class Node:
         for peer, neighbour in list(part.swarm.neighbours.items()):
             if part.is_filled_from(self._address_of(peer)):
                 self._to_swarm(key, SourceFound(peer), now)
-            elif neighbour.fit and not (neighbour.have.complete or neighbour.origin):
+            elif neighbour.fit and not (
+                neighbour.have.complete or neighbour.publishes or neighbour.is_far
+            ):
                 self._plan_with(key, peer, neighbour.zone, now)
 
     def _on_closed(self, event: Closed, now: float) -> None:
@@ -554,15 +571,28 @@ class Node:
             self._ban(peer, Ban.BREACH, reason, now)
             self._out.append(Disconnect(peer, reason))
             return
-        link = self._discovery.links[peer]
-        is_source = part.is_filled_from((link.host, link.port))
-        if part.origin and join.fit and not (have.complete or is_source):
-            self._plan_with(key, peer, join.zone, now)
-        event = NeighbourJoined(peer, have, join.zone, join.origin, join.fit, link.dialled)
+        self._meet(key, peer, have, join.zone, join.origin, join.fit, now)
+        self._out += [Send(peer, have) for have in part.missed_haves(peer)]
+
+    def _meet(
+        self, key: int, peer: PeerId, have: Bitfield, zone: str, origin: bool, fit: bool, now: float
+    ) -> None:
+        """Tell a swarm of a neighbour that is new, or has become far or near."""
+        part, link = self.participations[key], self._discovery.links[peer]
+        is_source, is_far = part.is_filled_from((link.host, link.port)), self.sites.is_far(peer)
+        takes_part = part.origin and fit and not (have.complete or is_source)
+        if takes_part and not is_far:
+            self._plan_with(key, peer, zone, now)
+        event = NeighbourJoined(
+            *(peer, have, zone, origin, fit, link.dialled),
+            *(link.host, link.port, is_far, self.sites.rtt_s(peer)),
+        )
         self._to_swarm(key, event, now)
         if is_source:
             self._to_swarm(key, SourceFound(peer), now)
-        self._out += [Send(peer, have) for have in part.missed_haves(peer)]
+        elif is_far and part.swarm.assigns:
+            is_typical = takes_part and zone in self.sites.far_zones()
+            self._to_swarm(key, MemberIsFar(peer, zone if is_typical else None), now)
 
     def _plan_with(self, key: int, peer: PeerId, zone: str, now: float) -> None:
         """A linked peer gets a place in this origin's plans, if others can dial it."""

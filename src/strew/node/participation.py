@@ -121,7 +121,7 @@ class Participation:
         neighbours = self.swarm.neighbours.values()
         if self.invites and neighbours:
             return True
-        return any(neighbour.origin and not neighbour.have.complete for neighbour in neighbours)
+        return any(n.publishes and not n.have.complete for n in neighbours)
 
     def wants_peers(self, now: float) -> bool:
         """Whether trackers are asked for peers of this swarm."""

@@ -1,6 +1,6 @@
 """Decides which linked peers are *far*: in another site than this node.
 
-Within a site chunks are pushed, and between sites they are requested once (strew.swarm.gateway).
+Within a site chunks are pushed, and between sites they are requested once (strew.swarm.election).
 The first of these rules that applies decides:
 
 1. Machines with the same zone are near.
@@ -16,9 +16,11 @@ releases send none, and are treated as near, as they treat everybody.
 from __future__ import annotations
 
 import math
+from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass
 
-from strew.protocol.messages import Action, Distance, DistanceChanged, PeerId, Send
+from strew.protocol.messages import Action, Distance, DistanceChanged, PeerId, PlanMember, Send
 from strew.protocol.zones import parent_of
 
 NEAR_S = 0.003
@@ -28,6 +30,10 @@ cloud region up to 2 ms."""
 EVEN_RATIO, EVEN_MAX_S = 2.0, 0.015
 """Where even the closest peer is farther, as in an overlay network, a site has round trips up to
 this multiple of the shortest, and up to this time. Beyond that push cannot fill a link."""
+
+FAR_ZONE_RATIO = 0.125
+"""If this share of the linked machines of a zone is far, others of that zone may be too. Machines
+without a zone count as one zone."""
 
 APART_S = 3600.0
 """How long a zone with a slow link is a site of its own. Then push is tried again."""
@@ -68,6 +74,29 @@ class Sites:
         """The linked peers in other sites, or in this one. Earlier releases are in neither list."""
         links = self._links.items()
         return [peer for peer, link in links if link.received is not None and link.is_far == far]
+
+    def far_zones(self) -> set[str]:
+        """The zones whose machines cannot be taken to be in this site."""
+        linked = Counter(link.zone for link in self._links.values())
+        far = Counter(link.zone for link in self._links.values() if link.is_far)
+        return {zone for zone, count in far.items() if count >= FAR_ZONE_RATIO * linked[zone]}
+
+    def without_far(
+        self, members: Sequence[tuple[PlanMember, str]]
+    ) -> tuple[tuple[PlanMember, str], ...]:
+        """Those of these machines, each given with its zone, that are likely to be in this site.
+        For one that is not linked its zone decides."""
+        far_zones = self.far_zones()
+        far_zones.update(filter(self._has_other_parent, {zone for _, zone in members}))
+        links = ((member, self._links.get(PeerId(member[0].id))) for member in members)
+        return tuple(
+            member
+            for member, link in links
+            if not (link.is_far if link is not None else member[1] in far_zones)
+        )
+
+    def _has_other_parent(self, zone: str) -> bool:
+        return bool(zone) and self._parent is not None and parent_of(zone) != self._parent
 
     def on_link(self, peer: PeerId, zone: str, rtt_s: float, now: float) -> list[Action]:
         """A link is up."""
@@ -139,6 +168,4 @@ class Sites:
     def _seems_far(self, link: _Link) -> bool:
         if self._zone and link.zone == self._zone:
             return False
-        if link.zone and self._parent is not None and parent_of(link.zone) != self._parent:
-            return True
-        return self._is_apart or link.rtt_s > self._near_s
+        return self._has_other_parent(link.zone) or self._is_apart or link.rtt_s > self._near_s

@@ -56,6 +56,17 @@ class Role(IntEnum):
     """Push: the receiver only keeps it."""
 
 
+class Scope(IntEnum):
+    """Which machines a plan is for."""
+
+    FLEET = 0
+    """Those of all sites: the plan of an earlier release."""
+    ORIGIN = 1
+    """Those of the origin's site."""
+    GATEWAY = 2
+    """Those of another site, whose gateway made it."""
+
+
 class Ban(StrEnum):
     """Why a peer is banned."""
 
@@ -169,6 +180,7 @@ class Plan(Wire, frozen=True, array_like=True, gc=False):
     groups: list[list[PlanMember]]
     group: int
     place: int
+    scope: int = Scope.FLEET
 
 
 class Passed(Wire, frozen=True, array_like=True, gc=False):
@@ -227,7 +239,8 @@ class Tick(Event, frozen=True, gc=False):
 
 
 class NeighbourJoined(Event, frozen=True, gc=False):
-    """A connected peer has joined this swarm."""
+    """A connected peer has joined this swarm, or is now `is_far` or no longer (strew.node.sites).
+    It listens at `host` and `port`, unless that is 0."""
 
     peer: PeerId
     have: Bitfield
@@ -235,6 +248,10 @@ class NeighbourJoined(Event, frozen=True, gc=False):
     origin: bool = False
     fit: bool = True
     dialled: bool = False
+    host: str = ""
+    port: int = 0
+    is_far: bool = False
+    rtt_s: float = 0.0
 
 
 class SourceFound(Event, frozen=True, gc=False):

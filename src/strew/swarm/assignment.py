@@ -26,6 +26,10 @@ from strew.swarm.slots import PIPELINE_MAX
 from strew.swarm.state import SwarmState
 from strew.swarm.timing import MEMORY, PASS_ON
 
+ANNOUNCED_S = 0.1
+"""A node that becomes the origin or a gateway waits this long before it assigns chunks to a
+neighbour. That does not pass on a chunk which overtakes the news."""
+
 OWNER_CREDIT = 3
 """Unfinished chunks of an owner: one that it passes on, one that arrives, one to spare. Lower: the
 origin idles. Higher: a lost owner holds more chunks."""
@@ -264,6 +268,7 @@ class Assignment:
             neighbour.fit
             and not neighbour.have.complete
             and neighbour.no_push_until_s <= now
+            and (self._state.publishes or neighbour.joined_s + ANNOUNCED_S <= now)
             and self._holds.get(neighbour.id, 0) < credit
             and (self._most_unfit or self._unfit_until_s.get(neighbour.id, 0.0) <= now)
         )

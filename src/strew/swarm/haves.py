@@ -28,6 +28,10 @@ TO_SEED_S = 1.0
 """Complete neighbours get Haves this rarely: so that they stop offering, and an origin sees its
 chunks spread."""
 
+TO_GATEWAY_S, TO_GATEWAY_S_EACH = 0.05, 0.005
+"""Gateways of other sites get Haves this often, or once in this time for each of them: their sites
+wait for these chunks. Other far neighbours get them as rarely as complete ones."""
+
 INDEXES_MAX = 8192
 """Chunks named in one message, which has then at most 40 kB."""
 
@@ -42,6 +46,7 @@ class Haves:
         self._since_s = 0.0
         self._sent_to_seeds = 0
         self._seeds_since_s = 0.0
+        self._gateways_due_s = 0.0
 
     @property
     def waiting(self) -> bool:
@@ -75,6 +80,8 @@ class Haves:
         if min(self._sent, self._sent_to_seeds) == stored:
             return
         done = self._state.have.complete
+        if self._state.far and now >= self._gateways_due_s:
+            self._send_to_gateways(now)
         fresh = stored - self._sent
         if fresh and (done or fresh >= BATCH_MAX or now - self._since_s >= self._batch_s(now)):
             self._sent = stored
@@ -82,6 +89,16 @@ class Haves:
         if self._sent_to_seeds < stored and (done or now - self._seeds_since_s >= TO_SEED_S):
             self._sent_to_seeds = stored
             self._send(seeds=True)
+            for neighbour in self._state.far.values():
+                self.catch_up(neighbour)
+
+    def _send_to_gateways(self, now: float) -> None:
+        stored = len(self._stored)
+        waiting = [n for n in self._state.far.values() if n.imports and n.haves_sent < stored]
+        for neighbour in waiting:
+            self.catch_up(neighbour)
+        if waiting:
+            self._gateways_due_s = now + max(TO_GATEWAY_S, TO_GATEWAY_S_EACH * len(waiting))
 
     def _batch_s(self, now: float) -> float:
         """How long new chunks are collected."""

@@ -6,7 +6,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from strew.content.bitfield import Bitfield
-from strew.protocol.messages import PeerId
+from strew.protocol.gateways import Gateway
+from strew.protocol.messages import PeerId, PlanMember
 from strew.swarm.slots import Slot
 from strew.swarm.timing import MEMORY, blend
 
@@ -33,11 +34,27 @@ class Neighbour:
     near: bool
     """In this node's zone."""
     origin: bool
+    """It assigns the chunks in this site: it is the origin, or the site's gateway."""
     fit: bool
     """It takes part in push. A node that fetches only from named sources does not."""
     joined_s: float
     join_number: int = 0
     """Grows with each neighbour that joins. Sorting by it makes decisions repeatable."""
+    publishes: bool = False
+    """The artifact was published there."""
+    host: str = ""
+    port: int = 0
+    """0 if it does not listen."""
+
+    # if it is in another site
+    is_far: bool = False
+    rtt_s: float = 0.0
+    gateway: Gateway | None = None
+    """That of its site, as it says."""
+    imports: bool = False
+    """It requests chunks from this site."""
+    is_named: bool = False
+    """It is a source that fills this origin."""
 
     # what this node sends to it
     sending: dict[int, float] = field(default_factory=dict)
@@ -98,6 +115,21 @@ class Neighbour:
     """When it may next complain about a chunk."""
 
     @property
+    def member(self) -> PlanMember:
+        """This neighbour in a plan."""
+        return PlanMember(self.id, self.host, self.port)
+
+    @property
+    def assigns(self) -> bool:
+        """Whether this far neighbour is the origin, or the gateway of its site."""
+        return self.publishes or (self.gateway is not None and self.gateway.node == self.id)
+
+    @property
+    def is_with_origin(self) -> bool:
+        """Whether this far neighbour is in the origin's site."""
+        return self.publishes or (self.gateway is not None and self.gateway.is_origin)
+
+    @property
     def sent_rate(self) -> float:
         """Bytes/s at which it took its last chunks; 0 before the first."""
         return 1.0 / self.sent_pace if self.sent_pace > 0.0 else 0.0
@@ -113,7 +145,8 @@ class Neighbour:
             "id": self.id,
             "zone": self.zone,
             "have_chunks": self.have.count,
-            "origin": self.origin,
+            "origin": self.publishes,
+            "far": self.is_far,
             "sending": len(self.sending),
             "requested": requested,
             "arriving": arriving,

@@ -13,10 +13,10 @@ several others report it.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from typing import NamedTuple
 
-from strew.protocol.messages import Gone, Meet, PeerId, Plan, PlanMember, Unfit
+from strew.protocol.messages import Gone, Meet, PeerId, Plan, PlanMember, Scope, Unfit
 from strew.swarm.assignment import HELD_RATIO, Assignment
 from strew.swarm.layout import ENTRIES_MAX, FANOUT, HUGE_FANOUT, HUGE_MIN, STAR_MAX
 from strew.swarm.neighbour import DOUBLINGS_MAX, Neighbour
@@ -47,7 +47,8 @@ LEFT_OUT_S = 15.0
 """A slow machine is left out for this long, twice as long each time: at most 4 minutes."""
 
 GROUP_MIN = 2
-"""Zones with fewer machines share a group."""
+"""Zones with fewer machines share a group, except the origin's: chunks would leave it and come
+back."""
 
 MEMBERS_MAX = 10_000
 """Machines of a plan, whose message stays below 1 MiB."""
@@ -100,11 +101,11 @@ class _Zone:
         else:
             self.places.append(member)
 
-    def remove(self, peer: PeerId) -> None:
-        place = next(n for n, member in enumerate(self.places) if member.id == peer)
-        self.places[place] = NOBODY
-        self.holes.append(place)
-        self._gone += 1
+    def remove(self, peers: Container[str]) -> None:
+        for place in [n for n, member in enumerate(self.places) if member.id in peers]:
+            self.places[place] = NOBODY
+            self.holes.append(place)
+            self._gone += 1
 
     def laid_out(self) -> list[PlanMember]:
         """The places for the next plan. Holes are closed in a star, and where there are too
@@ -191,6 +192,15 @@ class PlanMembers:
         self._gone.add(peer)
         return self._take_out(peer)
 
+    def remove_zone(self, zone: str, but: Container[PeerId]) -> None:
+        """The machines of a zone have no place until they are added again."""
+        if zone in self._zones:
+            leaving = {peer for peer, own in self._zone_of.items() if own == zone}
+            leaving = {peer for peer in leaving if peer not in but}
+            self._zones[zone].remove(leaving)
+            self._zone_of = {p: own for p, own in self._zone_of.items() if p not in leaving}
+            self.changed |= bool(leaving)
+
     def __iter__(self) -> Iterator[PeerId]:
         return iter(self._zone_of)
 
@@ -214,7 +224,7 @@ class PlanMembers:
         zone = self._zone_of.pop(peer, None)
         if zone is None:
             return False
-        self._zones[zone].remove(peer)
+        self._zones[zone].remove((peer,))
         self.changed = True
         return True
 
@@ -238,20 +248,20 @@ class PlanMembers:
             member, zone, _ = self._left_out.pop(peer)
             self.add(member, zone)
 
-    def make(self, swarm: int) -> Plan:
+    def make(self, swarm: int, scope: Scope = Scope.ORIGIN) -> Plan:
         """The next version of the plan, as the origin has it: with no place of its own."""
         self.version += 1
         self.changed = False
         groups: list[list[PlanMember]] = []
         small: list[PlanMember] = []
-        for zone in self._zones.values():
-            if zone.size >= GROUP_MIN:
+        for number, zone in enumerate(self._zones.values()):
+            if zone.size >= (GROUP_MIN if number else 1):
                 groups.append(zone.laid_out())
             else:
                 small += [member for member in zone.places if member.id]
         if small:
             groups.append(small)
-        return Plan(swarm, self.version, self._me, self._fanout(groups), groups, -1, -1)
+        return Plan(swarm, self.version, self._me, self._fanout(groups), groups, -1, -1, scope)
 
     def _fanout(self, groups: list[list[PlanMember]]) -> int:
         """That of the largest group. A huge group counts as such until it has half the size:
@@ -316,13 +326,21 @@ class Planner:
         """Entries that the origin itself found slow, each counted once."""
         self._forerunners: list[PeerId] = []
         """The few machines that accepted a notice, once the name has brought all others."""
+        self._near: set[PeerId] = set()
+        """Machines that are known to be in this site. Others were only named."""
+        self._far_zones: set[str] = set()
+        """Zones with machines in other sites."""
 
     def add_members(
-        self, members: Iterable[tuple[PlanMember, str]], now: float, *, seen: bool
+        self, members: Iterable[tuple[PlanMember, str]], now: float, *, seen: bool, is_near: bool
     ) -> None:
         """Machines take part, each given with its zone. `seen`: they are connected with this node;
-        else others say so."""
+        else others say so. `is_near`: they are known to be in this site."""
         for member, zone in members:
+            if is_near and len(self._near) < 2 * MEMBERS_MAX:
+                self._near.add(PeerId(member.id))
+            elif not is_near and (zone in self._far_zones or member.id in self._state.far):
+                continue
             added = self._members.add(member, zone, seen=seen)
             if not (added or self._members.has_declined(PeerId(member.id))):
                 self._look_for(member, now)
@@ -331,6 +349,20 @@ class Planner:
     def on_left(self, neighbour: Neighbour, now: float) -> None:
         """A neighbour is gone."""
         self._members.remove(neighbour.id)
+        self._plan_soon(now)
+
+    def on_far(self, peer: PeerId, zone: str | None, now: float) -> None:
+        """A machine is in another site. Others of its `zone` get a place only if they enrol."""
+        self._suspects.discard(peer)
+        self._members.remove(peer)
+        if zone is not None and zone not in self._far_zones:
+            self._far_zones.add(zone)
+            self._members.remove_zone(zone, but=self._near)
+        self._plan_soon(now)
+
+    def plan_again(self, now: float) -> None:
+        """Machines may have forgotten the plan."""
+        self._members.changed = len(self._members) > 0
         self._plan_soon(now)
 
     def on_declined(self, peer: PeerId, now: float) -> None:
@@ -398,7 +430,8 @@ class Planner:
 
     def _publish(self, now: float) -> None:
         self.due_s = None
-        if self._routes.adopt(self._members.make(self._state.key)):
+        scope = Scope.ORIGIN if self._state.publishes else Scope.GATEWAY
+        if self._routes.adopt(self._members.make(self._state.key, scope)):
             if self._routes.settled:
                 self._assignment.on_plan(now)
             self._planned_s = now

@@ -112,11 +112,12 @@ class Pull:
 
     def downlink(self, awaiting: bool) -> Downlink:
         """What the downlink does, for reports. `awaiting`: no missing chunk can be requested."""
-        if self._incoming.arrival_count:
+        state = self._state
+        if self._incoming.arrival_count or state.imports.arrival_count:
             return Downlink.RECEIVING
-        if not self._state.neighbours:
+        if not (state.neighbours or state.far):
             return Downlink.STARTING
-        if self._incoming.request_count:
+        if self._incoming.request_count or state.imports.request_count:
             return Downlink.ASKED
         return Downlink.NOWHERE if awaiting else Downlink.UNOFFERED
 
@@ -256,7 +257,7 @@ class Pull:
         expected = state.expected(now)
         if expected and self.readers.positions:
             expected ^= expected & self.readers.overdue
-        near = state.have.bits | self._incoming.in_flight | expected
+        near = state.have.bits | self._incoming.in_flight | state.imports.in_flight | expected
         if state.sources:
             near |= state.at_sources
         if now < self._unrestricted_until_s:

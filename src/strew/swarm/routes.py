@@ -13,6 +13,8 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import chain
 from typing import NamedTuple
 
+from msgspec import structs
+
 from strew.protocol.messages import PeerId, Plan, PlanMember
 from strew.swarm.layout import (
     FANOUT,
@@ -231,7 +233,7 @@ class Route:
     def copies_for(self, peers: Collection[PeerId]) -> dict[PeerId, Plan]:
         """The plan for each of these machines: with its place, or without groups if it has none."""
         plan = self.plan
-        no_place = Plan(plan.swarm, plan.version, plan.origin, plan.fanout, [], -1, -1)
+        no_place = structs.replace(plan, groups=[], group=-1, place=-1)
         copies = dict.fromkeys(peers, no_place)
         for group, members in enumerate(plan.groups):
             for place, member in enumerate(members):
@@ -264,7 +266,7 @@ def is_valid(plan: Plan, me: PeerId) -> bool:
 
 def _copy_for(plan: Plan, group: int, place: int) -> tuple[PeerId, Plan]:
     peer = PeerId(plan.groups[group][place].id)
-    return peer, Plan(plan.swarm, plan.version, plan.origin, plan.fanout, plan.groups, group, place)
+    return peer, structs.replace(plan, group=group, place=place)
 
 
 NO_ROUTE = Route(Plan(0, 0, "", FANOUT, [[]], -1, -1), ())

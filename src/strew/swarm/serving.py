@@ -8,7 +8,7 @@ from __future__ import annotations
 from strew.protocol.messages import Close, Nack, Offer, PeerId, Role
 from strew.swarm.haves import Haves
 from strew.swarm.neighbour import Neighbour, by_joining
-from strew.swarm.slots import PIPELINE_MAX, SOURCE_PIPELINE_MAX, Slot
+from strew.swarm.slots import FAR_PIPELINE_MAX, PIPELINE_MAX, SOURCE_PIPELINE_MAX, Slot
 from strew.swarm.state import SwarmState
 from strew.telemetry.protocol import Uplink
 
@@ -23,7 +23,9 @@ def queue_max(requester: Neighbour, *, is_urgent: bool) -> int:
     """The chunks that may be on the connection to a neighbour. One that has no other senders to
     request from gets more. An urgent request finds room behind pushes, which would else keep a
     late reader from the start of the file until they end."""
-    if requester.origin or not requester.fit:
+    if requester.is_far:
+        return FAR_PIPELINE_MAX
+    if requester.publishes or not requester.fit:
         return SOURCE_PIPELINE_MAX
     return PIPELINE_MAX + is_urgent
 

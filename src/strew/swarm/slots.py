@@ -16,8 +16,11 @@ PIPELINE_MAX = 2
 """Pushed chunks on one connection. The second fills the gap after the first."""
 
 SOURCE_PIPELINE_MAX = 16
-"""Requested chunks on the connection to a filling origin. They cover a round trip of 150 ms with
-chunks of 128 KiB at 100 Mbit/s, and of 12 ms with 1 MiB at 10 Gbit/s."""
+"""Requested chunks on the connection to a filling origin in the same site. They cover a round trip
+of 12 ms with chunks of 1 MiB at 10 Gbit/s."""
+
+FAR_PIPELINE_MAX = 1024
+"""Requested chunks on a connection to another site: 0.8 s at 10 Gbit/s with chunks of 1 MiB."""
 
 DETACHED_MAX_RATIO = 2
 """Slow sends without a slot, as a multiple of the slots for requested chunks."""

@@ -63,6 +63,11 @@ class SwarmState:
         """The push slots that this swarm occupies."""
         self.rng = rng
         self.origin = origin
+        """It assigns the chunks in its site: it is the origin, or the site's gateway."""
+        self.publishes = origin
+        """The artifact was published here."""
+        self.takes_offers = True
+        """False for an origin that is filled by its sources alone."""
         self.invites = False
         """Its Joins are invitations, so a machine that answers with a Leave has declined."""
         self.actions: list[Action] = []
@@ -72,11 +77,16 @@ class SwarmState:
         self.have = have
         """Verified and stored here."""
         self.incoming = Incoming()
+        self.imports = Incoming()
+        """What is on its way from other sites."""
         self.withheld = 0
         """At an origin that assigns chunks: what it neither offers nor serves."""
 
         # neighbours
         self.neighbours: dict[PeerId, Neighbour] = {}
+        """Those in this site."""
+        self.far: dict[PeerId, Neighbour] = {}
+        """Those in other sites (`border`). They count for none of the following."""
         self.sources: dict[PeerId, Neighbour] = {}
         """The neighbours that fill this origin. They send to no other machine, so what they have
         counts neither as available nor as held."""
@@ -111,6 +121,11 @@ class SwarmState:
         self.received_origin_bytes = 0
         self.sent_bytes = 0
 
+    @property
+    def is_gateway(self) -> bool:
+        """Whether this node fetches for its site from other sites (`election`)."""
+        return self.origin and not self.publishes
+
     # --- actions ---------------------------------------------------------------------------------
 
     def take_actions(self) -> list[Action]:
@@ -128,17 +143,31 @@ class SwarmState:
         """What is not stored here, as a bit set."""
         return self.all ^ self.have.bits
 
+    @property
+    def lacked_by_site(self) -> int:
+        """What neither this node nor a reliable neighbour in its site has, as a bit set."""
+        bits = self.have.bits | self.held
+        if not self.is_gateway:
+            for neighbour in self.neighbours.values():
+                if neighbour.origin or neighbour.id in self.sources:
+                    bits |= 0 if neighbour.stalls else neighbour.have.bits
+        return self.all ^ bits
+
     def state_of(self, index: int, now: float) -> ChunkState:
         """The state of a chunk on this node."""
         if index in self.have:
             return ChunkState.STORED
-        if self.incoming.is_arriving(index):
+        if self.incoming.is_arriving(index) or (self.far and self.imports.is_arriving(index)):
             return ChunkState.ARRIVING
-        if self.incoming.for_chunk(index):
+        if self.incoming.for_chunk(index) or (self.far and self.imports.for_chunk(index)):
             return ChunkState.REQUESTED
         return ChunkState.EXPECTED if self.expected(now) >> index & 1 else ChunkState.MISSING
 
     # --- who has what ----------------------------------------------------------------------------
+
+    def find(self, peer: PeerId) -> Neighbour | None:
+        """The neighbour with this id, in any site."""
+        return self.neighbours.get(peer) or self.far.get(peer)
 
     def add_neighbour(self, neighbour: Neighbour) -> None:
         self.neighbours[neighbour.id] = neighbour
@@ -169,10 +198,16 @@ class SwarmState:
         self.availability.remove(neighbour.have.bits)
         self._count_held()
 
-    def add_origin(self, neighbour: Neighbour) -> None:
-        """A neighbour is an origin from now on."""
-        del self._counts[bisect_left(self._counts, neighbour.have.count)]
-        neighbour.origin = True
+    def set_origin(self, neighbour: Neighbour, origin: bool) -> None:
+        """Whether a neighbour assigns the chunks in this site from now on."""
+        if neighbour.origin == origin:
+            return
+        if origin:
+            del self._counts[bisect_left(self._counts, neighbour.have.count)]
+        else:
+            insort(self._counts, neighbour.have.count)
+            self.origin_offers = False
+        neighbour.origin = origin
         self._count_held()
 
     @property
@@ -205,8 +240,7 @@ class SwarmState:
 
     def remove_claim(self, neighbour: Neighbour, index: int) -> None:
         """The neighbour said that it has the chunk, and sent something else."""
-        if index in neighbour.have:
-            neighbour.have.discard(index)
+        if neighbour.have.discard(index) and not neighbour.is_far:
             self._recount(neighbour, neighbour.have.count + 1)
             if neighbour.id not in self.sources:
                 self.availability.remove(1 << index)
@@ -338,6 +372,7 @@ class SwarmState:
     def shift_times(self, late_s: float) -> None:
         """This process did not run for `late_s`: move the start of everything under way."""
         self.incoming.shift_times(late_s)
+        self.imports.shift_times(late_s)
         for neighbour in self._receivers.values():
             for index in neighbour.sending:
                 neighbour.sending[index] += late_s

@@ -8,6 +8,10 @@ generator.
 | `push`, `backlog`, `routes` | pass chunks on along the trees of a plan |
 | `targets`, `upkeep` | keep the trees connected, and report gone and slow machines |
 | `assignment`, `planner` | at the origin: send out new chunks, and make the plans |
+| `planning`, `election` | who makes the plans of a site: the origin, or its gateway |
+| `border`, `importing`, `far_sites`, `exporting` | exchange chunks with other sites |
+| `inlet` | notice that a zone is behind a slow link |
+| `receiving` | tell all of these about incoming chunks |
 | `layout` | the trees, by arithmetic that is the same everywhere |
 | `pull`, `serving` | request chunks, and serve requests |
 | `filling`, `readers` | request in order: for an origin from its sources, and for programs |
@@ -22,10 +26,12 @@ Nothing is sent that is not verified and stored here, and no chunk waits for one
 from __future__ import annotations
 
 import random
+from collections import ChainMap
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from strew.content.bitfield import Bitfield, bits_of
+from strew.protocol.gateways import Enrol, Gateway, Inlet, MemberIsFar
 from strew.protocol.messages import (
     Action,
     BadChunk,
@@ -44,7 +50,6 @@ from strew.protocol.messages import (
     ChunksWanted,
     Close,
     Completed,
-    Discard,
     Drop,
     Event,
     Gone,
@@ -63,37 +68,31 @@ from strew.protocol.messages import (
     Renew,
     Request,
     Retiring,
-    Role,
     SourceFound,
     Tick,
     Unfit,
 )
-from strew.swarm.assignment import Assignment
+from strew.swarm.border import Border
 from strew.swarm.filling import Filling
 from strew.swarm.handover import HandOver
 from strew.swarm.haves import Haves
 from strew.swarm.incoming import Incoming
-from strew.swarm.misbehaviour import DUPLICATES_CORRECTED, Misbehaviour
+from strew.swarm.inlet import InletWatch
+from strew.swarm.misbehaviour import Misbehaviour
 from strew.swarm.neighbour import Neighbour
-from strew.swarm.planner import Planner
+from strew.swarm.planning import Planning
 from strew.swarm.pull import CREDIT_DEFAULT, STALL_DEFAULT_S, Pull
 from strew.swarm.push import Push
+from strew.swarm.receiving import Receiving
 from strew.swarm.routes import Routes
 from strew.swarm.serving import Serving
 from strew.swarm.slots import UploadSlots
-from strew.swarm.state import PUSHING_MAX_S, SwarmState
-from strew.swarm.states import ChunkState
-from strew.swarm.targets import Targets
-from strew.swarm.upkeep import Upkeep
+from strew.swarm.state import SwarmState
 from strew.telemetry.protocol import Downlink
 from strew.telemetry.timeline import LinkStates
 
 TICK_S = 0.05
 """How often an active swarm looks for what is late: a fifth of its shortest timeout."""
-
-ANNOUNCED_S = 0.1
-"""A node that becomes the origin waits this long before it assigns chunks to its neighbours. They
-do not pass on a chunk that overtakes its new Join."""
 
 RECHECK_EVERY_S = 0.5
 """A neighbour can make this node hash a stored chunk again this often."""
@@ -126,55 +125,56 @@ class Swarm:
     ) -> None:
         self.key = key
         self.fit = fit
-        self._takes_offers = not origin or takes_over or have.complete
         self.earlier_traffic: Mapping[str, int] = {}
         """What `traffic` starts with."""
         state = SwarmState(key, me, zone, lengths, have.copy(), slots, rng, origin)
         self._state = state
+        state.takes_offers = not origin or takes_over or have.complete
         self._routes = Routes(me, lengths)
-        self._assignment = Assignment(state, self._routes)
         self._push = Push(state, self._routes)
-        self._targets = Targets(state, self._routes)
-        self._upkeep: Planner | Upkeep = (
-            Planner(state, self._routes, self._targets, self._assignment)
-            if origin
-            else Upkeep(state, self._routes, self._targets, self._push)
-        )
+        self._planning = Planning(state, self._routes, self._push)
         self._haves = Haves(state)
         self._pull = Pull(state, credit, stall_s)
         self._filling = Filling(state)
         self._serving = Serving(state, self._haves)
+        self._border = Border(state, self._haves, self._planning, stall_s)
+        self._inlet = InletWatch(state)
         self._handover = HandOver(state)
         self._misbehaviour = Misbehaviour(state)
-        self._pushed: dict[int, PeerId | None] = {}
-        """Chunks that are arriving by push, each with the peer for which it is passed on; None if
-        it is only kept."""
-        self._pushers: dict[int, PeerId] = {}
-        """By stripe: the neighbour that pushed its last chunk."""
-        self._early_bytes: dict[PeerId, int] = {}
-        """Bytes from peers whose Join has not arrived yet."""
+        self._receiving = Receiving(
+            *(state, self._routes, self._planning, self._push, self._pull, self._filling),
+            *(self._border.importing, self._haves, self._misbehaviour),
+        )
         self._tick_s: float | None = None
         self._said_complete = have.complete
-        self._on_event: dict[type, Callable[[Any, float], None]] = {
+        self._on_event = self._event_handlers()
+        self._on_wire = self._message_handlers()
+
+    def _event_handlers(self) -> dict[type, Callable[[Any, float], None]]:
+        return {
             Tick: self._on_tick,
             NeighbourJoined: self._on_joined,
             NeighbourLeft: self._on_left,
             MessageReceived: self._on_message,
-            ChunkArriving: self._on_arriving,
-            ChunkStored: self._on_stored,
-            ChunkCorrupt: self._on_corrupt,
-            ChunkAborted: self._on_aborted,
-            ChunksFound: self._on_found,
+            ChunkArriving: self._receiving.on_arriving,
+            ChunkStored: self._receiving.on_stored,
+            ChunkCorrupt: self._receiving.on_corrupt,
+            ChunkAborted: self._receiving.on_aborted,
+            ChunksFound: self._receiving.on_found,
             ChunksWanted: lambda wanted, now: self._pull.readers.move_to(wanted.indexes),
             ChunkRotten: self._on_rotten,
             ChunkSent: self._on_sent,
             ChunkNotSent: self._on_not_sent,
-            MembersNamed: self._on_members,
+            MembersNamed: self._planning.on_members,
+            MemberIsFar: self._planning.on_far,
             BecameOrigin: self._on_became_origin,
             SourceFound: self._on_source,
             Retiring: self._on_retiring,
         }
-        self._on_wire: dict[type, Callable[[Neighbour, Any, float], None]] = {
+
+    def _message_handlers(self) -> dict[type, Callable[[Neighbour, Any, float], None]]:
+        """For neighbours in this site."""
+        return {
             Have: self._on_have,
             Offer: self._on_offer,
             Close: lambda neighbour, close, now: self._pull.end_offer(neighbour),
@@ -184,9 +184,12 @@ class Swarm:
             Cancel: self._on_cancel,
             Plan: self._on_plan,
             Passed: self._on_passed,
-            Unfit: self._on_unfit,
-            Gone: self._on_gone,
+            Unfit: self._planning.on_unfit,
+            Gone: self._planning.on_gone,
             BadChunk: self._on_bad,
+            Gateway: self._planning.election.on_claim,
+            Enrol: self._planning.election.on_enrol,
+            Inlet: self._inlet.on_opinion,
         }
 
     # --- events in, actions out ------------------------------------------------------------------
@@ -206,7 +209,7 @@ class Swarm:
             self._send_and_request(now)
         self._haves.flush(now)
         if not self._said_complete and state.have.complete:
-            self._said_complete = self._takes_offers = True
+            self._said_complete = self._state.takes_offers = True
             state.actions.append(Completed(self.key))
         if self._tick_s is None and self._active():
             self._tick_s = now + TICK_S
@@ -219,7 +222,7 @@ class Swarm:
         while slots.free_to_push > 0:
             if not (
                 self._push.backlog.send_one(now)
-                or (state.origin and self._assignment.assign_one(now))
+                or (state.origin and self._planning.assignment.assign_one(now))
             ):
                 break
         if state.neighbours:
@@ -230,12 +233,17 @@ class Swarm:
             if state.sources:
                 self._filling.request(now)
             self._pull.answer_offers(now)
+        if state.far and not state.have.complete:
+            first = min(self._pull.readers.positions, default=0)
+            self._border.decide(
+                now, is_fit=self.fit, only_named=not state.takes_offers, first=first
+            )
 
     def set_inviting(self, invites: bool, now: float) -> None:
         """The terms of this node's Joins have changed: whether they are invitations from now on.
         `decide` must follow; the actions come with it."""
         self._state.invites = invites
-        self._upkeep.invite_again(now)
+        self._planning.upkeep.invite_again(now)
 
     def deadline(self) -> float | None:
         """When the swarm wants its next `Tick`; None while nothing can become late."""
@@ -245,20 +253,25 @@ class Swarm:
 
     def snapshot(self) -> dict[str, Any]:
         """Plain data for status, dashboard and checkers."""
-        state, incoming = self._state, self._state.incoming
+        state = self._state
         return {
             "have_chunks": state.have.count,
             "chunk_count": len(state.lengths),
             "complete": state.have.complete,
-            "origin": state.origin,
+            "origin": state.publishes,
+            "gateway": self._planning.election.gateway.node,
             **self.traffic(),
-            "ungiven": self._assignment.unassigned if state.origin else 0,
+            "ungiven": self._planning.assignment.unassigned if state.origin else 0,
             "plan_version": self._routes.newest.plan.version,
             "neighbours": [
                 neighbour.snapshot(
                     len(incoming.requests(neighbour)), len(incoming.arrivals(neighbour))
                 )
-                for neighbour in state.neighbours.values()
+                for neighbours, incoming in (
+                    (state.neighbours, state.incoming),
+                    (state.far, state.imports),
+                )
+                for neighbour in neighbours.values()
             ],
         }
 
@@ -279,9 +292,15 @@ class Swarm:
         return self._state.have
 
     @property
-    def neighbours(self) -> dict[PeerId, Neighbour]:
-        """To be read only."""
-        return self._state.neighbours
+    def neighbours(self) -> Mapping[PeerId, Neighbour]:
+        """Those of all sites; to be read only."""
+        state = self._state
+        return ChainMap(state.far, state.neighbours) if state.far else state.neighbours
+
+    @property
+    def assigns(self) -> bool:
+        """Whether this node makes the plans of its site: it is the origin, or the gateway."""
+        return self._state.origin
 
     @property
     def incoming(self) -> Incoming:
@@ -296,18 +315,19 @@ class Swarm:
     @property
     def unavailable(self) -> int:
         """What neither this node nor any neighbour has, as a bit set."""
-        return self._state.unavailable
+        unavailable = self._state.unavailable
+        return unavailable ^ (unavailable & self._border.held)
 
     def needs(self, peer: PeerId) -> bool:
         """Whether something is missing here that no reliable neighbour but this peer has."""
         state = self._state
         missing = state.missing
-        neighbour = state.neighbours.get(peer)
+        neighbour = state.find(peer)
         if neighbour is not None and not neighbour.have.bits & missing:
             return False
         return missing != 0 and not any(
             other.have.bits & missing
-            for other in state.neighbours.values()
+            for other in self.neighbours.values()
             if other is not neighbour and not other.unreliable
         )
 
@@ -327,14 +347,18 @@ class Swarm:
     def _active(self) -> bool:
         """Whether anything can become late."""
         state = self._state
-        plan_is_due = isinstance(self._upkeep, Planner) and self._upkeep.is_due
-        if not state.neighbours:
+        plan_is_due = self._planning.is_due
+        if not (state.neighbours or state.far):
             return plan_is_due and state.invites  # all entries have declined
         if not state.have.complete or self._haves.waiting:
             return True
         if plan_is_due or (self._handover.begun and self._handover.only_here):
             return True
-        if not self._push.backlog.is_empty or self._assignment.busy:
+        if (
+            not self._push.backlog.is_empty
+            or self._planning.assignment.busy
+            or self._border.is_active
+        ):
             return True
         return any(n.sending or not n.have.complete for n in state.neighbours.values())
 
@@ -343,18 +367,23 @@ class Swarm:
         late_s = now - self._tick_s if self._tick_s is not None else 0.0
         if late_s > TICK_S:
             state.shift_times(late_s)
-            self._assignment.shift_times(late_s)
+            self._planning.assignment.shift_times(late_s)
+            self._border.importing.shift_times(late_s)
+            self._planning.election.shift_times(late_s)
         self._tick_s = now + TICK_S if self._active() else None
         state.update_frontier(now)
         state.pause_slow_receivers(now)
         self._push.tick(now)
         if state.origin:
-            self._assignment.tick(now)
+            self._planning.assignment.tick(now)
         if self.fit:
-            self._upkeep.tick(now)
+            self._planning.tick(now)
+        if state.far and not self._handover.begun:
+            self._border.tick(now, is_fit=self.fit)
         if not (state.have.complete or self._handover.begun):
             for pusher in self._pull.watch(now):
-                self._report_sender(pusher.id, now)
+                self._planning.report_sender(pusher.id, now)
+            self._inlet.tick(now)
 
     def _on_retiring(self, event: Retiring, now: float) -> None:
         self._serving.close()
@@ -364,49 +393,74 @@ class Swarm:
 
     def _on_joined(self, event: NeighbourJoined, now: float) -> None:
         state = self._state
-        known = state.neighbours.get(event.peer)
-        if known is not None and event.origin and not known.origin:
-            state.add_origin(known)  # `BecameOrigin` there: what is under way goes on
-            state.add_claims(known, event.have.bits)
+        known = state.find(event.peer)
+        has_moved = known is not None and known.is_far != event.is_far
+        if known is not None and event.origin and not (known.publishes or has_moved):
+            self._on_new_origin(known, event)
             return
-        if known is not None:
+        if known is not None and has_moved:
+            self._haves.catch_up(known)
+            self._on_left(NeighbourLeft(event.peer), now)
+        elif known is not None:
             self._forget(known)  # it joined again without leaving
-        near = event.zone == state.zone
+        near = event.zone == state.zone and not event.is_far
         neighbour = Neighbour(
-            event.peer, event.have, event.zone, near, event.origin, event.fit, now
+            *(event.peer, event.have, event.zone, near, event.origin, event.fit, now),
+            publishes=event.origin,
+            host=event.host,
+            port=event.port,
+            is_far=event.is_far,
+            rtt_s=event.rtt_s,
         )
         self._misbehaviour.on_joined(neighbour)
-        state.add_neighbour(neighbour)
         self._haves.on_joined(neighbour)
+        self._receiving.on_joined(neighbour)
+        if event.is_far:
+            self._border.add(neighbour, now)
+            if self.fit:
+                self._border.consider_claim(now)
+            return
+        state.add_neighbour(neighbour)
         self._pull.readers.on_joined(neighbour, now)
         self._push.backlog.look_again()
-        self._assignment.look_again()
-        early_bytes = self._early_bytes.pop(event.peer, 0)
-        if event.origin:
-            state.received_origin_bytes += early_bytes
-        self._targets.forward_plan(neighbour)
+        self._planning.on_joined(neighbour, now)
+
+    def _on_new_origin(self, neighbour: Neighbour, event: NeighbourJoined) -> None:
+        """`BecameOrigin` at a neighbour: what is under way goes on."""
+        neighbour.publishes = True
+        if neighbour.is_far:
+            neighbour.have.include(event.have.bits)
+            self._border.importing.on_changed()
+        else:
+            self._state.set_origin(neighbour, True)
+            self._state.add_claims(neighbour, event.have.bits)
 
     def _on_source(self, event: SourceFound, now: float) -> None:
         state = self._state
         neighbour = state.neighbours.get(event.peer)
-        if neighbour is not None and event.peer not in state.sources:
+        if event.peer in state.far:
+            state.far[event.peer].is_named = True
+        elif neighbour is not None and event.peer not in state.sources:
             self._pull.end_offer(neighbour)
             state.add_source(neighbour)
-            self._assignment.on_source()
-            self._upkeep.on_left(neighbour, now)
+            self._planning.assignment.on_source()
+            self._planning.upkeep.on_left(neighbour, now)
 
     def _on_left(self, event: NeighbourLeft, now: float) -> None:
-        neighbour = self._state.neighbours.get(event.peer)
+        neighbour = self._state.find(event.peer)
         if neighbour is not None:
             self._forget(neighbour)
-            if neighbour.id == self._routes.newest.plan.origin:
-                self._routes.forget()
-            self._upkeep.on_left(neighbour, now)
+            if not neighbour.is_far:
+                self._planning.on_left(neighbour, now)
 
     def _forget(self, neighbour: Neighbour) -> None:
         state = self._state
         self._misbehaviour.on_left(neighbour)
-        self._assignment.on_left(neighbour.id)
+        if neighbour.is_far:
+            self._border.remove(neighbour)
+            return
+        self._inlet.on_left(neighbour.id)
+        self._planning.assignment.on_left(neighbour.id)
         self._push.on_left(neighbour.id)
         state.cancel_sends(neighbour)
         self._pull.on_left(neighbour)
@@ -415,15 +469,14 @@ class Swarm:
         state.remove_neighbour(neighbour)
         if state.origin:
             if state.member_count:
-                self._assignment.find_lost()
+                self._planning.assignment.find_lost()
             else:
-                self._assignment.start_again()
+                self._planning.assignment.start_again()
 
     def _on_message(self, event: MessageReceived, now: float) -> None:
         neighbour = self._state.neighbours.get(event.peer)
         if neighbour is None:
-            if type(event.message) is Leave and self._state.invites:
-                self._upkeep.on_declined(event.peer, now)
+            self._on_other_message(event, now)
             return
         if type(event.message) is Leave:
             self._on_left(NeighbourLeft(event.peer), now)
@@ -431,6 +484,19 @@ class Swarm:
         handler = self._on_wire.get(type(event.message))
         if handler is not None:
             handler(neighbour, event.message, now)
+
+    def _on_other_message(self, event: MessageReceived, now: float) -> None:
+        """The sender is in another site, or no neighbour."""
+        far, message = self._state.far.get(event.peer), event.message
+        if far is None:
+            if type(message) is Leave and self._state.invites:
+                self._planning.upkeep.on_declined(event.peer, now)
+        elif type(message) is Leave:
+            self._forget(far)
+        elif type(message) is BadChunk:
+            self._on_bad(far, message, now)
+        else:
+            self._border.on_message(far, message, now)
 
     def _on_have(self, neighbour: Neighbour, message: Have, now: float) -> None:
         state = self._state
@@ -446,44 +512,20 @@ class Swarm:
 
     def _on_became_origin(self, event: BecameOrigin, now: float) -> None:
         state = self._state
-        self._takes_offers = self.fit or state.have.complete
-        state.origin = self.fit = True
-        self._routes.forget()
-        state.frontier.on_left_out()
-        self._upkeep = Planner(state, self._routes, self._targets, self._assignment)
-        is_known = any(not neighbour.have.complete for neighbour in state.neighbours.values())
-        spreading = state.have if is_known and self._takes_offers and state.missing else ()
-        self._assignment.begin_at(now + ANNOUNCED_S if is_known else now, spreading)
-
-    def _on_members(self, event: MembersNamed, now: float) -> None:
-        if isinstance(self._upkeep, Planner):
-            self._upkeep.add_members(event.members, now, seen=event.seen)
+        state.takes_offers = self.fit or state.have.complete
+        self.fit = True
+        self._planning.become_origin(now, takes_offers=state.takes_offers)
 
     def _on_plan(self, neighbour: Neighbour, message: Plan, now: float) -> None:
-        if self.fit and isinstance(self._upkeep, Upkeep):  # an origin follows no other plan
-            self._upkeep.on_plan(neighbour, message)
-
-    def _on_gone(self, neighbour: Neighbour, message: Gone, now: float) -> None:
-        if not self._routes.newest.is_star:
-            self._upkeep.on_gone(neighbour, message, now)
-
-    def _on_unfit(self, neighbour: Neighbour, message: Unfit, now: float) -> None:
-        if self._routes.newest.is_star:
-            return
-        if neighbour.id in message.peers:
-            neighbour.pause_pushes(now)
-        self._upkeep.on_unfit(neighbour, message, now)
-
-    def _report_sender(self, peer: PeerId, now: float) -> None:
-        if isinstance(self._upkeep, Upkeep) and not self._routes.newest.is_star:
-            self._upkeep.on_failed_sender(peer, now)
+        if self.fit:
+            self._planning.on_plan(neighbour, message, now)
 
     # --- receiving -------------------------------------------------------------------------------
 
     def _on_offer(self, neighbour: Neighbour, message: Offer, now: float) -> None:
         if neighbour.id in self._state.sources:
             self._filling.on_offer(neighbour)
-        elif self._takes_offers:
+        elif self._state.takes_offers:
             self._pull.on_offer(neighbour)
 
     def _on_refusal(self, neighbour: Neighbour, message: Nack, now: float) -> None:
@@ -491,134 +533,11 @@ class Swarm:
         if neighbour.id in self._state.sources:
             self._filling.on_refusal(neighbour)
 
-    def _on_arriving(self, event: ChunkArriving, now: float) -> None:
-        state, index = self._state, event.index
-        sender = state.neighbours.get(event.peer)
-        if not 0 <= index < len(state.lengths):
-            self._discard(event.peer, index)
-            return
-        if sender is None:
-            self._on_early(event, now)
-            return
-        pushed = event.role != Role.SERVED
-        to_pass_on = event.role == Role.OWNED and self._push.obeys(sender)
-        chunk = state.state_of(index, now)
-        if chunk is ChunkState.STORED or (
-            chunk is ChunkState.ARRIVING and not state.incoming.find(sender, index, arriving=False)
-        ):
-            self._on_duplicate(sender, event, pushed, to_pass_on)
-            return
-        if pushed:
-            state.on_push(index, now)
-            if self._routes.current.stripes:
-                self._pushers[self._routes.current.stripe_of[index]] = sender.id
-            self._pushed[index] = sender.id if to_pass_on else None
-        elif sender.id in state.sources:
-            self._filling.on_arriving(sender, now)
-        elif sender.origin and sender.have.complete:
-            state.served_until_s = now + PUSHING_MAX_S
-        self._pull.on_arriving(sender, index, now, pushed)
-
-    def _on_early(self, event: ChunkArriving, now: float) -> None:
-        """A chunk arrives before its sender's Join, which travels on the other connection."""
-        chunk = self._state.state_of(event.index, now)
-        if chunk in (ChunkState.STORED, ChunkState.ARRIVING):
-            self._discard(event.peer, event.index)
-        elif event.role != Role.SERVED:
-            self._pushed[event.index] = event.peer if event.role == Role.OWNED else None
-
-    def _on_duplicate(
-        self, sender: Neighbour, event: ChunkArriving, pushed: bool, to_pass_on: bool
-    ) -> None:
-        """A chunk that is here, or arriving from another neighbour. It may have to be passed on all
-        the same."""
-        index = event.index
-        self._discard(sender.id, index)
-        self._misbehaviour.on_duplicate(sender, index)
-        if sender.duplicates == DUPLICATES_CORRECTED:
-            self._haves.catch_up(sender)
-        if self._state.incoming.find(sender, index, arriving=False):
-            self._pull.on_refusal(sender, index)
-        elif pushed:
-            self._state.frontier.on_late_push(index)
-        if to_pass_on and index in self._state.have:
-            self._push.on_received_again(sender.id, index)
-        elif to_pass_on:
-            self._pushed[index] = sender.id
-
-    def _discard(self, peer: PeerId, index: int) -> None:
-        self._state.actions.append(Discard(peer, self.key, index))
-
-    def _on_stored(self, event: ChunkStored, now: float) -> None:
-        state = self._state
-        sender = state.neighbours.get(event.peer)
-        index = event.index
-        length_bytes = state.lengths[index]
-        self._pull.on_stored(sender, index, now)
-        if not state.have.add(index):
-            state.duplicate_bytes += length_bytes
-            return
-        state.received_bytes += length_bytes
-        if sender is not None:
-            sender.duplicates = 0
-            if sender.origin:
-                state.received_origin_bytes += length_bytes
-        else:
-            early_bytes = self._early_bytes.get(event.peer, 0)
-            self._early_bytes[event.peer] = early_bytes + length_bytes
-        self._on_new_chunk(index, now, from_swarm=event.peer not in state.sources)
-        self._correct_pusher(index, event.peer)
-        if index not in self._pushed:
-            self._push.on_fetched(index)
-            return
-        self._push.last_pusher = event.peer
-        upstream = self._pushed.pop(index)
-        if upstream is not None:
-            self._push.on_received(upstream, index)
-
-    def _on_new_chunk(self, index: int, now: float, *, from_swarm: bool) -> None:
-        self._haves.add(index, now)
-        if self._state.origin:
-            self._assignment.on_stored(index, is_spreading=from_swarm and self._takes_offers)
-
-    def _correct_pusher(self, index: int, sender: PeerId) -> None:
-        """A chunk did not come from the neighbour that pushes its stripe: announce it to that one,
-        which is about to send it."""
-        if not self._pushers or not self._routes.current.stripes:
-            return
-        pusher = self._pushers.get(self._routes.current.stripe_of[index])
-        neighbour = self._state.neighbours.get(pusher) if pusher is not None else None
-        if neighbour is not None and pusher != sender:
-            self._haves.catch_up(neighbour)
-
-    def _on_corrupt(self, event: ChunkCorrupt, now: float) -> None:
-        state = self._state
-        self._pushed.pop(event.index, None)
-        sender = state.neighbours.get(event.peer)
-        self._report_sender(event.peer, now)
-        self._misbehaviour.on_bad_chunk(event.peer, sender)
-        if sender is not None:
-            self._pull.on_failed(sender, event.index)
-            state.remove_claim(sender, event.index)
-            state.send(sender, BadChunk(self.key, event.index))
-
-    def _on_aborted(self, event: ChunkAborted, now: float) -> None:
-        sender = self._state.neighbours.get(event.peer)
-        self._pushed.pop(event.index, None)
-        if sender is not None:
-            self._pull.on_failed(sender, event.index)
-
-    def _on_found(self, event: ChunksFound, now: float) -> None:
-        for index in event.indexes:
-            if self._state.have.add(index):
-                self._pull.on_stored(None, index, now)
-                self._on_new_chunk(index, now, from_swarm=False)
-
     def _on_rotten(self, event: ChunkRotten, now: float) -> None:
         if self._state.have.discard(event.index):
             self._said_complete = False
             if self._state.origin:
-                self._assignment.on_rotten(event.index)
+                self._planning.assignment.on_rotten(event.index)
 
     # --- sending ---------------------------------------------------------------------------------
 
@@ -631,7 +550,7 @@ class Swarm:
         self._serving.on_request(neighbour, message.index, now, renew=renew, busy=busy)
 
     def _on_passed(self, neighbour: Neighbour, message: Passed, now: float) -> None:
-        self._assignment.on_passed(neighbour.id, message.indexes, now)
+        self._planning.assignment.on_passed(neighbour.id, message.indexes, now)
 
     def _on_cancel(self, neighbour: Neighbour, message: Cancel, now: float) -> None:
         self._state.actions.append(CancelSend(neighbour.id, self.key, message.index))
@@ -641,16 +560,20 @@ class Swarm:
         if neighbour is not None:
             self._state.end_send(neighbour, event.index, now, done=True)
             self._push.backlog.on_sent(event.peer)
-            self._assignment.look_again()
+            self._planning.assignment.look_again()
             self._handover.on_sent(event.index, now)
+        elif (far := self._state.far.get(event.peer)) is not None:
+            self._border.exporting.on_sent(far, event.index, now, done=True)
 
     def _on_not_sent(self, event: ChunkNotSent, now: float) -> None:
         neighbour = self._state.neighbours.get(event.peer)
         if neighbour is not None:
             self._state.end_send(neighbour, event.index, now, done=False)
             self._push.backlog.look_again()
-            self._assignment.on_not_sent(event.peer, event.index)
+            self._planning.assignment.on_not_sent(event.peer, event.index)
             self._handover.on_not_sent(event.index)
+        elif (far := self._state.far.get(event.peer)) is not None:
+            self._border.exporting.on_sent(far, event.index, now, done=False)
 
     def _on_bad(self, neighbour: Neighbour, message: BadChunk, now: float) -> None:
         if now < neighbour.recheck_due_s:

@@ -251,8 +251,8 @@ class SimFleet:
         }
 
     def _identity(self, host: Host) -> _Identity:
-        number, told = host.number, self.config.sites.zones
-        has_zone = told == "all" or (told == "all but origin" and number > 0)
+        number, knows_zone = host.number, self.config.sites.zones
+        has_zone = knows_zone == "all" or (knows_zone == "all but origin" and number > 0)
         member = Member(
             PeerId(f"{self.world.rng.getrandbits(128):032x}"),
             f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}",

@@ -119,7 +119,9 @@ def _count(stats: TransferStats, part: Participation) -> None:
     stats.duplicate_bytes = traffic["duplicate_bytes"]
     stats.sent_bytes = traffic["sent_bytes"]
     from_origin = traffic["received_origin_bytes"]
-    near = sum(n.received_bytes for n in part.swarm.neighbours.values() if n.near and not n.origin)
+    near = sum(
+        n.received_bytes for n in part.swarm.neighbours.values() if n.near and not n.publishes
+    )
     stats.by_source[ChunkSource.ORIGIN] = from_origin
     stats.by_source[ChunkSource.NEAR] = min(near, traffic["received_bytes"] - from_origin)
     stats.by_source[ChunkSource.FAR] = (

@@ -12,7 +12,7 @@ from typing import Final, get_args
 
 from strew.discovery.dht import krpc
 from strew.discovery.gossip import protocol
-from strew.protocol import messages
+from strew.protocol import gateways, messages
 from strew.protocol.codec import TYPE_BREAK, TYPE_CHUNK, TYPE_HELLO, TYPE_PROOF
 from strew.protocol.messages import Datagram, Wire
 from strew.protocol.pacing import PACING_MESSAGES
@@ -57,6 +57,9 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     messages.Unfit: Proof.LINK,
     messages.Gone: Proof.LINK,
     messages.Distance: Proof.LINK,
+    gateways.Gateway: Proof.LINK,
+    gateways.Enrol: Proof.LINK,
+    gateways.Inlet: Proof.LINK,
     **dict.fromkeys(PACING_MESSAGES, Proof.LINK),
 }
 """Messages on a control connection."""

@@ -1,0 +1,45 @@
+"""Messages, events and actions with which the machines of a site share one download from other
+sites (strew.swarm.election)."""
+
+from __future__ import annotations
+
+from strew.protocol.messages import Action, Event, PeerId, PlanMember, Wire, ZoneText
+
+
+class Gateway(Wire, frozen=True, array_like=True, gc=False):
+    """The machine that assigns the chunks in the sender's site: its gateway, or the origin.
+
+    Of two such messages the greater by `term`, `is_origin`, `node` and `beat` holds. A gateway
+    raises `beat` while it waits for chunks, to show that it is alive.
+    """
+
+    term: int
+    is_origin: bool
+    node: str
+    beat: int = 0
+
+
+class Enrol(Wire, frozen=True, array_like=True, gc=False):
+    """These machines of the site have no place in the plan; passed on to the gateway. The sender
+    names itself without an address: the receiver knows at which one the site reaches it."""
+
+    members: list[tuple[PlanMember, ZoneText]]
+
+
+class Inlet(Wire, frozen=True, array_like=True, gc=False):
+    """To machines of the same zone: whether chunks from other zones reach the sender far more
+    slowly than those from its own."""
+
+    is_slow: bool
+
+
+class MemberIsFar(Event, frozen=True, gc=False):
+    """For an origin's plan: a machine is in another site. With `zone`, others of that zone may be
+    too, unless they were seen to be near."""
+
+    peer: PeerId
+    zone: str | None = None
+
+
+class InletIsSlow(Action, frozen=True, gc=False):
+    """The link into this node's zone is slow: the zone is to be a site of its own."""

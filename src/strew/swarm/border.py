@@ -1,0 +1,128 @@
+"""The neighbours in other sites, and the messages that are exchanged with them.
+
+The rest of the swarm does not see them: they are in no plan, and what they have counts for nothing
+in this site until the gateway has fetched it (`election`, `importing`). Any machine serves their
+requests (`exporting`). So no distance and no slow link elsewhere can delay this site.
+"""
+
+from __future__ import annotations
+
+from strew.content.bitfield import bits_of
+from strew.protocol.gateways import Gateway
+from strew.protocol.messages import (
+    Ban,
+    Cancel,
+    CancelSend,
+    Close,
+    Drop,
+    Have,
+    Nack,
+    Offer,
+    Renew,
+    Request,
+    Wire,
+)
+from strew.swarm.exporting import Exporting
+from strew.swarm.haves import Haves
+from strew.swarm.importing import Importing
+from strew.swarm.neighbour import Neighbour
+from strew.swarm.planning import Planning
+from strew.swarm.state import SwarmState
+
+
+class Border:
+    """One for each swarm; it does nothing while there are no far neighbours."""
+
+    def __init__(self, state: SwarmState, haves: Haves, planning: Planning, stall_s: float) -> None:
+        self._state = state
+        self._planning = planning
+        self.importing = Importing(state, stall_s)
+        self.exporting = Exporting(state, haves)
+        self._fetches = False
+        """Whether this node requested chunks from far neighbours at the last decision."""
+
+    @property
+    def is_active(self) -> bool:
+        """Whether a far neighbour may need an offer."""
+        state = self._state
+        return state.origin and any(not neighbour.have.complete for neighbour in state.far.values())
+
+    @property
+    def held(self) -> int:
+        """What far neighbours have, as a bit set."""
+        bits = 0
+        for neighbour in self._state.far.values():
+            bits |= neighbour.have.bits
+        return bits
+
+    def add(self, neighbour: Neighbour, now: float) -> None:
+        """A far neighbour came."""
+        self._state.far[neighbour.id] = neighbour
+        self._planning.election.on_joined(neighbour, now)
+        self.importing.on_changed()
+        self.exporting.offer(neighbour)
+
+    def remove(self, neighbour: Neighbour) -> None:
+        """A far neighbour is gone, or is near from now on."""
+        state = self._state
+        del state.far[neighbour.id]
+        state.actions += [CancelSend(neighbour.id, state.key, i) for i in neighbour.sending]
+        self.importing.on_left(neighbour)
+
+    def on_message(self, neighbour: Neighbour, message: Wire, now: float) -> None:
+        """A far neighbour sends a message. Those about plans are ignored."""
+        state = self._state
+        match message:
+            case Have():
+                try:
+                    neighbour.have.include(bits_of(message.indexes, len(state.lengths)))
+                except IndexError:
+                    state.actions.append(Drop(neighbour.id, Ban.BREACH, "HAVE index out of range"))
+                self.importing.on_have(neighbour)
+            case Request() | Renew():
+                self.exporting.on_request(neighbour, message.index, now)
+            case Cancel():
+                state.actions.append(CancelSend(neighbour.id, state.key, message.index))
+            case Nack():
+                self.importing.on_refusal(neighbour, message.index)
+            case Offer() | Close():
+                neighbour.offers = type(message) is Offer
+                self.importing.on_have(neighbour)
+            case Gateway():
+                neighbour.gateway = message
+                neighbour.imports = message.node == neighbour.id and not message.is_origin
+                self.importing.on_changed()
+
+    def decide(self, now: float, *, is_fit: bool, only_named: bool, first: int) -> None:
+        """Request chunks from other sites, if that is this node's part. One that is not fit fetches
+        for itself. `only_named` and `first`: see `Importing.request`."""
+        state = self._state
+        fetches = state.origin or not is_fit or self._planning.election.is_starved(now)
+        if fetches:
+            self.importing.request(now, first=first, only_named=only_named)
+        elif self._fetches:
+            for source in list(state.imports.senders()):
+                self.importing.cancel_all(source)
+        self._fetches = fetches
+
+    def tick(self, now: float, *, is_fit: bool) -> None:
+        """Look at what is late, and at whether this site needs a gateway."""
+        state = self._state
+        if state.origin or any(neighbour.offered for neighbour in state.far.values()):
+            self.exporting.tick()
+        if state.have.complete:
+            return
+        if self._fetches or state.imports.senders():
+            self.importing.tick(now)
+        if is_fit:
+            self.consider_claim(now)
+
+    def consider_claim(self, now: float) -> None:
+        """A site without gateway and origin needs one as soon as it meets the origin's site."""
+        state, planning = self._state, self._planning
+        knows_origin = planning.has_plan or any(n.origin for n in state.neighbours.values())
+        lacked = state.lacked_by_site
+        is_needed = bool(lacked & self.held)
+        if lacked and not (is_needed or knows_origin or planning.election.gateway.node):
+            is_needed = any(neighbour.is_with_origin for neighbour in state.far.values())
+        planning.election.step(now, is_needed=is_needed, knows_origin=knows_origin)

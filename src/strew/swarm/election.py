@@ -1,0 +1,203 @@
+"""Elects the *gateway* of a site: the one machine that requests chunks from other sites.
+
+The gateway then acts as the origin of its site, so a site receives one copy however it came to need
+the artifact. In the origin's own site the origin has that part.
+
+A machine that sees chunks in other sites which its own lacks, and knows no gateway, claims the part
+after a short random wait. Claims are flooded through the site, and the one with the highest term
+holds (randomised timeouts and terms as in Raft: Ongaro and Ousterhout, USENIX ATC 2014). No quorum
+is needed: two gateways for a moment only cost a few chunks. A gateway that leaves or falls silent
+is replaced in the same way, and the origin outbids every claim in its site.
+
+The way by which a claim came leads back to the gateway. Machines without a place in its plan enrol
+along that way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from msgspec import structs
+
+from strew.protocol.gateways import Enrol, Gateway
+from strew.protocol.messages import PeerId, PlanMember
+from strew.swarm.neighbour import Neighbour
+from strew.swarm.state import SwarmState
+
+LISTEN_S, SPREAD_S = 0.02, 0.2
+"""Before its claim a machine listens for that of another, and for a random part of the second time
+if it has neighbours. Lower: several claim at once. Higher: a site starts late."""
+
+BEAT_S, SILENT_S = 1.0, 3.0
+"""A gateway that has stored nothing for the first time shows that it is alive. It is replaced if
+neither that nor a chunk has come for the second."""
+
+STARVED_S, STARVED_CHUNKS, STARVED_BYTES_PER_S = 30.0, 24, 125_000
+"""A machine that gets nothing from its site fetches from others itself, whatever the gateway says:
+after this time, plus that of so many chunks at this rate."""
+
+TERM_MAX = 1 << 62
+"""Higher terms are ignored: there would be none left to outbid them."""
+
+ENROL_EVERY_S, ENROL_TRIES = 1.0, 3
+
+ENROL_MAX = 4096
+"""Machines in one message, which has then at most 0.7 MB."""
+
+NO_GATEWAY = Gateway(0, 0, False, "")
+
+Members = Iterable[tuple[PlanMember, str]]
+
+
+class Election:
+    """`on_elected` is called when the site has another gateway, with its id or none; `on_enrolled`
+    with the machines that want a place in this node's plan."""
+
+    def __init__(
+        self,
+        state: SwarmState,
+        on_elected: Callable[[PeerId, float], None],
+        on_enrolled: Callable[[Members, float], None],
+    ) -> None:
+        self._state = state
+        self._on_elected = on_elected
+        self._on_enrolled = on_enrolled
+        self.gateway = NO_GATEWAY
+        """The claim that holds. Its `node` is empty once that machine is known to be gone."""
+        self._lost = NO_GATEWAY
+        """The last claim of a gateway that is gone. Others may still forward it."""
+        self._towards = PeerId("")
+        """The neighbour from which the claim came first."""
+        self._beat_s = 0.0
+        self._stored_s = 0.0
+        self._needed_since_s: float | None = None
+        """Since when other sites have chunks that this one lacks."""
+        self._spread = 0.0
+        self._enrolling: list[tuple[PlanMember, str]] = []
+        self._enrol_s = 0.0
+        self._enrol_tries = 0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether enrolments wait to be passed on."""
+        return bool(self._enrolling)
+
+    def is_starved(self, now: float) -> bool:
+        """Whether the site brings this node nothing, although other sites have what it lacks."""
+        if self._needed_since_s is None:
+            return False
+        chunks_s = STARVED_CHUNKS * self._state.average_bytes / STARVED_BYTES_PER_S
+        return now > max(self._needed_since_s, self._stored_s) + STARVED_S + chunks_s
+
+    # --- claims ----------------------------------------------------------------------------------
+
+    def announce_origin(self, now: float) -> None:
+        """This node is the origin, and its site is not the only one."""
+        if not self.gateway.is_origin:
+            self._claim(now)
+
+    def on_claim(self, sender: Neighbour, claim: Gateway, now: float) -> None:
+        """A neighbour of this site names a gateway."""
+        if claim.term > TERM_MAX or _rank(claim) <= max(_rank(self.gateway), _rank(self._lost)):
+            return
+        if claim.node == self._state.me or (self._state.publishes and not claim.is_origin):
+            self._lost = claim  # an earlier run of this node made it, or the origin was not known
+            if self._state.origin:
+                self._claim(now)
+            return
+        self._towards = sender.id
+        self._adopt(claim, now)
+
+    def _claim(self, now: float) -> None:
+        state = self._state
+        term = max(self.gateway.term, self._lost.term) + 1
+        self._adopt(Gateway(state.key, term, state.publishes, state.me), now)
+
+    def _adopt(self, claim: Gateway, now: float) -> None:
+        state, before = self._state, self.gateway
+        self.gateway, self._beat_s = claim, now
+        is_new = (claim.node, claim.term) != (before.node, before.term)
+        for neighbour in state.neighbours.values():
+            if neighbour.id != self._towards or claim.node == state.me:
+                state.send(neighbour, claim)
+        if is_new:
+            for neighbour in state.far.values():
+                state.send(neighbour, claim)
+            self._enrol_s, self._enrol_tries = now, ENROL_TRIES
+            self._on_elected(PeerId(claim.node), now)
+
+    def on_joined(self, neighbour: Neighbour, now: float) -> None:
+        """A neighbour of any site came."""
+        if self.gateway.node:
+            self._state.send(neighbour, self.gateway)
+        elif self._state.publishes and neighbour.is_far and neighbour.fit:
+            self._claim(now)
+
+    def on_left(self, neighbour: Neighbour, now: float) -> None:
+        """A neighbour of this site is gone."""
+        if neighbour.id == self.gateway.node:
+            self.give_up(now)
+
+    def give_up(self, now: float) -> None:
+        """The gateway is none any more."""
+        self._lost, self.gateway = self.gateway, NO_GATEWAY
+        self._needed_since_s = None
+        self._on_elected(PeerId(""), now)
+
+    def on_stored(self, now: float, *, from_far: bool) -> None:
+        """A chunk has come."""
+        if self._state.origin or not from_far:
+            self._stored_s = now
+
+    def step(self, now: float, *, is_needed: bool, knows_origin: bool) -> None:
+        """Claim the part of the gateway, or show that this one is alive. `is_needed`: other sites
+        have chunks for this one. `knows_origin`: an origin of this site sends them."""
+        state = self._state
+        if self.gateway.node == state.me:
+            if state.imports.senders() and now >= max(self._beat_s, self._stored_s) + BEAT_S:
+                self._adopt(structs.replace(self.gateway, beat=self.gateway.beat + 1), now)
+        elif not is_needed or state.origin:
+            self._needed_since_s = None
+        elif self._needed_since_s is None:
+            self._needed_since_s, self._spread = now, state.rng.random()
+        else:
+            due_s = self._needed_since_s
+            if self.gateway.node or knows_origin:
+                due_s = max(due_s, self._beat_s, self._stored_s) + SILENT_S
+            if now >= due_s + LISTEN_S + SPREAD_S * self._spread * bool(state.neighbours):
+                self._claim(now)
+
+    def shift_times(self, late_s: float) -> None:
+        """This process did not run for `late_s`: the gateway has not been silent for longer."""
+        if self._needed_since_s is not None:
+            self._needed_since_s += late_s
+
+    # --- enrolment -------------------------------------------------------------------------------
+
+    def on_enrol(self, sender: Neighbour, message: Enrol, now: float) -> None:
+        """A neighbour names machines that want a place."""
+        members = [
+            (sender.member if member.id == sender.id else member, zone)
+            for member, zone in message.members[:ENROL_MAX]
+        ]
+        members = [(member, zone) for member, zone in members if member.port]
+        if self._state.origin:
+            self._on_enrolled(members, now)
+        else:
+            self._enrolling += members[: ENROL_MAX - 1 - len(self._enrolling)]
+
+    def enrol(self, now: float, *, wants_place: bool) -> None:
+        """Pass enrolments on. The gateway gives its own neighbours a place without one."""
+        state = self._state
+        direct = state.neighbours.get(PeerId(self.gateway.node))
+        if wants_place and direct is None and self._enrol_tries and now >= self._enrol_s:
+            self._enrol_s, self._enrol_tries = now + ENROL_EVERY_S, self._enrol_tries - 1
+            self._enrolling.append((PlanMember(state.me, "", 0), state.zone))
+        members, self._enrolling = self._enrolling, []
+        towards = direct or state.neighbours.get(self._towards)
+        if members and towards is not None and self.gateway.node:
+            state.send(towards, Enrol(state.key, members))
+
+
+def _rank(claim: Gateway) -> tuple[int, bool, str, int]:
+    return claim.term, claim.is_origin, claim.node, claim.beat

@@ -1,0 +1,125 @@
+"""The other sites as a gateway sees them, and which chunks it takes from which.
+
+Sites are ranked: first those whose zone shares more levels with this one, and among equals the
+origin's last. A site is asked only for what no better one has. So a chunk crosses each boundary of
+zones once, and leaves the origin's site once.
+
+Gateways that advance side by side divide the chunks of a worse site among them by index, and get
+the rest from each other. A site that falls behind has no share any more and finds all that it needs
+at the others: a slow site becomes a leaf, and nobody has to measure its link. What a gateway leaves
+undone for long, another takes, from the end of its window so that the two do not meet (work
+stealing).
+
+If the better sites have chunks but send them slowly, all sites are asked for a while (`Probing`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from functools import lru_cache
+from itertools import groupby
+
+from strew.protocol.zones import shared_levels
+from strew.swarm.neighbour import Neighbour
+
+PROBE_MIN_S, PROBE_MAX_S = 2.0, 64.0
+"""All sites are asked for the first time at least, and twice as long each time that it helped."""
+
+SLOWER_RATIO = 0.75
+"""The better sites hold this one back if they bring less than this share of what all did."""
+
+
+@dataclass(slots=True, eq=False)
+class FarSite:
+    """The neighbours in one other site."""
+
+    gateway: str
+    """The id of its gateway or origin; empty if it has none."""
+    rank: tuple[int, bool]
+    """The lower, the better."""
+    sources: list[Neighbour] = field(default_factory=list)
+    held: int = 0
+    """What its reliable machines have, as a bit set."""
+
+    @property
+    def imports(self) -> bool:
+        """Whether it requests chunks from other sites too."""
+        return not self.rank[1]
+
+
+def ranked_sites(neighbours: Iterable[Neighbour], zone: str) -> list[list[FarSite]]:
+    """The sites of these neighbours in groups of equal rank, the best first. A site is known by its
+    gateway. Machines that name none are grouped by zone, and ranked like the origin's site."""
+    sites: dict[tuple[str, str], FarSite] = {}
+    for neighbour in neighbours:
+        claim = neighbour.gateway
+        gateway = claim.node if claim is not None else ""
+        is_last = claim is None or claim.is_origin or neighbour.publishes
+        rank = (-shared_levels(zone, neighbour.zone), is_last)
+        site = sites.setdefault(
+            (gateway, "" if gateway else neighbour.zone), FarSite(gateway, rank)
+        )
+        site.rank = min(site.rank, rank)
+        site.sources.append(neighbour)
+        if not neighbour.unreliable:
+            site.held |= neighbour.have.bits
+    ordered = sorted(sites.values(), key=lambda site: site.rank)
+    return [list(group) for _, group in groupby(ordered, key=lambda site: site.rank)]
+
+
+@lru_cache(maxsize=64)
+def share_of(turn: int, turns: int, chunks: int) -> int:
+    """The chunks whose index is `turn` modulo `turns`, as a bit set; it may have higher bits."""
+    bits, width = 1 << turn, turns
+    while width < chunks:
+        bits |= bits << width
+        width *= 2
+    return bits
+
+
+class Probing:
+    """Finds out whether this site's own link limits it, or the links of the better sites.
+
+    In both cases chunks wait at those sites. But only in the second does the rate rise when all
+    sites are asked; in the first that would take the origin's link from others for nothing.
+    """
+
+    def __init__(self, noise_bytes: float) -> None:
+        """`noise_bytes`: what may be arriving at once. Less than that says nothing of a rate."""
+        self._noise_bytes = noise_bytes
+        self.is_open = False
+        """Whether all sites are asked, whatever better ones have."""
+        self._since_s = 0.0
+        self._bytes = 0
+        """Received since then."""
+        self._open_s = PROBE_MIN_S / 2
+        self._open_bytes_per_s: float | None = None
+        """The rate while all sites were last asked."""
+        self._shortfall_bytes = 0.0
+        """By how much the better sites have stayed behind that since (a cumulative sum: Page,
+        Biometrika 1954)."""
+
+    def count(self, length_bytes: int) -> None:
+        """A chunk has come from another site."""
+        self._bytes += length_bytes
+
+    def step(self, now: float, *, is_held_back: bool) -> None:
+        """To be called regularly. `is_held_back`: chunks have waited at better sites for long, and
+        worse ones have them too."""
+        seconds = now - self._since_s
+        if self.is_open:
+            if seconds < self._open_s or self._bytes < 2 * self._noise_bytes:
+                return
+            self.is_open, self._open_bytes_per_s = False, self._bytes / seconds
+        elif not is_held_back:
+            self._shortfall_bytes, self._open_s = 0.0, PROBE_MIN_S / 2
+        elif self._open_bytes_per_s is None or self._falls_short(self._open_bytes_per_s, seconds):
+            self.is_open, self._shortfall_bytes = True, 0.0
+            self._open_s = min(2 * self._open_s, PROBE_MAX_S)
+        self._since_s, self._bytes = now, 0
+
+    def _falls_short(self, bytes_per_s: float, seconds: float) -> bool:
+        expected_bytes = SLOWER_RATIO * bytes_per_s * seconds
+        self._shortfall_bytes = max(0.0, self._shortfall_bytes + expected_bytes - self._bytes)
+        return self._shortfall_bytes > self._noise_bytes
