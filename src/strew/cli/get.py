@@ -13,12 +13,14 @@ from strew.cli.flags import (
     DataFlags,
     RateFlags,
     ReferenceArgument,
+    SiteFlags,
     Text,
     Texts,
     configuration,
     deadline_in,
     flag,
     read_flag,
+    setting,
 )
 from strew.cli.logs import configure_logs
 from strew.cli.output import Output
@@ -79,11 +81,12 @@ async def get(
     store: DataFlags = DataFlags(),
     client: ClientFlags = ClientFlags(),
     rates: RateFlags = RateFlags(),
+    background: Annotated[bool | None, setting("background")] = None,
     file: ConfigFlags = ConfigFlags(),
     out: Output = Output(),
 ) -> int:
     """Download what the reference names."""
-    found = configuration("client", file, client, rates, store)
+    found = configuration("client", file, client, rates, store, SiteFlags(background=background))
     configure_logs(found, quiet=True)
     named = _addresses(sources or [])
     output = STANDARD_OUTPUT if output in _ITS_FILES else output

@@ -35,15 +35,23 @@ DAMPING, GAIN = 0.5, 0.12
 """Proportional and integral gain, for an error in round trips. A change shows a round trip later,
 so twice these values would oscillate."""
 
-GROWTH_MAX, GROWTH_STEP, CALM_ROUNDS = 0.4, 0.02, 4
+GROWTH_MAX, GROWTH_STEP, CALM_ROUNDS = 0.4, 0.01, 4
 """After CALM_ROUNDS round trips without a queue, the growth in a round trip rises by GROWTH_STEP in
 each further one, up to GROWTH_MAX. A transfer starts with that."""
 
 CUT_MAX = 0.7
-"""The rate falls to about a half in one round trip at most."""
+"""The largest error that counts: the rate falls to about a half at once."""
 
-AHEAD_RATIO, AHEAD_QUEUED_RATIO = 3.0, 1.05
-"""How far the rate may be above what arrives: without a queue, and with one above the target."""
+AHEAD_RATIO, AHEAD_QUEUED_RATIO = 1.4, 1.0
+"""How far the rate may be above what arrives: without a queue, and with one above the target.
+Higher: a faster start, which builds a longer queue."""
+
+DRAINING_RATIO = 0.1
+"""A queue that shrinks by this many seconds in a second needs no further cut."""
+
+PEAK_ROUNDS = 2
+"""What arrives is the most in so many round trips: less arrives while a queue is drained, or a lost
+packet is sent again."""
 
 REBASE_S = 120.0
 """After this long at the minimum rate, the shortest round trip of that time is the new minimum: the
@@ -85,6 +93,8 @@ class Yielding:
         self._queued_at_s = -math.inf
         self._stepped_s = now
         self._samples: deque[float] = deque(maxlen=SAMPLES)
+        self._queued_s = 0.0
+        self._arrivals: deque[float] = deque(maxlen=PEAK_ROUNDS * STEPS)
 
     @property
     def is_starved(self) -> bool:
@@ -97,21 +107,22 @@ class Yielding:
 
     def step(self, arriving_per_s: float, now: float) -> None:
         """Adjust the rate to the delay, and to the rate that arrived in the last `round_s`."""
-        queued_s = min(self._samples, default=0.0)
+        queued_s, before_s = min(self._samples, default=0.0), self._queued_s
         rounds = min(now - self._stepped_s, 2 * self.step_s) / self.round_s
-        self._stepped_s = now
-        error = (self.target_s - queued_s) / self.round_s
-        growth = GAIN * error
-        if queued_s > self.target_s / 2:
-            if self._queued_at_s == -math.inf:  # the start has overshot by a round trip's growth
-                self._steady = min(self._steady, max(arriving_per_s, self._steady / 2))
+        self._stepped_s, self._queued_s = now, queued_s
+        self._arrivals.append(arriving_per_s)
+        error = max((self.target_s - queued_s) / self.round_s, -CUT_MAX / DAMPING)
+        if error < 0.0:
             self._queued_at_s = now
-        calm_rounds = (now - self._queued_at_s) / self.round_s - CALM_ROUNDS
-        growth = min(growth + GROWTH_STEP * max(0.0, calm_rounds), GROWTH_MAX)
-        ahead = self._steady / max(arriving_per_s, 1.0)
-        if error < 0.0 and ahead > AHEAD_QUEUED_RATIO:
-            growth -= math.log(ahead / AHEAD_QUEUED_RATIO)
-        elif ahead > AHEAD_RATIO:
-            growth = min(growth, 0.0)
-        self._steady = max(self._steady * math.exp(max(growth, -CUT_MAX) * rounds), RATE_MIN)
-        self.bytes_per_s = max(self._steady * math.exp(max(DAMPING * error, -CUT_MAX)), RATE_MIN)
+            is_draining = queued_s < before_s - DRAINING_RATIO * self.step_s
+            steady = self._steady * math.exp(0.0 if is_draining else GAIN * error * rounds)
+            steady = min(steady, AHEAD_QUEUED_RATIO * max(self._arrivals))
+        else:
+            if queued_s > self.target_s / 2 and self._queued_at_s > -math.inf:
+                self._queued_at_s = now
+            calm_rounds = max(0.0, (now - self._queued_at_s) / self.round_s - CALM_ROUNDS)
+            growth = min(GAIN * error + GROWTH_STEP * calm_rounds, GROWTH_MAX)
+            ceiling = max(self._steady, AHEAD_RATIO * max(self._arrivals))
+            steady = min(self._steady * math.exp(growth * rounds), ceiling)
+        self._steady = max(steady, RATE_MIN)
+        self.bytes_per_s = max(self._steady * math.exp(DAMPING * error), RATE_MIN)
