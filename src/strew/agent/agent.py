@@ -259,12 +259,17 @@ class Agent:
         link.is_filling = transfer is not None and (
             transfer.is_upload or (transfer.is_provisional and header.role == Role.OWNED)
         )
-        if link.is_far or link.rtt_s > NEAR_S:
-            link.data_loop.run_on_main(self._pacer.chunk_begins, link, header.swarm)
+        self._tell_pacer(link, header)
         return self._arrivals.begins(link, header)
 
     def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None:
+        if header.slice_bytes < header.total:  # the chunks of other swarms may come between
+            self._tell_pacer(link, header)
         self._arrivals.on_slice(link, header, buffer)
+
+    def _tell_pacer(self, link: PeerLink, header: ChunkHeader) -> None:
+        if link.is_far or link.rtt_s > NEAR_S:
+            link.data_loop.run_on_main(self._pacer.slice_arrives, link, header.swarm)
 
     def chunk_broken(self, link: PeerLink, header: ChunkHeader) -> None:
         self._arrivals.broken(link, header)

@@ -17,7 +17,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, ProtocolError
 from strew.logs import Logger
-from strew.protocol.codec import SLICE_BYTES_MAX, ChunkHeader
+from strew.protocol.codec import ChunkHeader
 from strew.protocol.messages import (
     ChunkAborted,
     ChunkArriving,
@@ -45,7 +45,7 @@ _log = Logger(__name__)
 
 
 class Arrival:
-    """The chunk that is being received on one link. `writer` is set once a first of several slices
+    """A chunk that is being received on a link. `writer` is set once a first of several slices
     is written."""
 
     __slots__ = (
@@ -97,7 +97,7 @@ class Claimed:
 
 
 class Arrivals:
-    """At most one chunk is received on a link at a time; the node is told how each ended.
+    """A link receives one chunk of a swarm at a time; the node is told how each ended.
 
     A chunk is received, verified and written on the event loop of its connection. The node decides
     on the main loop whether it wants the chunk. A connection on another loop does not wait for the
@@ -132,8 +132,8 @@ class Arrivals:
         self._metrics = metrics
         self._on_disk_error = on_disk_error
         self._on_stored = on_stored
-        self._by_link: dict[PeerLink, Arrival] = {}
-        """Each entry is changed on the loop of its link only."""
+        self._by_link: dict[PeerLink, dict[int, Arrival]] = {}
+        """By link and swarm. Each entry is changed on the loop of its link only."""
         self._claimed = Claimed()
         self._chunk_locks = [threading.Lock() for _ in range(CHUNK_LOCKS)]
 
@@ -145,10 +145,10 @@ class Arrivals:
     # --- main loop -------------------------------------------------------------------------------
 
     def give_up(self, link: PeerLink) -> bool:
-        """A link is gone: drop its unfinished chunk without telling the node. Whether there was
-        one."""
+        """A link is gone: drop its unfinished chunks without telling the node. Whether there were
+        any."""
         is_unfinished = link in self._by_link
-        link.data_loop.run(self._drop, link)
+        link.data_loop.run(self._drop_all, link)
         return is_unfinished
 
     def _began(self, link: PeerLink, arrival: Arrival, event: ChunkArriving) -> None:
@@ -184,10 +184,10 @@ class Arrivals:
             count = self._sampler.entered.on_chunk
             link.data_loop.run_on_main(count, link, manifest.id, link.received_bytes)
         event = ChunkArriving(link.peer, header.swarm, index, header.role)
-        self._drop(link)
+        self._drop(link, header.swarm)
         arrival = Arrival(manifest.id, header.swarm, index)
         if link.data_loop.is_main:
-            self._by_link[link] = arrival  # `wants` may close the link
+            self._keep(link, arrival)  # `wants` may close the link
             is_wanted = self._driver.wants(event)
         else:
             part = self._driver.participation(header.swarm)
@@ -198,14 +198,31 @@ class Arrivals:
             )
             link.data_loop.run_on_main(self._began, link, arrival, event)
             if is_wanted:
-                self._by_link[link] = arrival
+                self._keep(link, arrival)
         if not is_wanted:
-            self._by_link.pop(link, None)
+            self._forget(link, header.swarm)
         return is_wanted
 
-    def _drop(self, link: PeerLink) -> Arrival | None:
-        """End the unfinished chunk of a link."""
-        arrival = self._by_link.pop(link, None)
+    def _keep(self, link: PeerLink, arrival: Arrival) -> None:
+        self._by_link.setdefault(link, {})[arrival.swarm] = arrival
+
+    def _find(self, link: PeerLink, swarm: int) -> Arrival | None:
+        return self._by_link.get(link, {}).get(swarm)
+
+    def _forget(self, link: PeerLink, swarm: int) -> Arrival | None:
+        arrivals = self._by_link.get(link, {})
+        arrival = arrivals.pop(swarm, None)
+        if not arrivals:
+            self._by_link.pop(link, None)
+        return arrival
+
+    def _drop_all(self, link: PeerLink) -> None:
+        for swarm in list(self._by_link.get(link, ())):
+            self._drop(link, swarm)
+
+    def _drop(self, link: PeerLink, swarm: int) -> Arrival | None:
+        """End the unfinished chunk of a swarm on a link."""
+        arrival = self._forget(link, swarm)
         if arrival is not None:
             if arrival.writer is not None:
                 self._thread_of(link).submit(arrival.writer.abort, lambda result, error: None)
@@ -223,31 +240,26 @@ class Arrivals:
         return thread
 
     def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None:
-        arrival = self._by_link.get(link)
-        if (
-            arrival is None
-            or arrival.index != header.chunk
-            or arrival.swarm != header.swarm
-            or arrival.done_bytes != header.offset
-        ):
+        arrival = self._find(link, header.swarm)
+        if arrival is None or arrival.index != header.chunk or arrival.done_bytes != header.offset:
             buffer.release()
             return
         if arrival.is_unwanted:
             buffer.release()
-            self._drop(link)
+            self._drop(link, header.swarm)
             return
         arrival.done_bytes += header.slice_bytes
         data = buffer.view[: header.slice_bytes]
         last = arrival.done_bytes == header.total
         if last:
-            del self._by_link[link]
+            self._forget(link, header.swarm)
         work: Work = partial(self._store_slice, arrival, data, last, header.total)
         done = partial(self._written, link, arrival, buffer, last, header.total)
         apart = header.slice_bytes >= APART_BYTES_MIN and link.data_loop.has_spare_core
         self._thread_of(link).submit(work, done, apart=apart)
 
     def broken(self, link: PeerLink, header: ChunkHeader) -> None:
-        arrival = self._drop(link)
+        arrival = self._drop(link, header.swarm)
         if arrival is not None:
             link.data_loop.run_on_main(self._aborted, link.peer, arrival)
 
@@ -258,7 +270,7 @@ class Arrivals:
         began_s = time.perf_counter()
         try:
             with self._chunk_locks[arrival.index % CHUNK_LOCKS]:
-                if total_bytes <= SLICE_BYTES_MAX:
+                if len(data) == total_bytes:
                     self._store.put(arrival.artifact, arrival.index, data)
                 else:
                     self._write_slice(arrival, data, last)
@@ -286,8 +298,8 @@ class Arrivals:
         """The store has written a slice, or failed to."""
         buffer.release()
         spent_s, arrival.store_s = arrival.store_s, 0.0
-        if error is not None and self._by_link.get(link) is arrival:
-            del self._by_link[link]  # its other slices are discarded
+        if error is not None and self._find(link, arrival.swarm) is arrival:
+            self._forget(link, arrival.swarm)  # its other slices are discarded
         if last or error is not None:
             link.data_loop.run_on_main(self._ended, link.peer, arrival, total_bytes, spent_s, error)
         else:

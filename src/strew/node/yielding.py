@@ -35,9 +35,10 @@ DAMPING, GAIN = 0.5, 0.12
 """Proportional and integral gain, for an error in round trips. A change shows a round trip later,
 so twice these values would oscillate."""
 
-GROWTH_MAX, GROWTH_STEP, CALM_ROUNDS = 0.4, 0.01, 4
-"""After CALM_ROUNDS round trips without a queue, the growth in a round trip rises by GROWTH_STEP in
-each further one, up to GROWTH_MAX. A transfer starts with that."""
+BOOST_MAX, BOOST_STEP = 0.4, 0.005
+"""Extra growth in a round trip, to find a rate that is far away. A transfer starts with the most.
+It rises by BOOST_STEP in each round trip without a queue, and falls to about a third in each with
+one, so that a short delay does not end it."""
 
 CUT_MAX = 0.7
 """The largest error that counts: the rate falls to about a half at once."""
@@ -90,7 +91,7 @@ class Yielding:
         self.bytes_per_s = float(RATE_START)
         self._steady = float(RATE_START)
         """The rate at which the queue would stay as it is."""
-        self._queued_at_s = -math.inf
+        self._boost = BOOST_MAX
         self._stepped_s = now
         self._samples: deque[float] = deque(maxlen=SAMPLES)
         self._queued_s = 0.0
@@ -112,16 +113,16 @@ class Yielding:
         self._stepped_s, self._queued_s = now, queued_s
         self._arrivals.append(arriving_per_s)
         error = max((self.target_s - queued_s) / self.round_s, -CUT_MAX / DAMPING)
+        if queued_s > self.target_s / 2:
+            self._boost *= math.exp(-rounds)
+        else:
+            self._boost = min(self._boost + BOOST_STEP * rounds, BOOST_MAX)
         if error < 0.0:
-            self._queued_at_s = now
             is_draining = queued_s < before_s - DRAINING_RATIO * self.step_s
             steady = self._steady * math.exp(0.0 if is_draining else GAIN * error * rounds)
             steady = min(steady, AHEAD_QUEUED_RATIO * max(self._arrivals))
         else:
-            if queued_s > self.target_s / 2 and self._queued_at_s > -math.inf:
-                self._queued_at_s = now
-            calm_rounds = max(0.0, (now - self._queued_at_s) / self.round_s - CALM_ROUNDS)
-            growth = min(GAIN * error + GROWTH_STEP * calm_rounds, GROWTH_MAX)
+            growth = GAIN * error + self._boost
             ceiling = max(self._steady, AHEAD_RATIO * max(self._arrivals))
             steady = min(self._steady * math.exp(growth * rounds), ceiling)
         self._steady = max(steady, RATE_MIN)

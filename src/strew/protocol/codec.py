@@ -54,6 +54,10 @@ SLICE_BYTES_MAX = 3 << 19
 """Maximum payload of a frame, which is also the size of a receive buffer. Chunks have 1 MiB on
 average and mostly fit into one slice."""
 
+INTERLEAVED_MAX = 8
+"""Chunks that may be unfinished on a data connection, each of another swarm. Earlier releases allow
+one."""
+
 CHUNK_BYTES_MAX = 8 << 20
 """Largest chunk allowed in a manifest: twice the largest average."""
 

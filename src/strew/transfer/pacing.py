@@ -77,6 +77,7 @@ class PacedLink(Protocol):
     def arrived_bytes(self) -> int: ...
     def send(self, message: Wire) -> None: ...
     def set_background(self, swarms: Container[int]) -> None: ...
+    def interleave(self, *, is_distant: bool) -> None: ...
     def set_rates(self, rates: Rates) -> None: ...
     def hold_back(self, until_s: float) -> None: ...
 
@@ -116,7 +117,7 @@ class _Link:
         self.is_background = is_background
         """Whether all its chunks yield, by the setting of one of its ends."""
         self.swarm = 0
-        """That of the last chunk that began to arrive."""
+        """That of the last slice that arrived."""
         self.up, self.down = _Flow(), _Flow()
         self.base_delay = BaseDelay(link.rtt_s)
         self.bottleneck: _Bottleneck | None = None
@@ -214,8 +215,8 @@ class Pacer:
         if self._site.limit is not None and link.is_far and link in self._links:
             self._mark_as_busy(self._links[link], self._links[link].up)
 
-    def chunk_begins(self, link: PacedLink, swarm: int) -> None:
-        """A chunk begins to arrive."""
+    def slice_arrives(self, link: PacedLink, swarm: int) -> None:
+        """A slice of a chunk begins or ends on a distant link."""
         state = self._links.get(link)
         if state is None:
             return
@@ -240,6 +241,7 @@ class Pacer:
             case Priority():
                 state.is_background = self._is_background or message.is_background
                 state.is_greeted = True
+                link.interleave(is_distant=state.is_distant)
                 self.distance_changed(link)
             case Claims() if not link.is_far:
                 self._site.on_claims(message.claims, now)

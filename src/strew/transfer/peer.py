@@ -284,6 +284,11 @@ class PeerLink:
         if self._data is not None and not self.closed:
             self._data.set_background(swarms)
 
+    def interleave(self, *, is_distant: bool) -> None:
+        """The peer accepts the slices of several chunks in turn."""
+        if self._data is not None and not self.closed:
+            self._data.interleave(is_distant=is_distant)
+
     def set_rates(self, rates: Rates) -> None:
         """Limit the rate at which chunks are sent."""
         if self._data is not None and not self.closed:

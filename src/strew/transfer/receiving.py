@@ -10,6 +10,7 @@ from typing import Protocol
 from strew.errors import ProtocolError
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
+    INTERLEAVED_MAX,
     SLICE_BYTES_MAX,
     TYPE_BREAK,
     TYPE_CHUNK,
@@ -140,8 +141,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         """Receives the payload of unwanted chunks."""
         self._header: ChunkHeader | None = None
         """The slice being received."""
-        self._unfinished: ChunkHeader | None = None
-        """The last slice of a chunk that has more slices."""
+        self._unfinished: dict[int, tuple[ChunkHeader, bool]] = {}
+        """By swarm: the last slice of a chunk that has more slices, and whether it is wanted."""
         self._wanted = False
         self._buffer: SliceBuffer | None = None
         self._filled = 0
@@ -171,7 +172,7 @@ class ChunkReceiver(asyncio.BufferedProtocol):
 
     @property
     def is_between_chunks(self) -> bool:
-        return self._header is None and self._unfinished is None
+        return self._header is None and not self._unfinished
 
     @property
     def is_under_way(self) -> bool:
@@ -259,15 +260,20 @@ class ChunkReceiver(asyncio.BufferedProtocol):
     def _header_complete(self) -> None:
         try:
             header = unpack_chunk_header(self._head)
-            if self.before_chunk is not None and self._unfinished is None:
+            if self.before_chunk is not None and not self._unfinished:
                 self.before_chunk(header)
             if self._paused:
                 self._filled = CHUNK_HEADER_BYTES
                 return
-            self._unfinished = _check_order(self._unfinished, header)
+            before, self._wanted = self._unfinished.pop(header.swarm, (None, False))
+            has_more = _check_order(before, header)
+            if len(self._unfinished) >= INTERLEAVED_MAX:
+                raise ProtocolError(f"more than {INTERLEAVED_MAX} chunks were started at once")
             if header.kind == TYPE_CHUNK and header.offset == 0:
                 self._header = header  # the sink may send, which must not start a move now
                 self._wanted = self._sink.chunk_begins(header)
+            if has_more:
+                self._unfinished[header.swarm] = header, self._wanted
         except ProtocolError as error:
             self._end(error.message, PeerFault.BREACH)
             return
@@ -334,25 +340,25 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         self._sink.data_lost(reason, fault)
 
 
-def _check_order(before: ChunkHeader | None, header: ChunkHeader) -> ChunkHeader | None:
-    """Check that a slice continues the unfinished chunk `before`, or begins a chunk if there is
-    none. Returns the header if more slices must follow. ProtocolError."""
+def _check_order(before: ChunkHeader | None, header: ChunkHeader) -> bool:
+    """Check that a slice continues the unfinished chunk `before` of its swarm, or begins a chunk
+    if there is none. Returns whether more slices must follow. ProtocolError."""
     if before is None:
         if header.kind == TYPE_BREAK or header.offset:
             raise ProtocolError(
                 f"slice at offset {header.offset} of chunk {header.chunk}, which was not started"
             )
     else:
-        same = (before.swarm, before.chunk, before.total)
+        same = (before.chunk, before.total)
         end = before.offset + before.slice_bytes
-        if (header.swarm, header.chunk, header.total) != same:
+        if (header.chunk, header.total) != same:
             raise ProtocolError(
                 f"chunk {header.chunk} started before chunk {before.chunk} was complete"
             )
         if header.kind == TYPE_BREAK:
-            return None
+            return False
         if header.offset != end:
             raise ProtocolError(
                 f"slice at offset {header.offset} of chunk {header.chunk}, expected {end}"
             )
-    return header if header.offset + header.slice_bytes < header.total else None
+    return header.offset + header.slice_bytes < header.total

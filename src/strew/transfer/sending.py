@@ -1,4 +1,4 @@
-"""Sends chunks on a data connection with sendfile(2), one after another.
+"""Sends chunks on a data connection with sendfile(2), in the order of strew.transfer.turns.
 
 The socket is used directly, while the connection's transport goes on reading from it. asyncio's own
 sendfile pauses reading: two peers that send to each other would then wait forever.
@@ -15,6 +15,7 @@ from collections.abc import Callable, Container
 from typing import NamedTuple
 
 from strew.protocol.codec import (
+    INTERLEAVED_MAX,
     SLICE_BYTES_MAX,
     TYPE_BREAK,
     TYPE_CHUNK,
@@ -23,7 +24,7 @@ from strew.protocol.codec import (
 )
 from strew.transfer.limits import PACED_QUANTUM_BYTES_MIN, Buckets, ByteRate
 from strew.transfer.linux import TCP_NOTSENT_LOWAT
-from strew.transfer.turns import Outgoing, ReadableChunk, SendQueue
+from strew.transfer.turns import Outgoing, SendQueue, Slicing
 
 TURN_BYTES_MAX = SLICE_BYTES_MAX
 """Maximum number of bytes sent in one iteration of the event loop."""
@@ -47,7 +48,7 @@ class Rates(NamedTuple):
 
 
 class ChunkSender:
-    """Sends queued chunks one after another and reports each with `sent(header, is_complete)`.
+    """Sends queued chunks and reports each with `sent(header, is_complete)`.
 
     A chunk counts as sent when its last byte was handed to the kernel and the socket is writable
     again. So the next decision is never far ahead of the network. `is_complete` is False for a
@@ -77,10 +78,12 @@ class ChunkSender:
         self._unsent_bytes_max = 0
         self._queue = SendQueue()
         self._current: Outgoing | None = None
-        self._reader: ReadableChunk | None = None
-        self._span = 0
-        self._span_done = 0
-        self._chunk_done = 0
+        """The chunk of which a slice is being sent."""
+        self._begun: dict[int, Outgoing] = {}
+        """The unfinished chunks, by swarm."""
+        self._slicing: Slicing | None = None
+        """None while the peer takes only one chunk at a time."""
+        self._short_slice_bytes: int | None = None
         self._slice_left = 0
         self._pending = b""
         """A header, or the rest of a chunk that was broken off, still to be sent."""
@@ -105,6 +108,14 @@ class ChunkSender:
         """These are the keys of background swarms, live."""
         self._queue.background = swarms
 
+    def interleave(self, *, is_distant: bool) -> None:
+        """The peer accepts the slices of several chunks in turn. A distant one counts as slow until
+        it is measured."""
+        if self._slicing is None:
+            self._slicing = Slicing()
+            if is_distant:
+                self._slicing.bytes_per_s = 0.0
+
     def set_rates(self, rates: Rates) -> None:
         """Change the limits, also for the chunk that is being sent."""
         self._rates = rates
@@ -113,7 +124,7 @@ class ChunkSender:
     @property
     def is_sending(self) -> bool:
         """Whether a chunk is being sent. Any thread may ask."""
-        return self._current is not None or self._leaving is not None
+        return bool(self._begun) or self._leaving is not None
 
     def _review_pace(self) -> None:
         """Do not sleep on at a rate that no longer applies."""
@@ -159,12 +170,8 @@ class ChunkSender:
         self._queue.clear()
         self.leave_loop()
         self.socket.close()
-        self._close_reader()
-
-    def _close_reader(self) -> None:
-        if self._reader is not None:
-            self._reader.close()
-            self._reader = None
+        while self._begun:
+            _close_reader(self._begun.popitem()[1])
 
     # --- sending ---------------------------------------------------------------------------------
 
@@ -205,13 +212,17 @@ class ChunkSender:
         self._want_writable(False)
 
     def _wait_s(self) -> float:
-        """Seconds until the limits allow more. A paced connection keeps little in the kernel, which
-        would send that faster than a lowered rate."""
+        """Seconds until the limits allow more. A paced or slow connection keeps little in the
+        kernel, where neither a lower rate nor another swarm's turn would apply to it."""
         pace, rate = self._pace, self._rate_now()
         if rate != pace.rate_bytes_per_s:
             pace.set_rate(rate)
-        paced_bytes = max(UNSENT_BYTES_MAX, 4 * pace.quantum_bytes)
-        self._set_low_watermark(_UNSENT_BYTES_ANY if rate is None else paced_bytes)
+        if rate is not None:
+            self._set_low_watermark(max(UNSENT_BYTES_MAX, 4 * pace.quantum_bytes))
+        elif self._short_slice_bytes is not None:
+            self._set_low_watermark(2 * self._short_slice_bytes)
+        else:
+            self._set_low_watermark(_UNSENT_BYTES_ANY)
         return pace.wait_s() or self._bucket.wait_s()
 
     def _must_wait(self) -> bool:
@@ -234,57 +245,70 @@ class ChunkSender:
         self._writing = wants
 
     def _next(self) -> bool:
-        """Open the next chunk of the queue; False if there is none."""
+        """Begin a slice of the chunk whose turn it is; False if there is none."""
+        slicing = self._slicing
+        if slicing is not None:
+            slicing.measure(self.payload_bytes, self._loop.time())
+        is_full = len(self._begun) >= (1 if slicing is None else INTERLEAVED_MAX)
         while self._queue:
-            outgoing = self._queue.take()
-            try:
-                self._reader = outgoing.open()
-            except Exception:  # whatever the reason: this chunk cannot be sent
-                self._loop.call_soon(self._sent, outgoing.header, False)
-                continue
-            self._current = outgoing
-            self._span = self._span_done = self._chunk_done = 0
-            self._begin_slice(outgoing.header)
-            return True
+            outgoing = self._queue.first(self._begun if is_full else None)
+            if outgoing.reader is not None or self._open(outgoing):
+                self._begin_slice(outgoing)
+                return True
+        if slicing is not None:
+            slicing.pause()
         return False
 
-    def _begin_slice(self, header: ChunkHeader) -> None:
-        self._slice_left = min(header.total - self._chunk_done, SLICE_BYTES_MAX)
+    def _open(self, outgoing: Outgoing) -> bool:
+        try:
+            outgoing.reader = outgoing.open()
+        except Exception:  # whatever the reason: this chunk cannot be sent
+            self._queue.remove(outgoing)
+            self._loop.call_soon(self._sent, outgoing.header, False)
+            return False
+        self._begun[outgoing.header.swarm] = outgoing
+        return True
+
+    def _begin_slice(self, outgoing: Outgoing) -> None:
+        header, done_bytes = outgoing.header, outgoing.done_bytes
+        short_bytes = self._slicing.slice_bytes(header.total) if self._slicing else None
+        self._current, self._short_slice_bytes = outgoing, short_bytes
+        self._slice_left = min(header.total - done_bytes, short_bytes or SLICE_BYTES_MAX)
+        self._queue.charge(header.swarm, self._slice_left)
         self._pending = pack_chunk_header(
-            header._replace(kind=TYPE_CHUNK, offset=self._chunk_done, slice_bytes=self._slice_left)
+            header._replace(kind=TYPE_CHUNK, offset=done_bytes, slice_bytes=self._slice_left)
         )
 
     def _send_some(self) -> int:
         """Make one or two system calls; returns the number of payload bytes sent."""
-        current, reader = self._current, self._reader
-        assert current is not None and reader is not None
+        current = self._current
+        assert current is not None and current.reader is not None
         if self._broken:
-            return self._send_broken(current.header)
-        if self._span >= len(reader.spans):
+            return self._send_broken(current)
+        if current.span >= len(current.reader.spans):
             self._break_off(current.header)  # the file is shorter than the manifest says
             return 0
-        fd, offset, length = reader.spans[self._span]
-        wanted = min(length - self._span_done, self._slice_left)
+        fd, offset, length = current.reader.spans[current.span]
+        wanted = min(length - current.span_done_bytes, self._slice_left)
         for bucket in (self._bucket, self._pace):
             if bucket.limited:
                 wanted = min(wanted, bucket.quantum_bytes)
-        count = self._move(current.header, fd, offset + self._span_done, wanted)
+        count = self._move(current.header, fd, offset + current.span_done_bytes, wanted)
         if count == 0:
             return 0
         self._bucket.take(count)
         self._pace.take(count)
         self.payload_bytes += count
-        self._span_done += count
-        self._chunk_done += count
+        current.span_done_bytes += count
+        current.done_bytes += count
         self._slice_left -= count
-        if self._span_done == length:
-            self._span += 1
-            self._span_done = 0
+        if current.span_done_bytes == length:
+            current.span += 1
+            current.span_done_bytes = 0
         if self._slice_left == 0:
-            if self._chunk_done == current.header.total:
-                self._finish(current.header)
-            else:
-                self._begin_slice(current.header)
+            self._current = None
+            if current.done_bytes == current.header.total:
+                self._finish(current)
         return count
 
     def _move(self, header: ChunkHeader, fd: int, offset: int, wanted: int) -> int:
@@ -303,23 +327,26 @@ class ChunkSender:
             self._break_off(header)
         return count
 
-    def _send_broken(self, header: ChunkHeader) -> int:
+    def _send_broken(self, outgoing: Outgoing) -> int:
         """Send the rest of a chunk that was broken off; returns payload bytes, which is 0."""
         self._pending = self._pending[self._send_bytes(self._pending) :]
         if not self._pending:
             self._broken = False
-            self._close_reader()
-            self._current = None
-            self._loop.call_soon(self._sent, header, False)
+            self._end(outgoing)
+            self._loop.call_soon(self._sent, outgoing.header, False)
         return 0
 
     def _send_bytes(self, data: bytes) -> int:
         return self.socket.send(data)
 
-    def _finish(self, header: ChunkHeader) -> None:
-        self._close_reader()
+    def _end(self, outgoing: Outgoing) -> None:
         self._current = None
-        self._leaving = header
+        self._queue.remove(outgoing)
+        _close_reader(self._begun.pop(outgoing.header.swarm))
+
+    def _finish(self, outgoing: Outgoing) -> None:
+        self._end(outgoing)
+        self._leaving = outgoing.header
         self._set_low_watermark(UNSENT_BYTES_MAX)
 
     def _set_low_watermark(self, unsent_bytes: int) -> None:
@@ -332,6 +359,13 @@ class ChunkSender:
         costs less than a new connection, and send a BREAK. After the last slice there must be none,
         as the chunk is complete; the receiver sees a wrong digest."""
         self._pending += bytes(self._slice_left)
-        if self._chunk_done + self._slice_left < header.total:
+        assert self._current is not None
+        if self._current.done_bytes + self._slice_left < header.total:
             self._pending += pack_chunk_header(header._replace(kind=TYPE_BREAK, slice_bytes=0))
         self._broken = True
+
+
+def _close_reader(outgoing: Outgoing) -> None:
+    if outgoing.reader is not None:
+        outgoing.reader.close()
+        outgoing.reader = None

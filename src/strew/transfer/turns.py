@@ -3,16 +3,20 @@
 It is start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996): each swarm has a position that
 advances with the bytes it sends, and the swarm that is furthest behind sends next. The work for a
 chunk does not depend on how many are queued.
+
+A turn is one slice. On a slow link a large chunk is cut into short slices, so that a small artifact
+does not wait for its end.
 """
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Protocol
 
 from strew.limits.bounded import BoundedMap
-from strew.protocol.codec import ChunkHeader
+from strew.protocol.codec import SLICE_BYTES_MAX, ChunkHeader
 
 HEAD_START_BYTES = 4 << 20
 """A swarm that was idle may send this much before the others go on, so a small artifact passes in
@@ -20,6 +24,15 @@ one go. Higher: the chunks of a large one wait for longer, and seem late."""
 
 BACKGROUND_WEIGHT = 1 / 32
 """The share of a background swarm, relative to that of another."""
+
+WHOLE_S, SLICE_S = 0.25, 0.05
+"""A chunk that takes longer than the first is cut into slices that take about the second. Lower:
+more system calls and wake-ups at both ends."""
+
+SLICE_BYTES_MIN = 16 << 10
+
+MEASURE_BYTES = 4 << 20
+"""A link's rate is measured over WHOLE_S of sending, or over so many bytes if that is sooner."""
 
 IDLE_SWARMS_MAX = 64
 """Swarms without queued chunks whose position is remembered."""
@@ -37,13 +50,46 @@ class ReadableChunk(Protocol):
 
 
 class Outgoing:
-    """A queued chunk. `open` opens it for reading when its turn comes."""
+    """A queued chunk. `open` opens it for reading when its first turn comes."""
 
-    __slots__ = ("header", "open")
+    __slots__ = ("done_bytes", "header", "open", "reader", "span", "span_done_bytes")
 
     def __init__(self, header: ChunkHeader, opener: Callable[[], ReadableChunk]) -> None:
         self.header = header
         self.open = opener
+        self.reader: ReadableChunk | None = None
+        """Set while it is being sent."""
+        self.done_bytes = self.span = self.span_done_bytes = 0
+
+
+class Slicing:
+    """Chooses the length of slices from the rate of a link while it has something to send."""
+
+    def __init__(self) -> None:
+        self.bytes_per_s = math.inf
+        self._busy_s = 0.0
+        self._moved_bytes = 0
+        self._last: tuple[float, int] | None = None
+
+    def measure(self, sent_bytes: int, now: float) -> None:
+        """The socket has taken so many bytes in all, and has room for more."""
+        if self._last is not None:
+            self._busy_s += now - self._last[0]
+            self._moved_bytes += sent_bytes - self._last[1]
+        self._last = now, sent_bytes
+        if self._busy_s >= WHOLE_S or self._moved_bytes >= MEASURE_BYTES:
+            self.bytes_per_s = self._moved_bytes / max(self._busy_s, 1e-6)
+            self._busy_s, self._moved_bytes = 0.0, 0
+
+    def pause(self) -> None:
+        """Nothing is left to send."""
+        self._last = None
+
+    def slice_bytes(self, chunk_bytes: int) -> int | None:
+        """The length for the slices of a chunk; None if it need not be cut."""
+        if chunk_bytes <= self.bytes_per_s * WHOLE_S:
+            return None
+        return min(max(int(self.bytes_per_s * SLICE_S), SLICE_BYTES_MIN), SLICE_BYTES_MAX)
 
 
 class _Lane:
@@ -58,7 +104,8 @@ class _Lane:
 
 
 class SendQueue:
-    """The chunks of one swarm leave in the order in which they were put."""
+    """The chunks of one swarm leave in the order in which they were put. A chunk stays in the queue
+    until it is sent."""
 
     def __init__(self, background: Container[int] = ()) -> None:
         """`background` has the keys of background swarms, live."""
@@ -89,31 +136,36 @@ class SendQueue:
         lane.chunks[outgoing] = None
         lane.by_index.setdefault(header.chunk, []).append(outgoing)
 
-    def take(self) -> Outgoing:
-        """Remove the chunk whose turn it is. The queue must not be empty."""
-        lane = min(self._lanes.values(), key=lambda lane: lane.position)
-        outgoing = next(iter(lane.chunks))
-        total = outgoing.header.total
+    def first(self, swarms: Iterable[int] | None = None) -> Outgoing:
+        """The chunk whose turn it is, of these swarms or of all. There must be one."""
+        lanes = self._lanes.values() if swarms is None else map(self._lanes.__getitem__, swarms)
+        return next(iter(min(lanes, key=lambda lane: lane.position).chunks))
+
+    def charge(self, swarm: int, count_bytes: int) -> None:
+        """A swarm with a queued chunk takes a turn of so many bytes."""
+        lane = self._lanes[swarm]
         self._position = max(self._position, lane.position)
-        self._position += total / sum(map(self._weight_of, self._lanes))
-        lane.position += total / self._weight_of(outgoing.header.swarm)
-        self._remove(lane, outgoing)
-        return outgoing
+        self._position += count_bytes / sum(map(self._weight_of, self._lanes))
+        lane.position += count_bytes / self._weight_of(swarm)
 
     def cancel(self, swarm: int, index: int) -> Outgoing | None:
-        """Remove a chunk; None if it is not queued."""
+        """Remove a chunk; None if it is not queued, or has begun."""
         lane = self._lanes.get(swarm)
         if lane is None or index not in lane.by_index:
             return None
-        outgoing = lane.by_index[index][0]
-        self._remove(lane, outgoing)
+        outgoing = lane.by_index[index][-1]
+        if outgoing.reader is not None:
+            return None
+        self.remove(outgoing)
         return outgoing
 
     def _weight_of(self, swarm: int) -> float:
         return BACKGROUND_WEIGHT if swarm in self.background else 1.0
 
-    def _remove(self, lane: _Lane, outgoing: Outgoing) -> None:
+    def remove(self, outgoing: Outgoing) -> None:
+        """A chunk is sent, or cannot be."""
         header = outgoing.header
+        lane = self._lanes[header.swarm]
         del lane.chunks[outgoing]
         lane.by_index[header.chunk].remove(outgoing)
         if not lane.by_index[header.chunk]:
