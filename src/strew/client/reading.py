@@ -26,6 +26,14 @@ from strew.client.connection import (
 from strew.client.datafolders import is_local
 from strew.client.download import NO_PEER_S
 from strew.client.fleetkey import fleet_key
+from strew.client.holders import (
+    HOLDERS_MAX,
+    candidates_of,
+    in_order,
+    own_host_towards,
+    round_trips_to,
+)
+from strew.client.request_window import RequestWindow
 from strew.client.this_machine import OnDisk, downloaded_file, nodes_here, place_at
 from strew.client.tree import Tree
 from strew.content.digest import ArtifactId, digest_of
@@ -42,14 +50,15 @@ from strew.errors import (
 from strew.fleet import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
-from strew.protocol.addresses import is_dialable, is_loopback
+from strew.protocol.addresses import is_loopback
 from strew.settings.settings import Settings
 
 AHEAD_BYTES_MAX = 32 << 20
-"""Requested beyond a read, and never more than was read in order before it."""
+"""Requested beyond a read: as much as was read in order before it, or as the caller wants next."""
 
-REQUESTS_MAX = 4
-"""Chunks that one open file requests at once."""
+FAR_AHEAD_RATIO = 16
+"""While a long path is not full, this multiple of what was read in order is requested instead.
+Lower: a file takes more round trips to get going; higher: more is fetched in vain before a seek."""
 
 CACHE_BYTES = 64 << 20
 """Recent chunks of this process: small files and small reads share them."""
@@ -57,8 +66,8 @@ CACHE_BYTES = 64 << 20
 ARTIFACTS_MAX = 8
 """Manifests that this process remembers."""
 
-HOLDERS_MAX, HOLDERS_FOR_S = 16, 30.0
-"""Machines to read from, and the time until the tracker is asked for them again."""
+HOLDERS_FOR_S = 30.0
+"""The time until the tracker is asked again for machines to read from."""
 
 RETRY_S = 1.0
 """Until a machine that lacks the artifact is asked again, and between rounds in which all fail."""
@@ -76,6 +85,7 @@ class _Known:
 
     tree: Tree
     holders: list[Address] = field(default_factory=list)
+    round_trips_s: dict[Address, float] = field(default_factory=dict)
     listed_until_s: float = 0.0
     avoided_until_s: BoundedMap[Address, float] = field(
         default_factory=lambda: BoundedMap(4 * HOLDERS_MAX)
@@ -126,8 +136,8 @@ class Located:
         return self.known.tree.manifest
 
     async def holders(self) -> list[Address]:
-        """Machines to read from: this one first, then in random order, those of this zone before
-        others, and origins last. Without an answer of the tracker, the earlier ones."""
+        """Machines to read from: the closest first (strew.client.holders). Without an answer of
+        the tracker, the earlier ones."""
         known, trackers = self.known, trackers_of(self.settings, self.reference)
         if time.monotonic() >= known.listed_until_s:
             known.listed_until_s = time.monotonic() + HOLDERS_FOR_S
@@ -138,18 +148,14 @@ class Located:
     async def _list_holders(self) -> list[Address]:
         async with connected(self.settings, self.reference) as tracker:
             report = await tracker.swarm(self.found.artifact)
-        ranked = []
         chance = random.SystemRandom()  # workers of a data loader may all have the same seed
-        for node in report.nodes:
-            if is_dialable(node.host) and node.state in ("seeding", "fetching"):
-                # a tracker knows the nodes of its own machine by a loopback address
-                host = tracker.address.host if is_loopback(node.host) else node.host
-                address = Address(host, node.port)
-                is_here = is_local(address)
-                if is_here or node.state == "seeding":
-                    is_far = node.zone != self.settings.zone
-                    ranked.append((not is_here, node.origin, is_far, chance.random(), address))
-        return [rank[-1] for rank in sorted(ranked)[:HOLDERS_MAX]]
+        hosts = (node.host for node in report.nodes if not is_loopback(node.host))
+        own_host = own_host_towards(next(hosts, ""))
+        zone, tracker_host = self.settings.zone, tracker.address.host
+        holders = candidates_of(report.nodes, tracker_host, zone, own_host, chance)
+        others = (holder.address for holder in holders if not holder.is_here)
+        self.known.round_trips_s = await round_trips_to(others)
+        return in_order(holders, self.known.round_trips_s, chance)
 
     def client(self, clients: Clients, address: Address) -> NodeClient:
         """A client of one of the holders."""
@@ -194,7 +200,10 @@ class FileReading:
         self._clients: Clients | None = None
         self._nodes: list[Address] = []
         self._requests: dict[int, asyncio.Task[bytes]] = {}
-        self._slots = asyncio.Semaphore(REQUESTS_MAX)
+        chunk_bytes = self._manifest.size_bytes / max(1, self._manifest.chunk_count)
+        self._window = RequestWindow(chunk_bytes, AHEAD_BYTES_MAX)
+        self._source: Address | None = None
+        """The machine that was asked last."""
         self._listing = asyncio.Lock()
         self._run_bytes = 0
         """How much was read in order, up to `_end_bytes`."""
@@ -223,11 +232,14 @@ class FileReading:
             return self._assemble(first, end, chunks)
         return None
 
-    async def read(self, first: int, end: int) -> bytes:
-        """A range of the file. IntegrityError, UnavailableError, DeniedError."""
+    async def read(self, first: int, end: int, next_bytes: int = 0) -> bytes:
+        """A range of the file, after which the caller will read `next_bytes`. IntegrityError,
+        UnavailableError, DeniedError."""
         self._run_bytes = self._run_bytes if first == self._end_bytes else 0
         size_bytes = self._manifest.entries[self._entry_index].size_bytes
-        ahead = min(end + min(self._run_bytes, AHEAD_BYTES_MAX), size_bytes)
+        far_bytes = min(FAR_AHEAD_RATIO * self._run_bytes, 2 * self._window.path_bytes)
+        ahead_bytes = min(max(self._run_bytes, far_bytes, next_bytes), AHEAD_BYTES_MAX)
+        ahead = min(end + ahead_bytes, size_bytes)
         self._run_bytes, self._end_bytes = self._run_bytes + end - first, end
         earlier, self._requests = self._requests, {}
         for index in self._indexes(first, ahead):
@@ -265,7 +277,7 @@ class FileReading:
         digest = self._manifest.digest(index)
         chunk = _memory.chunks.get(digest)
         if chunk is None:
-            async with self._slots:
+            async with self._window.turn():
                 chunk = await self._from_anywhere(index)
         _memory.keep(digest, chunk)
         return chunk
@@ -310,9 +322,12 @@ class FileReading:
         for address in addresses:
             if address in errors or (avoids and time.monotonic() < avoided.get(address, 0.0)):
                 continue
+            if address != self._source:
+                self._source = address
+                self._window.set_round_trip(self._located.known.round_trips_s.get(address, 0.0))
             began_s = time.monotonic()
             try:
-                return await self._request(address, index)
+                chunk = await self._request(address, index)
             except StrewError as error:
                 _log.info("chunk not received", node=str(address), chunk=index, reason=str(error))
                 errors[address] = error
@@ -321,6 +336,9 @@ class FileReading:
                     for_s = min(for_s, max(RETRY_S, AVOIDED_PER_WAIT * (now_s - began_s)))
                 with _memory.lock:
                     avoided[address] = now_s + for_s
+            else:
+                self._window.on_chunk(len(chunk), began_s, time.monotonic())
+                return chunk
         return None
 
     async def _request(self, address: Address, index: int) -> bytes:

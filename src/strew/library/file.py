@@ -132,7 +132,8 @@ class RawFile(io.RawIOBase):
         if call.ended.done():
             self._reading = None
             call.result()  # raises why it has ended
-        return asyncio.run_coroutine_threadsafe(reading.read(first, end), call.loop)
+        read = reading.read(first, end, size_bytes - (end - first))
+        return asyncio.run_coroutine_threadsafe(read, call.loop)
 
     def _require_open(self) -> None:
         if self.closed:

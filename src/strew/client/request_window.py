@@ -1,0 +1,114 @@
+"""Limits the chunks that a reader requests at once, by the rate and the round trip that it sees.
+
+A request takes a round trip in which its connection carries nothing. So a path is only full if
+rate × round trip is under way. As in BBR (Cardwell et al., ACM Queue 14, 2016), the window is a
+multiple of the best recent rate times the round trip. While the window limits the
+rate, it grows by that multiple with each measurement; queues do not make it grow.
+"""
+
+import asyncio
+import math
+from collections import deque
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+REQUESTS_MIN, REQUESTS_MAX = 4, 96
+"""Requests at once, each on a connection of its own. A process opens at most 100."""
+
+GAIN = 3.0
+"""The window as a multiple of rate × round trip. Lower: it opens slowly, and connections that are
+still in slow start leave the path idle; higher: longer queues."""
+
+FIRST_BYTES_PER_S, FIRST_REQUESTS_MAX = 10e6, 16
+"""The rate that is assumed until one is measured, and the most requests for that. Higher: on a slow
+link the first chunk takes longer, as it shares the link with all others."""
+
+RATE_ROUND_TRIPS, RATE_MIN_S = 4, 0.05
+"""A rate is measured over so many round trips, and at least this time. Lower: chunks that end
+together seem to be a quick link."""
+
+RATES_KEPT, RATES_FIRST = 8, 2
+"""The best rate is that of the last few. The first ones say little: connections are in slow
+start."""
+
+
+class RequestWindow:
+    """Requests start in the order in which they were made. `chunk_bytes` is their usual size."""
+
+    def __init__(self, chunk_bytes: float, bytes_max: int) -> None:
+        self._chunk_bytes = max(1.0, chunk_bytes)
+        self._most = min(REQUESTS_MAX, max(REQUESTS_MIN, int(bytes_max / self._chunk_bytes)))
+        self._rates: deque[float] = deque(maxlen=RATES_KEPT)
+        self._round_trip_s = 0.0
+        self._first_bytes = 0.0
+        self._full_rates = 0
+        """How many rates were measured with a full window. Others only show the reader's pace."""
+        self._was_full = True
+        self._under_way = 0
+        self._waiting: deque[asyncio.Future[None]] = deque()
+        self._since_s: float | None = None
+        """When the measurement of the next rate began; None before the first chunk."""
+        self._received_bytes = 0
+
+    @property
+    def path_bytes(self) -> int:
+        """What should be under way to fill the path; little within a site."""
+        path_bytes = GAIN * max(self._rates, default=0.0) * self._round_trip_s
+        is_first = self._full_rates < RATES_FIRST
+        return round(max(path_bytes, self._first_bytes) if is_first else path_bytes)
+
+    @property
+    def requests(self) -> int:
+        """How many may be under way."""
+        return min(self._most, max(REQUESTS_MIN, math.ceil(self.path_bytes / self._chunk_bytes)))
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a request waits for its turn."""
+        return bool(self._waiting)
+
+    def set_round_trip(self, seconds: float) -> None:
+        """The round trip to the machine that is asked now; 0 if unknown. Then the shortest time
+        of a request stands for it."""
+        self._round_trip_s = seconds
+        assumed_bytes = GAIN * FIRST_BYTES_PER_S * seconds
+        self._first_bytes = min(assumed_bytes, FIRST_REQUESTS_MAX * self._chunk_bytes)
+        self._admit()
+
+    def on_chunk(self, size_bytes: int, requested_s: float, now: float) -> None:
+        """A chunk has come."""
+        self._round_trip_s = min(self._round_trip_s or math.inf, now - requested_s)
+        if self._since_s is None or self._since_s < requested_s - self._period_s:
+            self._since_s, self._received_bytes = requested_s, 0  # the reader has paused
+        self._received_bytes += size_bytes
+        self._was_full &= self.is_full
+        if now - self._since_s >= self._period_s:
+            self._rates.append(self._received_bytes / (now - self._since_s))
+            self._full_rates += self._was_full
+            self._since_s, self._received_bytes, self._was_full = now, 0, True
+        self._admit()
+
+    @property
+    def _period_s(self) -> float:
+        return max(RATE_MIN_S, RATE_ROUND_TRIPS * self._round_trip_s)
+
+    @asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """Wait until another request may be under way."""
+        admitted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiting.append(admitted)
+        self._admit()
+        try:
+            await admitted
+            yield
+        finally:
+            self._under_way -= not admitted.cancelled()
+            self._admit()
+
+    def _admit(self) -> None:
+        most = self.requests
+        while self._waiting and self._under_way < most:
+            admitted = self._waiting.popleft()
+            if not admitted.cancelled():
+                self._under_way += 1
+                admitted.set_result(None)
