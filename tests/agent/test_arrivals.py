@@ -65,6 +65,7 @@ class Link:
         self.peer = peer
         self.data_loop = data_loop
         self.closed = False
+        self.is_far = False
 
 
 class Parts:
@@ -80,7 +81,7 @@ class Parts:
         self.sampled: list[ChunkSource] = []
         self.disk_errors: list[DiskError] = []
         self.released = 0
-        swarm = SimpleNamespace(neighbours={PEER: SimpleNamespace(origin=True)}, have=has)
+        swarm = SimpleNamespace(neighbours={PEER: SimpleNamespace(publishes=True)}, have=has)
         self.wants = wants
         self.arriving_from: list[PeerId] = []
         self.link = Link(PEER, Main())

@@ -52,6 +52,7 @@ TABLE = {
     "strew_build_info": Family("gauge", {"version": {__version__}}),
     "strew_chunk_bytes_received": Family("counter", {"source": {"origin", "near", "far", "local"}}),
     "strew_chunk_bytes_sent": Family("counter"),
+    "strew_site_bytes_received": Family("counter"),
     "strew_chunk_verify_failures": Family("counter"),
     "strew_door_source_bytes": Family("counter"),
     "strew_transfer_duration_seconds": Family("histogram"),

@@ -221,3 +221,28 @@ def test_transfers_with_failures_come_first_and_fit_a_terminal() -> None:
 
 def test_a_ratio_that_says_nothing_is_a_dash() -> None:
     assert [ratio(value) for value in (None, 0.0, 0.0013, 1.05)] == ["-", "-", "-", "1.05 ×"]
+
+
+def bars(watched: BoardCopy) -> list[list[str]]:
+    """The words of the last two lines of the block, without their bars."""
+    texts = ("".join(text for text, _ in spans) for spans in block(watched, "app:1", 80, 40)[-2:])
+    return [[word for word in text.split() if word[0] not in "█·"] for text in texts]
+
+
+def test_sites_take_the_place_of_zones_and_show_what_entered() -> None:
+    done = row(1, site="eu/fra", state="seeding", have_chunks=1000, done_s=3.0)
+    behind = row(2, site="us", zone_index=1, entered_bytes=2 << 30)
+    watched = watched_of([done, behind], zones=["eu/fra/rack1", "us"])
+    assert list(map(" ".join, bars(watched))) == [
+        "eu/fra 1 of 1 100.0 % 3.00 s",
+        "us 0 of 1 50.0 % 100 MiB/s 0.50 × entered",
+    ]
+    assert all(
+        columns_of("".join(text for text, _ in spans)) <= 80
+        for spans in block(watched, "app:1", 80, 40)
+    )
+
+
+def test_the_levels_that_all_zones_share_are_left_out() -> None:
+    watched = watched_of([row(1), row(2, zone_index=1)], zones=["eu/fra/rack1", "eu/fra/rack2"])
+    assert [words[0] for words in bars(watched)] == ["rack1", "rack2"]

@@ -29,6 +29,7 @@ from tests.tracker.shared import (
     until,
     whole,
 )
+from tests.tracker.test_fleet_sites import in_site
 from tests.tracker.test_recording_files import recording_at
 
 from strew.tracker.database import Database  # isort: skip
@@ -161,6 +162,23 @@ async def test_names_that_are_given_at_two_trackers_at_once_are_all_there_once(
             assert {record.reference: 1 for record in found} == expected and len(found) == len(
                 expected
             )
+
+
+async def test_sites_are_found_from_the_nodes_of_all_trackers(
+    database_url: str, tmp_path: Path
+) -> None:
+    async with (
+        sharing(database_url, tmp_path / "a") as a,
+        sharing(database_url, tmp_path / "b") as b,
+    ):
+        await b.client.announce(in_site(1, far=False))
+        await a.client.announce(in_site(2, far=False))
+        await a.client.announce(in_site(3, far=False))
+        await until(lambda: b.tracker.state.node(peer_id(3)))
+        await a.client.announce(in_site(3))
+        await until(lambda: b.tracker.fleet.sites.map.sites)
+        sites = {node.id: node.site for node in await b.client.nodes()}
+        assert [sites[peer_id(number)] for number in (1, 2, 3)] == ["eu/fra", "eu/fra", "us"]
 
 
 async def test_nodes_beside_a_tracker_are_known_by_the_address_of_its_machine(

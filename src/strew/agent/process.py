@@ -241,7 +241,9 @@ class Process:
             ),
             is_needed=lambda stored: self.follower is not None and self.follower.keeps(stored),
         )
-        self._site = SiteReporter(self.driver, self.port.links, self.sampler)
+        self._site = SiteReporter(
+            self.driver, self.port.links, self.sampler, settings.site_rate_bytes_per_s
+        )
         self.trackers = Trackers(
             structs.replace(settings, follow=self._follows),
             self.driver,

@@ -23,12 +23,19 @@ is right sooner, and a fleet that starts announces more often."""
 
 
 class SiteReporter:
-    """`links` are the open ones, live."""
+    """`links` are the open ones, live. `site_rate` is the setting."""
 
-    def __init__(self, driver: Driver, links: Mapping[PeerId, PeerLink], sampler: Sampler) -> None:
+    def __init__(
+        self,
+        driver: Driver,
+        links: Mapping[PeerId, PeerLink],
+        sampler: Sampler,
+        site_rate: int | None,
+    ) -> None:
         self._driver = driver
         self._links = links
         self._sampler = sampler
+        self._site_rate = float(site_rate or 0)
         self._announced = SiteLinks()
         self.interval_s = FIRST_INTERVAL_S
         """The interval of announces that a tracker set last."""
@@ -46,7 +53,8 @@ class SiteReporter:
             ]
             for is_far in (False, True)
         )
-        return links_to_report(node.me, node.zone, near, far)
+        links = links_to_report(node.me, node.zone, near, far)
+        return replace(links, rate_bytes_per_s=self._site_rate)
 
     def added_to(self, announce: Announce) -> Announce:
         """An announce that is about to be sent, with the report."""

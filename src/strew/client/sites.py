@@ -1,6 +1,6 @@
 """The sites of a fleet, from the reports of its nodes."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 import msgspec
@@ -55,12 +55,23 @@ def sites_of(nodes: Iterable[NodeReport]) -> list[Site]:
     ]
 
 
-async def ask_for_sites(client: NodeClient, machines: int) -> list[NodeReport] | None:
+async def ask_for_sites(client: NodeClient, machines: int) -> list[NodeReport]:
     """Have a process ask the members that do not announce to it for their links, if it has a link
-    to another site itself. Returns all nodes, or None if they were not asked."""
+    to another site itself. Returns all nodes, or none if they were not asked."""
     if machines <= ASKED_MAX:
         with suppress(StrewError):  # a tracker without a node, or a token that may not ask
             links = (await client.node()).site_links
             if links is not None and links.far:
                 return await client.nodes(deployments=True)
-    return None
+    return []
+
+
+def with_sites(nodes: Sequence[NodeReport], reports: Iterable[NodeReport]) -> list[NodeReport]:
+    """The nodes, with the sites from the result of `ask_for_sites`."""
+    found = {node.id: node for node in reports}
+    return [
+        msgspec.structs.replace(node, site=other.site, round_trips_s=other.round_trips_s)
+        if (other := found.get(node.id)) is not None
+        else node
+        for node in nodes
+    ]

@@ -9,12 +9,12 @@ import msgspec
 from strew.api.client import NodeClient
 from strew.api.releases import ReleaseReport
 from strew.api.values import NodeReport, SwarmNode, SwarmReport
-from strew.client.addresses import name_of, with_addresses
+from strew.client.addresses import with_addresses
 from strew.client.away import away_facts, away_from
 from strew.client.board_stream import fetch_board
 from strew.client.connection import Found, connected, resolve
 from strew.client.images import names_of
-from strew.client.sites import ask_for_sites, sites_of
+from strew.client.sites import ask_for_sites, sites_of, with_sites
 from strew.content.image import parse_image
 from strew.content.reference import Link, Name, Reference, parse_reference
 from strew.errors import NotFoundError, ProtocolError, UsageError
@@ -111,7 +111,7 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
     """The same for a whole fleet."""
     nodes = await (client.gossip_nodes() if trackerless else client.nodes())
     if _lack_sites(nodes):
-        nodes = await ask_for_sites(client, len(nodes)) or nodes
+        nodes = with_sites(nodes, await ask_for_sites(client, len(nodes)))
     away = [] if trackerless else await client.away()
     transfers = [] if trackerless else await _transfers(client)
     releases = [] if trackerless else await _releases(client)
@@ -119,9 +119,9 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
 
 
 def _lack_sites(nodes: Iterable[NodeReport | SwarmNode]) -> bool:
-    """Whether some nodes are known by gossip alone, which has neither host names nor links. The
-    answer about their sites may be missing or old."""
-    return any(not name_of(node) or not node.heard_s for node in nodes)
+    """Whether some nodes may be known by gossip alone, which does not carry their links: no time of
+    an announce is known of them."""
+    return any(not node.heard_s for node in nodes)
 
 
 def _facts(node: SwarmNode) -> dict[str, Any]:

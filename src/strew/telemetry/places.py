@@ -58,7 +58,11 @@ def _place(name: str, rows: list[MachineRow], size_bytes: int, chunk_count: int)
         row.received_bytes if row.state == "seeding" else size_bytes - row.reused_bytes
         for row in counted
     )
-    is_known = needed_bytes > 0 and any(row.received_bytes for row in counted)
+    # gossip carries no byte counts: without a tracker, a process knows only its own
+    have_counts = [
+        bool(row.received_bytes or row.reused_bytes) for row in counted if row.have_chunks
+    ]
+    is_known = needed_bytes > 0 and 2 * sum(have_counts) > len(have_counts)
     return Place(
         name=name,
         has_origin=any(row.is_origin for row in rows),

@@ -164,15 +164,15 @@ def site_map_of(members: Sequence[SiteMember]) -> Steps[SiteMap]:
 
 
 def _join(members: Sequence[SiteMember]) -> Steps[_Components]:
-    """The components of all machines with a link. Machines of one zone are in one site."""
+    """The components of all machines that reported a link, or were reported as near. Machines of
+    one zone are in one site."""
     components = _Components()
     for count, member in enumerate(members, 1):
         if member.links is not None:
             for other in member.links.near:
                 components.join(member.id, other)
-            for other, _ in member.links.far:
+            if member.links.far:
                 components.root(member.id)
-                components.root(other)
         if count % ROWS == 0:
             yield
     for count, member in enumerate(members, 1):

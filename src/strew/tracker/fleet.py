@@ -227,13 +227,13 @@ class FleetView:
             await pace.step()
         self.update_followers()
         by_gossip = [node for peer, node in nodes.items() if self._state.node(peer) is None]
-        asked = await with_snapshots(by_gossip, clients)
-        for node, _ in asked:
+        answers = await with_snapshots(by_gossip, clients)
+        for node, _ in answers:
             nodes[node.id] = node
             if node.machine is not None:
                 self.followers.set_host_name(node.id, node.machine.name)
-        self.sites.set_asked(asked)
-        if not (asked and self.sites.is_due(self._clock())):
+        self.sites.set_members(answers)
+        if not (answers and self.sites.is_due(self._clock())):
             return list(nodes.values())
         for _ in self.sites.update(self._clock()):
             await pace.step()

@@ -24,7 +24,7 @@ class FleetSites:
         self.map: SiteMap = ONE_SITE
         """Replaced, never changed."""
         self._announced: dict[PeerId, SiteMember] = {}
-        self._asked: dict[PeerId, SiteMember] = {}
+        self._members: dict[PeerId, SiteMember] = {}
         self._has_news = False
         self._made_s = -math.inf
 
@@ -41,9 +41,9 @@ class FleetSites:
         """A node has left, or its lease has ended."""
         self._has_news |= self._announced.pop(peer, None) is not None
 
-    def set_asked(self, nodes: Iterable[tuple[NodeReport, SiteLinks | None]]) -> None:
+    def set_members(self, nodes: Iterable[tuple[NodeReport, SiteLinks | None]]) -> None:
         """Set all members that do not announce."""
-        asked = {
+        members = {
             node.id: SiteMember(
                 *(node.id, node.host, node.port, node.zone),
                 host_name=node.machine.name if node.machine is not None else "",
@@ -52,22 +52,22 @@ class FleetSites:
             )
             for node, links in nodes
         }
-        self._has_news |= asked != self._asked
-        self._asked = asked
+        self._has_news |= members != self._members
+        self._members = members
 
     def round_trips_s(self, peer: PeerId) -> dict[str, float]:
         """The round trips from a machine to other sites."""
-        member = self._announced.get(peer) or self._asked.get(peer)
+        member = self._announced.get(peer) or self._members.get(peer)
         return self.map.round_trips_s(peer, member.links) if member is not None else {}
 
     def is_due(self, now: float) -> bool:
         """Whether `update` should be called."""
-        apart_s = APART_S_PER_MACHINE * (len(self._announced) + len(self._asked))
+        apart_s = APART_S_PER_MACHINE * (len(self._announced) + len(self._members))
         return self._has_news and not 0.0 <= now - self._made_s < apart_s
 
     def update(self, now: float) -> Steps[None]:
         """Make a new map."""
         self._has_news, self._made_s = False, now
-        made = yield from site_map_of(list((self._asked | self._announced).values()))
+        made = yield from site_map_of(list((self._members | self._announced).values()))
         if self._made_s == now and made != self.map:  # else a later one was begun meanwhile
             self.map = made

@@ -1,4 +1,4 @@
-// Traffic between machines in the last ten seconds. Machines are on a circle, grouped by zone.
+// Traffic between machines in the last ten seconds. Machines are on a circle, grouped by zone or site.
 // Lines between two zones are bundled through the hubs of the zones, so that they show as one thick
 // line (hierarchical edge bundling, Holten 2006, with the zones as the only level).
 import { onPalette, palette } from "./palette.js";
@@ -67,12 +67,12 @@ export class Flows {
     const zones = new Map();
     for (const machine of board.machines) {
       if (machine.isGone && !involved.has(machine.row)) continue;
-      const list = zones.get(machine.zone_index) ?? [];
+      const list = zones.get(board.placeOf(machine)) ?? [];
       list.push(machine);
-      zones.set(machine.zone_index, list);
+      zones.set(board.placeOf(machine), list);
     }
     const groups = [...zones].sort((a, b) =>
-      board.zones[a[0]].localeCompare(board.zones[b[0]], "en", { numeric: true }),
+      a[0].localeCompare(b[0], "en", { numeric: true }),
     );
     const total = groups.reduce((sum, [, list]) => sum + list.length, 0) || 1;
     const spaces = groups.length > 1 ? Math.min(ARC_SPACE, 0.4 / groups.length) : 0;
@@ -154,14 +154,18 @@ export class Flows {
       context.beginPath();
       context.arc(cx, cy, radius + 6, from, to);
       context.stroke();
-      const name = this._board.zones[zone];
-      if (!name || this._arcs.length > 24) continue;
+      if (!zone || this._arcs.length > 24) continue;
       context.fillStyle = colours.muted;
       const isRight = Math.cos(middle) > 0.25;
       const isLeft = Math.cos(middle) < -0.25;
       context.textAlign = isRight ? "left" : isLeft ? "right" : "center";
       const away = radius + 17;
-      context.fillText(name, cx + away * Math.cos(middle), cy + away * Math.sin(middle));
+      const x = cx + away * Math.cos(middle);
+      const room = isRight ? this.width - x : isLeft ? x : this.width;
+      // the widest levels of a zone are left out first
+      const levels = zone.split("/");
+      while (levels.length > 1 && context.measureText(levels.join("/")).width > room) levels.shift();
+      context.fillText(levels.join("/"), x, cy + away * Math.sin(middle), room);
     }
     const dot = Math.max(1.2, Math.min(4.5, (radius * 2) / Math.max(8, this._places.size)));
     for (const [row, place] of this._places) {
@@ -187,8 +191,8 @@ export function betweenZones(board) {
     const a = board.machines[from];
     const b = board.machines[to];
     if (!a || !b) continue;
-    const left = a.is_origin ? "origin" : board.zones[a.zone_index] || "machines";
-    const right = board.zones[b.zone_index] || "machines";
+    const left = a.is_origin ? "origin" : board.placeOf(a) || "machines";
+    const right = board.placeOf(b) || "machines";
     const key = `${left}\n${right}`;
     sums.set(key, (sums.get(key) ?? 0) + bytes);
   }

@@ -84,6 +84,9 @@ function placeOf(board, name, machines) {
     .map((machine) => (machine.isDone ? machine.received_bytes : board.size_bytes - machine.reused_bytes))
     .filter((bytes) => bytes > 0)
     .sort((a, b) => a - b);
+  // gossip carries no byte counts: without a tracker, a process knows only its own
+  const begun = counted.filter((machine) => machine.have_chunks);
+  const isKnown = 2 * begun.filter((machine) => machine.received_bytes || machine.reused_bytes).length > begun.length;
   const whole = counted.length * board.chunk_count;
   return {
     name,
@@ -93,7 +96,7 @@ function placeOf(board, name, machines) {
     part: whole ? sum(counted, "have_chunks") / whole : 1,
     rate: sum(counted, "received_bytes_per_s"),
     last: last && done.length === counted.length ? last : null,
-    copies: name && wanted.length ? sum(machines, "entered_bytes") / wanted[wanted.length >> 1] : null,
+    copies: name && isKnown && wanted.length ? sum(machines, "entered_bytes") / wanted[wanted.length >> 1] : null,
     lagging: counted.filter((machine) => machine.lags).length,
     waits: counted.some((machine) => machine.why === SITE_LINK && !machine.isDone),
   };

@@ -104,8 +104,8 @@ const LINKS = { measured: "links as measured", rate: "the configured rate" };
 
 function boundNote({ bound_seconds: bound, link_from: from, link_site: site }, toBound) {
   if (!bound) return "no link known yet";
-  const links = site ? `the link of ${site}` : (LINKS[from] ?? "these links");
-  return toBound ? `${format.seconds(bound)} with ${links}` : "too little data to compare";
+  const links = site ? `into ${site}` : `with ${LINKS[from] ?? "these links"}`;
+  return toBound ? `${format.seconds(bound)} ${links}` : "too little data to compare";
 }
 
 function Figures({ board, isImage }) {

@@ -1,0 +1,66 @@
+"""The sites go from announces to `strew status`."""
+
+import msgspec
+
+from strew.cli import status
+from strew.client.status import fleet_status, transfer_status
+from strew.discovery.announce.protocol import Announce, Holding
+from strew.telemetry.site_map import SiteLinks
+from tests.discovery.announce.makers import announce, peer_id
+from tests.tracker.served import manifest, served
+
+ZONES = {1: "eu/fra/rack1", 2: "eu/fra/rack2", 3: "us"}
+
+
+def in_site(number: int, *holdings: Holding, far: bool = True) -> Announce:
+    near = () if number == 3 else (peer_id(3 - number),)
+    links = SiteLinks(near=near, far=((peer_id(1 if number == 3 else 3), 0.09),) if far else ())
+    return msgspec.structs.replace(
+        announce(number, *holdings), zone=ZONES[number], site_links=links
+    )
+
+
+async def test_status_lists_the_sites_of_an_idle_fleet() -> None:
+    async with served() as on:
+        for number in ZONES:
+            await on.client.announce(in_site(number))
+        await on.tracker.observer.update()
+        fleet = await fleet_status(on.client, trackerless=False)
+    assert [node.site for node in fleet.nodes] == ["eu/fra", "eu/fra", "us"]
+    assert fleet.facts()["sites"][1]["round_trips"] == ({"site": "eu/fra", "seconds": 0.09},)
+    assert status._overview(fleet)[-3:] == [
+        "SITE    MACHINES  ZONES         ROUND TRIP",
+        "eu/fra         2  rack1, rack2  90 ms to us",
+        "us             1  -             90 ms to eu/fra",
+    ]
+
+
+async def test_one_site_is_not_mentioned() -> None:
+    async with served() as on:
+        for number in ZONES:
+            await on.client.announce(in_site(number, far=False))
+        await on.tracker.observer.update()
+        fleet = await fleet_status(on.client, trackerless=False)
+    assert fleet.facts()["sites"] == []
+    assert "SITE" not in "".join(status._overview(fleet))
+
+
+async def test_announces_alone_show_what_entered_a_site() -> None:
+    """A tracker has no more of the nodes of another one."""
+    made = manifest("app.bin")
+    async with served() as on:
+        await on.client.put_manifest(made.id, made.raw)
+        for number in ZONES:
+            holding = Holding(
+                artifact=made.id,
+                have_chunks=1,
+                chunk_count=1,
+                state="seeding",
+                origin=number == 3,
+                received_bytes=made.size_bytes * (number != 3),
+                entered_bytes=made.size_bytes * (number != 3),
+            )
+            await on.client.announce(in_site(number, holding))
+        await on.tracker.observer.update()
+        found = await transfer_status(on.client, made.id, trackerless=False)
+    assert [(site.name, site.copies) for site in found.sites] == [("eu/fra", 2.0), ("us", None)]
