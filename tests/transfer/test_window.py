@@ -176,3 +176,24 @@ async def pour(count: int, source: socket.socket, target: socket.socket) -> None
     while count:
         count -= len(await loop.sock_recv(target, 1 << 20))
     await sending
+
+
+def test_a_window_never_holds_a_sender_at_the_rate_that_it_has() -> None:
+    rtt_s, least = 0.01, 17_896
+    window = window_bytes(0.0, rtt_s, 24, least)
+    assert window == least
+    assert window_bytes(0.0, rtt_s, 24, least, own_bytes_per_s=window / rtt_s) == 2 * window
+
+
+@pytest.mark.parametrize(("rtt_s", "is_fixed"), [(0.0002, True), (0.15, False)])
+async def test_a_download_limit_fixes_the_buffer_only_on_a_short_path(
+    rtt_s: float, is_fixed: bool
+) -> None:
+    one, two = socket_pair(segment_bytes=8000)
+    with one, two:
+        fits_buffers(two)
+        window = Window(two, Buckets.limited(None, 10e6, lambda: 0.0), BufferPool())
+        window.fix_buffer(rtt_s)
+        window.is_far = not is_fixed
+        window.fit()
+        assert bool(two.getsockopt(socket.SOL_SOCKET, SO_BUF_LOCK)) == is_fixed

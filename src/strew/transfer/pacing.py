@@ -16,7 +16,7 @@ import ipaddress
 import math
 import time
 from collections import deque
-from collections.abc import Container, Hashable
+from collections.abc import Callable, Container, Hashable
 from typing import Protocol
 
 from strew.limits.shares import Demand, fair_shares
@@ -160,8 +160,15 @@ class _Bottleneck:
 class Pacer:
     """One for each node, on its main loop. `site_rate` and `is_background` are its settings."""
 
-    def __init__(self, me: str, site_rate: int | None = None, is_background: bool = False) -> None:
+    def __init__(
+        self,
+        me: str,
+        site_rate: int | None = None,
+        is_background: bool = False,
+        clock: Callable[[], float] | None = None,
+    ) -> None:
         self._loop = asyncio.get_running_loop()
+        self._clock = clock or self._loop.time
         self._site = SiteRate(me, site_rate, time.time_ns() // 1_000_000)
         self._is_background = is_background
         self.background: set[int] = set()
@@ -198,7 +205,7 @@ class Pacer:
 
     def distance_changed(self, link: PacedLink) -> None:
         """A link has become far or near, or its round trip is shorter than it seemed."""
-        state, now = self._links.get(link), self._loop.time()
+        state, now = self._links.get(link), self._clock()
         if state is None:
             return
         if not link.is_far:
@@ -226,7 +233,7 @@ class Pacer:
 
     def on_message(self, link: PacedLink, message: Wire) -> None:
         """One of strew.protocol.pacing; of `Priority` only that for the whole link."""
-        state, now = self._links.get(link), self._loop.time()
+        state, now = self._links.get(link), self._clock()
         if state is None:
             return
         match message:
@@ -250,7 +257,7 @@ class Pacer:
         self._apply(state)
 
     def _mark_as_busy(self, state: _Link, flow: _Flow) -> None:
-        now = self._loop.time()
+        now = self._clock()
         flow.mark_as_busy(now)
         self._busy[state] = None
         if flow.demand is None and self._site.limit is not None:
@@ -262,7 +269,7 @@ class Pacer:
 
     def _divide_soon(self) -> None:
         """News within a short time is passed on together."""
-        self._divide_at_s = min(self._divide_at_s, self._loop.time() + BUSY_EVERY_S / 4)
+        self._divide_at_s = min(self._divide_at_s, self._clock() + BUSY_EVERY_S / 4)
         self._wake_at(self._divide_at_s)
 
     def _wake_at(self, due_s: float) -> None:
@@ -276,7 +283,7 @@ class Pacer:
 
     def _on_timer(self) -> None:
         self._timer = None
-        self.tick(self._loop.time())
+        self.tick(self._clock())
 
     def tick(self, now: float) -> None:
         """Measure the busy links, and set the rates that are due."""
@@ -395,7 +402,7 @@ class Pacer:
         is_held_back = heard.is_held_back or lowest < HELD_BACK_BELOW
         if is_held_back != state.is_held_back:
             state.is_held_back = is_held_back
-            link.hold_back(math.inf if is_held_back else self._loop.time() + PROGRESS_S)
+            link.hold_back(math.inf if is_held_back else self._clock() + PROGRESS_S)
 
 
 def _demand_of(flows: list[_Flow]) -> float:

@@ -25,7 +25,7 @@ one go. Higher: the chunks of a large one wait for longer, and seem late."""
 BACKGROUND_WEIGHT = 1 / 32
 """The share of a background swarm, relative to that of another."""
 
-WHOLE_S, SLICE_S = 0.25, 0.05
+WHOLE_S, SLICE_S = 0.25, 0.025
 """A chunk that takes longer than the first is cut into slices that take about the second. Lower:
 more system calls and wake-ups at both ends."""
 
@@ -113,7 +113,8 @@ class SendQueue:
         self._lanes: dict[int, _Lane] = {}
         self._idle: BoundedMap[int, float] = BoundedMap(IDLE_SWARMS_MAX)
         self._position = 0.0
-        """Where a swarm would be that had always got its fair share."""
+        """Where the swarms are that have no head start left. It advances at half of a fair share
+        at least: so a head start is used up, and new swarms cannot starve old ones."""
 
     def __bool__(self) -> bool:
         return bool(self._lanes)
@@ -145,7 +146,7 @@ class SendQueue:
         """A swarm with a queued chunk takes a turn of so many bytes."""
         lane = self._lanes[swarm]
         self._position = max(self._position, lane.position)
-        self._position += count_bytes / sum(map(self._weight_of, self._lanes))
+        self._position += count_bytes / sum(map(self._weight_of, self._lanes)) / 2
         lane.position += count_bytes / self._weight_of(swarm)
 
     def cancel(self, swarm: int, index: int) -> Outgoing | None:
