@@ -2,16 +2,19 @@
 
 import pytest
 
+from strew.content.bitfield import Bitfield
 from strew.protocol.publication import Publication
 from strew.telemetry.board import Board
 from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.bound import Inflow, site_links_of
-from strew.telemetry.protocol import Telemetry, Timeline
+from strew.telemetry.protocol import Downlink, Telemetry, Timeline, Uplink
 from strew.telemetry.recorder import MachineAddress, Recorder
 from strew.telemetry.report import report_of
 from strew.telemetry.site_map import SiteMap
 from strew.telemetry.steps import at_once
 from strew.telemetry.stragglers import SITE_LINK
+from strew.telemetry.timeline import LinkStates
+from strew.telemetry.transfer_stats import TransferStats
 from tests.telemetry.boards import ARTIFACT, PUBLISHED_S, board, machine, origin, peer, telemetry
 
 CENTRE, BRANCH = (1, 2, 3, 4), (5, 6, 7)
@@ -150,3 +153,13 @@ def test_the_report_has_the_link_of_the_site() -> None:
         recorder.add(MachineAddress(peer(number)), message, swarm, PUBLISHED_S + seconds)
     found = report_of(recorder.snapshot(sites=SiteMap(SITES)).recording())
     assert (found.line_seconds, found.link_site) == (100.0, "branch")
+
+
+def test_data_that_waited_for_a_lost_packet_does_not_make_a_link_quick() -> None:
+    stats = TransferStats(ARTIFACT, 0.0, fetches=True)
+    for step in range(1, 101):
+        if not 50 < step < 54:
+            stats.entered_bytes = 100 * step
+        stats.sample(step / 10, LinkStates(Downlink.RECEIVING, Uplink.UNWANTED))
+    found = stats.telemetry(10.0, Bitfield(10), timeline=False)
+    assert found.fastest_entered_bytes_per_s == pytest.approx(1000, rel=0.07)

@@ -76,7 +76,7 @@ def needed_of(wanted_bytes: Iterable[float]) -> float:
 
 def site_links_of(inflows: Iterable[Inflow], rates: Mapping[str, float]) -> dict[str, SiteLink]:
     """The links of the sites that data entered. Their rates are the configured `rates`, or else
-    measured: the best second of one machine, or the average of all together if that is higher."""
+    measured: the best rate of one machine, or the average of all together if that is higher."""
     sites: dict[str, list[Inflow]] = {}
     for inflow in inflows:
         if inflow.site and inflow.began_s <= LATE_S:

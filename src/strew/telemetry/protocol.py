@@ -122,7 +122,7 @@ class Timeline(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 class PayloadCounters(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Payload of one artifact at one node since the download began. `fastest_*` are the best rates
     over a second. `bad_chunks` did not match their digest. `entered_bytes` came from other sites,
-    duplicates included."""
+    duplicates included; their rates are over several seconds."""
 
     received_origin_bytes: Count = 0
     received_near_bytes: Count = 0

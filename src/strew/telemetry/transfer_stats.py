@@ -44,6 +44,10 @@ per message."""
 OVER_S: Final = 1.0
 """Period for rates. Lower: they fluctuate on slow links; higher: they are delayed."""
 
+ENTERING_OVER_S: Final = 5.0
+"""Period for the rate from other sites. After a loss, TCP delivers at once what waited for the
+lost packet: over one second, a link of 20 Mbit/s and 60 ms seemed a third faster than it is."""
+
 SHORT_S: Final = 0.25
 """Minimum period at the start."""
 
@@ -54,25 +58,26 @@ SAMPLES_MAX: Final = 256
 class Throughput:
     """Must be given both totals regularly, with a clock that does not jump."""
 
-    def __init__(self) -> None:
+    def __init__(self, over_s: float = OVER_S) -> None:
+        self._over_s = over_s
         self._samples: deque[tuple[float, int, int]] = deque(maxlen=SAMPLES_MAX)
         self.received_bytes_per_s = 0.0
         self.sent_bytes_per_s = 0.0
         self.is_whole = False
-        """Whether the rates cover a whole second."""
+        """Whether the rates cover a whole period."""
 
     def add(self, now: float, received_bytes: int, sent_bytes: int) -> None:
         """Add the current totals, which never decrease."""
         samples = self._samples
         samples.append((now, received_bytes, sent_bytes))
-        while len(samples) > 2 and samples[1][0] <= now - OVER_S:
+        while len(samples) > 2 and samples[1][0] <= now - self._over_s:
             samples.popleft()
         then_s, received, sent = samples[0]
         seconds = now - then_s
         if seconds >= SHORT_S:
             self.received_bytes_per_s = (received_bytes - received) / seconds
             self.sent_bytes_per_s = (sent_bytes - sent) / seconds
-        self.is_whole = seconds >= OVER_S
+        self.is_whole = seconds >= self._over_s
 
     def reset(self) -> None:
         """Reset the rates, because samples will pause."""
@@ -104,7 +109,7 @@ class TransferStats:
         self.throughput = Throughput()
         self.fastest_received_bytes_per_s = 0.0
         self.fastest_sent_bytes_per_s = 0.0
-        self._entering = Throughput()
+        self._entering = Throughput(ENTERING_OVER_S)
         self._fastest_entered_bytes_per_s = 0.0
         self._held_whole = False
         self.is_reported = not fetches
