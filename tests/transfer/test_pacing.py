@@ -27,7 +27,7 @@ class Link:
         self.is_sending = self.is_receiving = False
         self.sent_bytes = self.arrived_bytes = 0
         self.messages: list[Wire] = []
-        self.rates, self.told = Rates(), Pace(0)
+        self.rates, self.pace = Rates(), Pace(0)
         self.held_back_until_s = 0.0
         pacer.link_up(self)
         pacer.on_message(self, Priority(0, False))
@@ -37,7 +37,7 @@ class Link:
         assert decode(frame[4], frame[5:]) == message
         self.messages.append(message)
         if isinstance(message, Pace):
-            self.told = message
+            self.pace = message
 
     def set_background(self, swarms: Container[int]) -> None:
         pass
@@ -75,7 +75,7 @@ class Bench:
             probes = [each for each in probes if each[0] > self.now]
             self.pacer.tick(self.now)
             for link, rtt_s in links.items():
-                rate = link.told.rate or link.told.background_rate
+                rate = link.pace.rate or link.pace.background_rate
                 link.arrived_bytes += int(0.01 * min(rate, most))
                 paces = (m for m in link.messages if isinstance(m, Pace) and m.probe)
                 probes += [(self.now + rtt_s - 1e-6, link, pace.probe) for pace in paces]
@@ -87,7 +87,7 @@ async def test_a_foreground_transfer_is_neither_probed_nor_limited() -> None:
     link = Link(bench.pacer)
     bench.receive(link)
     bench.run(1.0, {link: 0.5})
-    assert (link.told, link.rates) == (Pace(0, 0, FIRST_RATE), Rates())
+    assert (link.pace, link.rates) == (Pace(0, 0, FIRST_RATE), Rates())
 
 
 async def test_only_the_site_behind_a_queue_yields_and_is_not_closed_for_it() -> None:
@@ -96,9 +96,9 @@ async def test_only_the_site_behind_a_queue_yields_and_is_not_closed_for_it() ->
     one, two, other = Link(bench.pacer), Link(bench.pacer), Link(bench.pacer, zone="elsewhere")
     bench.receive(one, two, other)
     bench.run(5.0, {one: 0.16, two: 0.16, other: 0.06})
-    assert one.told.background_rate + two.told.background_rate == pytest.approx(RATE_MIN, rel=0.1)
+    assert one.pace.background_rate + two.pace.background_rate == pytest.approx(RATE_MIN, rel=0.1)
     assert one.held_back_until_s == math.inf
-    assert 1e6 < other.told.background_rate < 2e6, "a little more than it delivers"
+    assert 1e6 < other.pace.background_rate < 2e6, "a little more than it delivers"
     assert other.held_back_until_s < bench.now
 
 
@@ -109,7 +109,7 @@ async def test_the_setting_of_either_end_makes_all_chunks_of_a_distant_link_yiel
     assert link.rates == Rates(None, 5000) and link.messages[-1] == Echo(0, 9)
     bench.pacer.on_message(link, Priority(0, True))
     assert link.rates == Rates(5000)
-    assert near.told == Pace(0)
+    assert near.pace == Pace(0)
     assert Link(Bench(is_background=True).pacer).messages[0] == Priority(0, True)
 
 
@@ -118,22 +118,22 @@ async def test_a_site_limit_is_divided_among_far_links_and_claimed_on_near_ones(
     one, two, near = Link(bench.pacer), Link(bench.pacer), Link(bench.pacer, is_far=False)
     bench.receive(one, two)
     bench.run(2.0, {one: 0.06, two: 0.06})
-    assert one.told.rate == two.told.rate == 300_000
-    assert (near.told, near.rates) == (Pace(0), Rates())
+    assert one.pace.rate == two.pace.rate == 300_000
+    assert (near.pace, near.rates) == (Pace(0), Rates())
     assert any(isinstance(message, Claims) for message in near.messages)
     two.is_receiving = False
     bench.run(1.0, {one: 0.06})
-    assert one.told.rate == 600_000
+    assert one.pace.rate == 600_000
     claim = Claim("other", 1, 9000, 200_000, 0, 1 << 60)
     bench.pacer.on_message(one, Claims(0, [claim]))
     bench.run(1.0, {one: 0.06})
-    assert one.told.rate == 600_000, "another site's limit is its own"
+    assert one.pace.rate == 600_000, "another site's limit is its own"
     bench.pacer.on_message(near, Claims(0, [claim]))
     bench.run(1.0, {one: 0.06})
-    assert one.told.rate == 100_000
+    assert one.pace.rate == 100_000
     one.is_far = False
     bench.pacer.distance_changed(one)
-    assert (one.told.rate, one.rates) == (0, Rates())
+    assert (one.pace.rate, one.rates) == (0, Rates())
 
 
 def test_a_far_connection_gets_bbr_where_the_kernel_allows_it() -> None:

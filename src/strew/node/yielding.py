@@ -38,7 +38,7 @@ so twice these values would oscillate."""
 BOOST_MAX, BOOST_STEP = 0.4, 0.005
 """Extra growth in a round trip, to find a rate that is far away. A transfer starts with the most.
 It rises by BOOST_STEP in each round trip without a queue, and falls to about a third in each with
-one, so that a short delay does not end it."""
+a long one. So the delays of a busy process do not end it."""
 
 CUT_MAX = 0.7
 """The largest error that counts: the rate falls to about a half at once."""
@@ -113,9 +113,9 @@ class Yielding:
         self._stepped_s, self._queued_s = now, queued_s
         self._arrivals.append(arriving_per_s)
         error = max((self.target_s - queued_s) / self.round_s, -CUT_MAX / DAMPING)
-        if queued_s > self.target_s / 2:
-            self._boost *= math.exp(-rounds)
-        else:
+        if error < 0.0:
+            self._boost *= math.exp(-rounds * min(1.0, queued_s / self.target_s / 3))
+        elif queued_s < self.target_s / 2:
             self._boost = min(self._boost + BOOST_STEP * rounds, BOOST_MAX)
         if error < 0.0:
             is_draining = queued_s < before_s - DRAINING_RATIO * self.step_s

@@ -126,7 +126,7 @@ class _Link:
         self.background_rate = FIRST_RATE
         self.is_greeted = False
         """The peer knows these messages, and has said before whether it is far."""
-        self.told = self.heard = Pace(0)
+        self.sent_pace = self.received_pace = Pace(0)
         self.rates = Rates()
         self.is_held_back = False
 
@@ -240,7 +240,7 @@ class Pacer:
             case Pace():
                 if message.probe:
                     link.send(Echo(0, message.probe))
-                state.heard = message
+                state.received_pace = message
             case Echo() if state.bottleneck is not None and 0 < 1e-6 * message.probe <= now:
                 yielding, rtt_s = state.bottleneck.yielding, now - 1e-6 * message.probe
                 is_starved = yielding.is_starved
@@ -378,9 +378,9 @@ class Pacer:
 
     def _apply(self, state: _Link, probe: int = 0) -> None:
         """Bring the link's sender, its receiver and its peer up to date."""
-        link, heard, told = state.link, state.heard, state.told
-        rate = min(state.up.site_rate, heard.rate or math.inf)
-        background = heard.background_rate or math.inf
+        link, received_pace, sent_pace = state.link, state.received_pace, state.sent_pace
+        rate = min(state.up.site_rate, received_pace.rate or math.inf)
+        background = received_pace.background_rate or math.inf
         rates = Rates(_limit(rate), _limit(background))
         if state.is_background:
             rates = Rates(_limit(min(rate, background)))
@@ -392,14 +392,14 @@ class Pacer:
         is_slow = state.up.site_rate < HELD_BACK_BELOW
         if (
             probe
-            or is_slow != told.is_held_back
-            or _is_news(down, told.rate)
-            or _is_news(background_down, told.background_rate)
+            or is_slow != sent_pace.is_held_back
+            or _is_news(down, sent_pace.rate)
+            or _is_news(background_down, sent_pace.background_rate)
         ):
-            state.told = Pace(0, down, background_down, is_slow, probe)
-            link.send(state.told)
+            state.sent_pace = Pace(0, down, background_down, is_slow, probe)
+            link.send(state.sent_pace)
         lowest = min(down or math.inf, state.background_rate if state.bottleneck else math.inf)
-        is_held_back = heard.is_held_back or lowest < HELD_BACK_BELOW
+        is_held_back = received_pace.is_held_back or lowest < HELD_BACK_BELOW
         if is_held_back != state.is_held_back:
             state.is_held_back = is_held_back
             link.hold_back(math.inf if is_held_back else self._clock() + PROGRESS_S)
@@ -423,8 +423,8 @@ def _limit(rate: float) -> float | None:
     return None if rate == math.inf else max(rate, LINK_RATE_MIN)
 
 
-def _is_news(rate: int, told: int) -> bool:
-    return max(rate, told) > NEWS_RATIO * min(rate, told)
+def _is_news(rate: int, before: int) -> bool:
+    return max(rate, before) > NEWS_RATIO * min(rate, before)
 
 
 def _site_of(link: PacedLink) -> Hashable:
