@@ -21,9 +21,9 @@ from strew.swarm.far_sites import FarSite, Probing, ranked_sites, share_of
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.slots import FAR_PIPELINE_MAX
 from strew.swarm.state import SwarmState
-from strew.swarm.timing import REQUEST, Pace
+from strew.swarm.timing import REQUEST, Pace, Timeout
 
-WINDOW_ROUND_TRIPS, WINDOW_SPARE_S = 2.5, 0.2
+WINDOW_ROUND_TRIPS, WINDOW_SPARE_S = 2.5, 0.05
 """A sender has requests for this time. Lower: the window grows more slowly than TCP's, and busy
 processors leave gaps. Higher: sites that share chunks learn later what the other has."""
 
@@ -34,7 +34,7 @@ SENDERS_MIN, SENDERS_MAX, CHUNKS_PER_SENDER = 8, 24, 32
 """Senders at once: one for so many chunks of the artifact, within these bounds. More spread the
 load and make up for lost packets, but each chunk takes longer to pass a site."""
 
-PATIENCE_ROUND_TRIPS, PATIENCE_SPARE_S = 4.0, 0.5
+PATIENCE = Timeout(4.0, 0.5)
 """Another gateway has this long to fetch a chunk of its share, and to announce it."""
 
 SPAN_MIN, SPAN_RATIO = 32, 3
@@ -297,7 +297,7 @@ class Importing:
     def _look(self, now: float) -> None:
         state = self._state
         rtt_s = max((source.rtt_s for source in self._imports.senders()), default=0.0)
-        self._look_s = now + PATIENCE_ROUND_TRIPS * rtt_s + PATIENCE_SPARE_S
+        self._look_s = now + PATIENCE.seconds(rtt_s + self._pace.seconds(state.average_bytes))
         available = twice = 0
         for group in self._sites():
             held = 0
