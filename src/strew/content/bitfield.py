@@ -4,6 +4,7 @@ Held as one Python integer: set algebra over thousands of chunks is a handful of
 instructions per 30 bits, without the interpreter looping.
 """
 
+import random
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 
@@ -194,6 +195,19 @@ def indexes_of(bits: int) -> Iterator[int]:
     while position >= 0:
         yield first + last - position
         position = text.rfind("1", 0, position)
+
+
+def lowest_index(bits: int) -> int:
+    """The first chunk of a bit set that is not empty."""
+    return (bits & -bits).bit_length() - 1
+
+
+def random_index(bits: int, rng: random.Random, size: int = 0) -> int:
+    """The first chunk of a bit set at or after a random place, wrapping around. The place is one of
+    `size` chunks, or else in the range of the set."""
+    start = rng.randrange(size) if size else rng.randint(lowest_index(bits), bits.bit_length() - 1)
+    rest = bits >> start
+    return start + lowest_index(rest) if rest else lowest_index(bits)
 
 
 def bits_of(indexes: Sequence[int], size: int) -> int:

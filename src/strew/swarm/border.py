@@ -87,7 +87,7 @@ class Border:
                 self.importing.on_refusal(neighbour, message.index)
             case Offer() | Close():
                 neighbour.offers = type(message) is Offer
-                self.importing.on_have(neighbour)
+                self.importing.on_changed()
             case Gateway():
                 neighbour.gateway = message
                 neighbour.imports = message.node == neighbour.id and not message.is_origin
@@ -99,6 +99,8 @@ class Border:
         state = self._state
         fetches = state.origin or not is_fit or self._planning.election.is_starved(now)
         if fetches:
+            if not self._fetches:
+                self.importing.on_changed()
             self.importing.request(now, first=first, only_named=only_named)
         elif self._fetches:
             for source in list(state.imports.senders()):

@@ -15,11 +15,14 @@ If the better sites have chunks but send them slowly, all sites are asked for a 
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import groupby
+from typing import NamedTuple
 
+from strew.content.bitfield import lowest_index, random_index
 from strew.protocol.zones import shared_levels
 from strew.swarm.neighbour import Neighbour
 
@@ -46,6 +49,43 @@ class FarSite:
     def imports(self) -> bool:
         """Whether it requests chunks from other sites too."""
         return not self.rank[1]
+
+    def willing(self) -> list[Neighbour]:
+        """Its machines that may be asked. The one that assigns chunks is spared, unless it offers
+        or no other can send any."""
+        if all(n.assigns or n.unreliable or not n.have.count for n in self.sources):
+            return self.sources
+        return [n for n in self.sources if n.offers or n.is_named or not n.assigns]
+
+
+class Choice(NamedTuple):
+    """How chunks are chosen at the sites of one rank. All but `rng` are bit sets."""
+
+    better: int
+    """What better sites have."""
+    share: int
+    span: int
+    overdue: int
+    """What other gateways have had time to fetch."""
+    rng: random.Random | None
+    """None: in the order of the file."""
+
+    def next_of(self, chunks: int) -> int | None:
+        """The first chunk of this gateway's share within the span, else the last overdue one in it,
+        else the first of its share beyond."""
+        chunks ^= chunks & self.better
+        if own := chunks & self.share & self.span:
+            return random_index(own, self.rng) if self.rng else lowest_index(own)
+        if overdue := chunks & self.span & self.overdue:
+            return random_index(overdue, self.rng) if self.rng else overdue.bit_length() - 1
+        own = chunks & self.share
+        return lowest_index(own) if own else None
+
+    def passed(self, chunks: int) -> int:
+        """Those of these chunks that come before all of this gateway's share among them."""
+        chunks ^= chunks & self.better
+        own = chunks & self.share
+        return chunks & (own & -own) - 1
 
 
 def ranked_sites(neighbours: Iterable[Neighbour], zone: str) -> list[list[FarSite]]:
@@ -78,6 +118,14 @@ def share_of(turn: int, turns: int, chunks: int) -> int:
     return bits
 
 
+def span_of(wanted: int, chunks: int) -> int:
+    """The range of the file that has about the first so many chunks of `wanted`, as a bit set. An
+    update lacks only some."""
+    head = lowest_index(wanted) if wanted else 0
+    width = chunks * (wanted.bit_length() - head) // max(1, wanted.bit_count())
+    return (1 << min(width, wanted.bit_length())) - 1 << head
+
+
 class Probing:
     """Finds out whether this site's own link limits it, or the links of the better sites.
 
@@ -85,9 +133,7 @@ class Probing:
     sites are asked; in the first that would take the origin's link from others for nothing.
     """
 
-    def __init__(self, noise_bytes: float) -> None:
-        """`noise_bytes`: what may be arriving at once. Less than that says nothing of a rate."""
-        self._noise_bytes = noise_bytes
+    def __init__(self) -> None:
         self.is_open = False
         """Whether all sites are asked, whatever better ones have."""
         self._since_s = 0.0
@@ -104,22 +150,26 @@ class Probing:
         """A chunk has come from another site."""
         self._bytes += length_bytes
 
-    def step(self, now: float, *, is_held_back: bool) -> None:
-        """To be called regularly. `is_held_back`: chunks have waited at better sites for long, and
-        worse ones have them too."""
+    def step(self, now: float, noise_bytes: float, *, is_held_back: bool) -> None:
+        """To be called regularly. `noise_bytes` may be arriving at once: less than that says
+        nothing of a rate. `is_held_back`: chunks have waited at better sites for long, and worse
+        ones have them too."""
         seconds = now - self._since_s
         if self.is_open:
-            if seconds < self._open_s or self._bytes < 2 * self._noise_bytes:
+            if seconds < self._open_s or self._bytes < 2 * noise_bytes:
                 return
             self.is_open, self._open_bytes_per_s = False, self._bytes / seconds
         elif not is_held_back:
             self._shortfall_bytes, self._open_s = 0.0, PROBE_MIN_S / 2
-        elif self._open_bytes_per_s is None or self._falls_short(self._open_bytes_per_s, seconds):
+        elif (
+            self._open_bytes_per_s is None
+            or self._shortfall(self._open_bytes_per_s, seconds) > noise_bytes
+        ):
             self.is_open, self._shortfall_bytes = True, 0.0
             self._open_s = min(2 * self._open_s, PROBE_MAX_S)
         self._since_s, self._bytes = now, 0
 
-    def _falls_short(self, bytes_per_s: float, seconds: float) -> bool:
+    def _shortfall(self, bytes_per_s: float, seconds: float) -> float:
         expected_bytes = SLOWER_RATIO * bytes_per_s * seconds
         self._shortfall_bytes = max(0.0, self._shortfall_bytes + expected_bytes - self._bytes)
-        return self._shortfall_bytes > self._noise_bytes
+        return self._shortfall_bytes

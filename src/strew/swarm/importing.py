@@ -17,7 +17,7 @@ import math
 from dataclasses import dataclass
 
 from strew.protocol.messages import Cancel, PeerId, Request
-from strew.swarm.far_sites import FarSite, Probing, ranked_sites, share_of
+from strew.swarm.far_sites import Choice, FarSite, Probing, ranked_sites, share_of, span_of
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.slots import FAR_PIPELINE_MAX
 from strew.swarm.state import SwarmState
@@ -26,6 +26,10 @@ from strew.swarm.timing import REQUEST, Pace, Timeout
 WINDOW_ROUND_TRIPS, WINDOW_SPARE_S = 2.5, 0.05
 """A sender has requests for this time. Lower: the window grows more slowly than TCP's, and busy
 processors leave gaps. Higher: sites that share chunks learn later what the other has."""
+
+GAP_S, QUEUED_MAX_S = 0.005, 0.5
+"""After such a gap between two chunks, the second one has waited only for its request. That shows
+how long queues make the round trip, which counts up to the second time."""
 
 START_BYTES = 512 << 10
 """Requested in all before anything is known of the links."""
@@ -42,6 +46,10 @@ SPAN_MIN, SPAN_RATIO = 32, 3
 of what all of them have under way. Lower: they take each other's chunks. Higher: a site receives
 the file less in order."""
 
+IN_ORDER_SITES_MAX = 4
+"""With more sites than this, chunks are taken from a span at random: not all gateways may know each
+other, and each needs chunks that the others lack."""
+
 DOUBT_RATIO = 8.0
 """A sender is late after this many timeouts even if no other delivers."""
 
@@ -56,6 +64,8 @@ class _Sender:
     recent_bytes: float = 0.0
     """What it delivered, decaying with the time of its window."""
     recent_s: float = 0.0
+    queued_s: float = 0.0
+    """By how much the round trip is longer than the shortest."""
     progress_s: float = 0.0
     """When it last began or ended a chunk, or got a request while it had none."""
     stored_then: int = 0
@@ -79,17 +89,22 @@ class Importing:
         self._ranked: list[list[FarSite]] | None = None
         """None after a change of the neighbours."""
         self._site_of: dict[Neighbour, FarSite] = {}
-        self._is_stirred = False
-        """Something has happened that may allow a request."""
+        self._choices: dict[Neighbour, Choice] | None = None
+        """The neighbours that may be asked. None after a change, and after a tick with `_news`."""
+        self._stirred: dict[Neighbour, None] = {}
+        """Neighbours whose window or chunks have changed since they were last asked."""
+        self._news = False
         self._pace = Pace()
-        self._probing = Probing(self._senders_max * state.average_bytes)
+        self._probing = Probing()
         self._stored = 0
 
         # one look for each time of patience
         self._look_s = 0.0
-        self._available = 0
+        self._passed = 0
+        """Chunks of other gateways' shares that this one has passed in its own."""
+        self._passed_before = 0
         self._overdue = 0
-        """What other sites had at the look before the last."""
+        """The same at the last look, and at the one before."""
         self._held_better = 0
         self._held_better_long = 0
         """The same for what better sites had, and worse ones too."""
@@ -98,11 +113,11 @@ class Importing:
 
     def on_changed(self) -> None:
         """A far neighbour came or left, or its site or reliability has changed."""
-        self._ranked, self._is_stirred = None, True
+        self._ranked = self._choices = None
 
     def on_have(self, neighbour: Neighbour) -> None:
         """A far neighbour has more chunks."""
-        self._is_stirred = True
+        self._stir(neighbour)
         if self._ranked is not None and not neighbour.unreliable:
             self._site_of[neighbour].held |= neighbour.have.bits
 
@@ -111,6 +126,9 @@ class Importing:
         self._imports.remove_sender(neighbour)
         self._senders.pop(neighbour, None)
         self.on_changed()
+
+    def _stir(self, neighbour: Neighbour) -> None:
+        self._stirred[neighbour], self._news = None, True
 
     def _sites(self) -> list[list[FarSite]]:
         if self._ranked is None:
@@ -124,33 +142,48 @@ class Importing:
     def request(self, now: float, *, first: int, only_named: bool) -> None:
         """Fill the windows of the senders, from chunk `first` on. With `only_named` those of named
         sources alone."""
-        if not self._is_stirred:
+        if not self._stirred and self._choices is not None:
             return
-        self._is_stirred = False
-        state, groups = self._state, self._sites()
-        quota = max(1, self._senders_max // max(1, sum(map(len, groups))))
+        state = self._state
         wanted = state.lacked_by_site
         wanted ^= wanted & (state.incoming.in_flight | self._imports.in_flight)
         wanted = (wanted >> first << first) or wanted
-        if not wanted:
-            return
+        stirred, self._stirred = self._stirred, {}
+        if self._choices is None:
+            self._choices = self._choose_senders(wanted, only_named)
+            stirred = dict.fromkeys(self._choices)
+        for source in stirred:
+            if source in self._choices:
+                wanted = self._fill(source, wanted, self._choices[source], now)
+
+    def _choose_senders(self, wanted: int, only_named: bool) -> dict[Neighbour, Choice]:
+        """The neighbours that may be asked, the best first, and for which chunks."""
+        state, groups = self._state, self._sites()
+        sites = sum(map(len, groups))
+        quota = max(1, self._senders_max // max(1, sites))
+        rng = state.rng if sites > IN_ORDER_SITES_MAX else None
+        choices: dict[Neighbour, Choice] = {}
         better, peers = 0, [state.me]
+        self._passed = 0
         for group in groups:
-            share = share_of(sorted(peers).index(state.me), len(peers), len(state.lengths))
             span_chunks = self._span_chunks(group, len(peers))
             if (wanted & better).bit_count() > span_chunks:
-                return  # the better sites are far ahead
-            span = _span(wanted ^ (wanted & better), span_chunks)
+                break  # the better sites are far ahead
+            share = share_of(sorted(peers).index(state.me), len(peers), len(state.lengths))
+            span = span_of(wanted ^ (wanted & better), span_chunks)
+            choice = Choice(better, share, span, self._overdue, rng)
             for site in group:
-                for source in self._usable(site, quota, only_named):
-                    wanted = self._fill(source, wanted, better, share, span, now)
-            if only_named or self._probing.is_open or group is groups[-1] or not wanted:
+                self._passed |= choice.passed(wanted & site.held)
+            sources = self._usable(group, wanted ^ (wanted & better), quota, only_named)
+            choices.update(dict.fromkeys(sources, choice))
+            if only_named or self._probing.is_open or group is groups[-1]:
                 continue
             least = state.have.count - self._span_chunks(groups[-1], len(peers) + len(group))
             for site in group:
                 better |= site.held
                 if site.imports and least <= site.held.bit_count() < len(state.lengths):
                     peers.append(PeerId(site.gateway))
+        return choices
 
     def _span_chunks(self, group: list[FarSite], gateways: int) -> int:
         """The length of the span in which so many gateways divide the chunks of these sites."""
@@ -158,61 +191,42 @@ class Importing:
         under_way = sum(len(deliveries(source)) for site in group for source in site.sources)
         return max(SPAN_MIN, SPAN_RATIO * gateways * (under_way + 1))
 
-    def _usable(self, site: FarSite, quota: int, only_named: bool) -> list[Neighbour]:
-        """The machines of a site that may be asked: those that are sending, and as many more as its
-        `quota` allows. One that assigns chunks is spared unless it offers, or is the only one."""
-        sources = [n for n in site.sources if n.is_named] if only_named else site.sources
+    def _usable(
+        self, group: list[FarSite], wanted: int, quota: int, only_named: bool
+    ) -> list[Neighbour]:
+        """The machines of these sites that may be asked: those that are sending, and as many more
+        as the limits and each site's `quota` allow."""
         is_busy = self._imports.senders().__contains__
-        if any(not (n.assigns or n.unreliable) and n.have.count for n in sources):
-            sources = [n for n in sources if n.offers or n.is_named or not n.assigns]
-        busy = [n for n in sources if is_busy(n)]
-        room = min(
-            quota - sum(not n.stalls for n in busy),
-            SENDERS_MAX - len(self._imports.senders()),
-        )
-        if room <= 0:
-            return busy
-        missing = self._state.missing
-        idle = [n for n in sources if not is_busy(n) and n.have.bits & missing]
-        idle.sort(key=lambda n: (n.unreliable, n.refusals, -n.have.count))
-        return busy + idle[:room]
+        busy: list[Neighbour] = []
+        idle: list[Neighbour] = []
+        for site in group:
+            sources = [n for n in site.sources if n.is_named] if only_named else site.willing()
+            sending = sorted(filter(is_busy, sources), key=lambda n: n.stalls)[:quota]
+            others = [n for n in sources if not is_busy(n) and n.have.bits & wanted]
+            room = max(0, quota - sum(not n.stalls for n in sending))
+            busy += sending
+            idle += sorted(others, key=_promise)[:room]
+        room = max(0, self._senders_max - sum(not n.stalls for n in busy))
+        return busy + sorted(idle, key=_promise)[:room]
 
-    def _fill(
-        self, source: Neighbour, wanted: int, better: int, share: int, span: int, now: float
-    ) -> int:
+    def _fill(self, source: Neighbour, wanted: int, choice: Choice, now: float) -> int:
         """Request chunks of `wanted` until the source's window is full. Returns the rest."""
         state = self._state
         sender = self._senders.setdefault(source, _Sender())
         window_bytes = self._window_bytes(source, sender, now)
-        if sender.refused or sender.waiting_bytes >= window_bytes:
-            return wanted
-        if source.stalls and self._imports.from_sender(source):
-            return wanted  # it was late: one chunk at a time
-        at_source = wanted & source.have.bits
-        at_source ^= at_source & better
-        while at_source and sender.waiting_bytes < window_bytes:
-            index = self._choose(at_source, share, span)
+        deliveries_max = 1 if source.stalls else FAR_PIPELINE_MAX
+        while sender.waiting_bytes < window_bytes and not sender.refused:
             deliveries = len(self._imports.from_sender(source))
-            if index is None or deliveries >= (1 if source.stalls else FAR_PIPELINE_MAX):
+            index = choice.next_of(wanted & source.have.bits)
+            if index is None or deliveries >= deliveries_max:
                 break
             if not deliveries:
                 sender.progress_s, sender.stored_then = now, self._stored
-            at_source ^= 1 << index
             wanted ^= 1 << index
             sender.waiting_bytes += state.lengths[index]
             self._imports.request(source, index, now)
             state.send(source, Request(state.key, index))
         return wanted
-
-    def _choose(self, at_source: int, share: int, span: int) -> int | None:
-        """The first chunk of this gateway's share within the span, else the last overdue one in it,
-        else the first of its share beyond."""
-        if own := at_source & share & span:
-            return _lowest(own)
-        if overdue := at_source & span & self._overdue:
-            return overdue.bit_length() - 1
-        own = at_source & share
-        return _lowest(own) if own else None
 
     def _window_bytes(self, source: Neighbour, sender: _Sender, now: float) -> float:
         """The bytes that may be requested from a source and not be arriving yet; one chunk at
@@ -227,7 +241,7 @@ class Importing:
         if not self._imports.cancel(source, index):
             return False
         self._senders[source].waiting_bytes -= self._state.lengths[index]
-        self._is_stirred = True
+        self._stir(source)
         return True
 
     def cancel_all(self, source: Neighbour) -> None:
@@ -249,10 +263,16 @@ class Importing:
     def on_arriving(self, source: Neighbour, index: int, now: float) -> None:
         """A chunk's header came."""
         sender = self._senders.setdefault(source, _Sender())
-        if self._imports.begin(source, index, now, pushed=False) is not None:
+        is_after_gap = now > sender.recent_s + GAP_S and not self._imports.arrivals(source)
+        requested_s = self._imports.begin(source, index, now, pushed=False)
+        if requested_s is not None:
             sender.waiting_bytes -= self._state.lengths[index]
+            queued_s = min(max(0.0, now - requested_s - source.rtt_s), QUEUED_MAX_S)
+            # without gaps the window shrinks slowly, until there is one again
+            weight, sample_s = (0.5, queued_s) if is_after_gap else (0.01, 0.0)
+            sender.queued_s += weight * (sample_s - sender.queued_s)
         sender.progress_s, sender.stored_then = now, self._stored
-        self._is_stirred = True
+        self._stir(source)
 
     def on_stored(self, source: Neighbour | None, index: int, now: float) -> None:
         """A chunk is stored; `source` is None if it did not come from another site."""
@@ -271,7 +291,7 @@ class Importing:
         source.count_received(length_bytes, seconds)
         self._pace.add_sample(length_bytes, seconds, at_once)
         self._probing.count(length_bytes)
-        self._is_stirred = True
+        self._stir(source)
         if source.unreliable:
             source.unreliable = False
             self.on_changed()
@@ -285,19 +305,25 @@ class Importing:
 
     def tick(self, now: float) -> None:
         """Request elsewhere what is late, and see which chunks other gateways have left undone."""
-        self._is_stirred = True
-        for sender in self._senders.values():
-            sender.refused = False
+        for source, sender in self._senders.items():
+            if sender.refused:
+                sender.refused = False
+                self._stir(source)
         for source in list(self._imports.senders()):
             if self._is_late(source, now):
                 self._give_up(source, now)
         if now >= self._look_s:
             self._look(now)
+        if self._news:
+            self._choices, self._news = None, False
 
     def _look(self, now: float) -> None:
         state = self._state
-        rtt_s = max((source.rtt_s for source in self._imports.senders()), default=0.0)
+        rtt_s = max(
+            (n.rtt_s + self._senders[n].queued_s for n in self._imports.senders()), default=0.0
+        )
         self._look_s = now + PATIENCE.seconds(rtt_s + self._pace.seconds(state.average_bytes))
+        self._news = True
         available = twice = 0
         for group in self._sites():
             held = 0
@@ -305,10 +331,12 @@ class Importing:
                 held |= site.held
             twice |= available & held
             available |= held
-        self._overdue, self._available = self._available, available
+        self._overdue, self._passed_before = self._passed_before, self._passed
         self._held_better_long, self._held_better = self._held_better, twice
         waiting = self._held_better_long & state.lacked_by_site
-        self._probing.step(now, is_held_back=bool(waiting & ~self._imports.in_flight))
+        is_held_back = bool(waiting & ~self._imports.in_flight)
+        noise_bytes = (1 + len(self._imports.senders())) * state.average_bytes
+        self._probing.step(now, noise_bytes, is_held_back=is_held_back)
 
     def _is_late(self, source: Neighbour, now: float) -> bool:
         state, sender = self._state, self._senders[source]
@@ -346,18 +374,10 @@ class Importing:
 
 def _recent_bytes(source: Neighbour, sender: _Sender, now: float) -> float:
     """At a steady rate this is what the source delivers in the time of its window."""
-    window_s = WINDOW_ROUND_TRIPS * source.rtt_s + WINDOW_SPARE_S
+    window_s = WINDOW_ROUND_TRIPS * (source.rtt_s + sender.queued_s) + WINDOW_SPARE_S
     return sender.recent_bytes * math.exp(min(0.0, sender.recent_s - now) / window_s)
 
 
-def _span(wanted: int, chunks: int) -> int:
-    """The range of the file that has about the first so many chunks of `wanted`, as a bit set. An
-    update lacks only some."""
-    head = _lowest(wanted) if wanted else 0
-    width = chunks * (wanted.bit_length() - head) // max(1, wanted.bit_count())
-    return (1 << min(width, wanted.bit_length())) - 1 << head
-
-
-def _lowest(bits: int) -> int:
-    """The first chunk of a bit set that is not empty."""
-    return (bits & -bits).bit_length() - 1
+def _promise(source: Neighbour) -> tuple[bool, int, int]:
+    """A sort key: reliable neighbours first, then those with the most chunks."""
+    return source.unreliable, source.refusals, -source.have.count

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from itertools import islice
 
-from strew.content.bitfield import indexes_of
+from strew.content.bitfield import indexes_of, random_index
 from strew.protocol.messages import Ban, Cancel, Drop, PeerId, Renew, Request
 from strew.swarm.incoming import Delivery
 from strew.swarm.neighbour import Neighbour, by_joining
@@ -281,20 +281,13 @@ class Pull:
             and (next_read := self.readers.choose(neighbour, wanted)) is not None
         ):
             return next_read
-        sampled = [self._random_one(wanted) for _ in range(SAMPLES_MAX)]
+        rng, chunks = self._state.rng, len(self._state.lengths)
+        sampled = [random_index(wanted, rng, chunks) for _ in range(SAMPLES_MAX)]
         among = 0
         for index in sampled:
             among |= 1 << index
         rarest = self._state.availability.rarest(among)
         return next(index for index in sampled if rarest >> index & 1)
-
-    def _random_one(self, wanted: int) -> int:
-        """The first of these chunks at or after a random place, wrapping around."""
-        start = self._state.rng.randrange(len(self._state.lengths))
-        rest = wanted >> start
-        if not rest:
-            start, rest = 0, wanted
-        return start + (rest & -rest).bit_length() - 1
 
     def on_refusal(self, neighbour: Neighbour, index: int, *, late: bool = False) -> None:
         """The neighbour will not send this chunk. Its offer, if there is one, is used up."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
-from strew.content.bitfield import indexes_of
+from strew.content.bitfield import indexes_of, lowest_index
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.state import SwarmState
 from strew.swarm.timing import REQUEST
@@ -69,7 +69,7 @@ class Readers:
         obtainable = state.missing ^ state.availability.held_by(0, state.missing)
         for position in self.positions:
             if rest := obtainable >> position:
-                yield position, position + _lowest(rest)
+                yield position, position + lowest_index(rest)
 
     @property
     def overdue(self) -> int:
@@ -83,7 +83,7 @@ class Readers:
         """The chunk of `wanted` to request from a neighbour, for the reader that needs one soonest.
         None if it is better asked for a chunk elsewhere in the file."""
         windows = [
-            (_lowest(window), head, position)
+            (lowest_index(window), head, position)
             for position, head in self._heads()
             if (window := wanted >> head & (1 << WINDOW) - 1)
         ]
@@ -110,8 +110,3 @@ class Readers:
         turn = sum(peer < state.me for peer in fetching)
         own = [index for index in ahead if index % (len(fetching) + 1) == turn]
         return own[0] if own else state.rng.choice(ahead)
-
-
-def _lowest(bits: int) -> int:
-    """The first chunk of a bit set that is not empty."""
-    return (bits & -bits).bit_length() - 1

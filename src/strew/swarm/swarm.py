@@ -440,6 +440,7 @@ class Swarm:
         neighbour = state.neighbours.get(event.peer)
         if event.peer in state.far:
             state.far[event.peer].is_named = True
+            self._border.importing.on_changed()
         elif neighbour is not None and event.peer not in state.sources:
             self._pull.end_offer(neighbour)
             state.add_source(neighbour)
