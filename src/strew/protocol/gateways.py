@@ -26,6 +26,13 @@ class Enrol(Wire, frozen=True, array_like=True, gc=False):
     members: list[tuple[PlanMember, ZoneText]]
 
 
+class Feeders(Wire, frozen=True, array_like=True, gc=False):
+    """Among many sites, the few gateways that fetch from the origin's: the lowest ids that the
+    sender knows. Passed on to other sites."""
+
+    nodes: list[str]
+
+
 class Inlet(Wire, frozen=True, array_like=True, gc=False):
     """To machines of the same zone: whether chunks from other zones reach the sender far more
     slowly than those from its own."""

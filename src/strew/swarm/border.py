@@ -8,7 +8,7 @@ requests (`exporting`). So no distance and no slow link elsewhere can delay this
 from __future__ import annotations
 
 from strew.content.bitfield import bits_of
-from strew.protocol.gateways import Gateway
+from strew.protocol.gateways import Feeders, Gateway
 from strew.protocol.messages import (
     Ban,
     Cancel,
@@ -38,6 +38,8 @@ class Border:
         self._planning = planning
         self.importing = Importing(state, stall_s)
         self.exporting = Exporting(state, haves)
+        self._feeders = Feeders(state.key, [])
+        """As last sent to all far neighbours."""
         self._fetches = False
         """Whether this node requested chunks from far neighbours at the last decision."""
 
@@ -61,6 +63,8 @@ class Border:
         self._planning.election.on_joined(neighbour, now)
         self.importing.on_changed()
         self.exporting.offer(neighbour)
+        if self._feeders.nodes:
+            self._state.send(neighbour, self._feeders)
 
     def remove(self, neighbour: Neighbour) -> None:
         """A far neighbour is gone, or is near from now on."""
@@ -88,6 +92,8 @@ class Border:
             case Offer() | Close():
                 neighbour.offers = type(message) is Offer
                 self.importing.on_changed()
+            case Feeders():
+                self.importing.add_feeders(message.nodes)
             case Gateway():
                 neighbour.gateway = message
                 neighbour.imports = message.node == neighbour.id and not message.is_origin
@@ -112,6 +118,10 @@ class Border:
         state = self._state
         if state.origin or any(neighbour.offered for neighbour in state.far.values()):
             self.exporting.tick()
+        if self.importing.feeders != self._feeders.nodes:
+            self._feeders = Feeders(state.key, self.importing.feeders)
+            for neighbour in state.far.values():
+                state.send(neighbour, self._feeders)
         if state.have.complete:
             return
         if self._fetches or state.imports.senders():

@@ -10,21 +10,28 @@ at the others: a slow site becomes a leaf, and nobody has to measure its link. W
 undone for long, another takes, from the end of its window so that the two do not meet (work
 stealing).
 
+Among many sites no gateway knows all others. There the few with the lowest ids are the *feeders*,
+which divide the chunks of the origin's site; the others ask it only if they get nothing else.
+
 If the better sites have chunks but send them slowly, all sites are asked for a while (`Probing`).
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import groupby
 from typing import NamedTuple
 
+from strew.content.availability import Availability
 from strew.content.bitfield import lowest_index, random_index
 from strew.protocol.zones import shared_levels
 from strew.swarm.neighbour import Neighbour
+
+FEEDERS_MAX = 16
+"""Lower: each feeder's link must carry more. Higher: chunks leave the origin's site more slowly."""
 
 PROBE_MIN_S, PROBE_MAX_S = 2.0, 64.0
 """All sites are asked for the first time at least, and twice as long each time that it helped."""
@@ -69,11 +76,15 @@ class Choice(NamedTuple):
     """What other gateways have had time to fetch."""
     rng: random.Random | None
     """None: in the order of the file."""
+    holders: Availability | None
+    """With `rng`: the number of sites that have each chunk, if the rarest is to be taken."""
 
     def next_of(self, chunks: int) -> int | None:
         """The first chunk of this gateway's share within the span, else the last overdue one in it,
         else the first of its share beyond."""
         chunks ^= chunks & self.better
+        if self.rng and self.holders and (own := chunks & self.share):
+            return random_index(self.holders.rarest(own), self.rng)
         if own := chunks & self.share & self.span:
             return random_index(own, self.rng) if self.rng else lowest_index(own)
         if overdue := chunks & self.span & self.overdue:
@@ -108,9 +119,16 @@ def ranked_sites(neighbours: Iterable[Neighbour], zone: str) -> list[list[FarSit
     return [list(group) for _, group in groupby(ordered, key=lambda site: site.rank)]
 
 
+def share_of(gateway: str, gateways: Sequence[str], chunks: int) -> int:
+    """The chunks that a gateway fetches when these divide them, as a bit set; it may have higher
+    bits. It has none if it is not among them."""
+    if gateway not in gateways:
+        return 0
+    return _every(sorted(gateways).index(gateway), len(gateways), chunks)
+
+
 @lru_cache(maxsize=64)
-def share_of(turn: int, turns: int, chunks: int) -> int:
-    """The chunks whose index is `turn` modulo `turns`, as a bit set; it may have higher bits."""
+def _every(turn: int, turns: int, chunks: int) -> int:
     bits, width = 1 << turn, turns
     while width < chunks:
         bits |= bits << width

@@ -14,10 +14,20 @@ down, this site's link has, and asking again would send the chunks twice.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
 
+from strew.content.availability import Availability
 from strew.protocol.messages import Cancel, PeerId, Request
-from strew.swarm.far_sites import Choice, FarSite, Probing, ranked_sites, share_of, span_of
+from strew.swarm.far_sites import (
+    FEEDERS_MAX,
+    Choice,
+    FarSite,
+    Probing,
+    ranked_sites,
+    share_of,
+    span_of,
+)
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.slots import FAR_PIPELINE_MAX
 from strew.swarm.state import SwarmState
@@ -94,6 +104,8 @@ class Importing:
         self._stirred: dict[Neighbour, None] = {}
         """Neighbours whose window or chunks have changed since they were last asked."""
         self._news = False
+        self.feeders: list[str] = []
+        """The lowest ids of gateways that know many sites and the origin's, in order."""
         self._pace = Pace()
         self._probing = Probing()
         self._stored = 0
@@ -126,6 +138,10 @@ class Importing:
         self._imports.remove_sender(neighbour)
         self._senders.pop(neighbour, None)
         self.on_changed()
+
+    def add_feeders(self, nodes: Iterable[str]) -> None:
+        """These gateways can fetch from the origin's site."""
+        self.feeders = sorted({*self.feeders, *nodes})[:FEEDERS_MAX]
 
     def _stir(self, neighbour: Neighbour) -> None:
         self._stirred[neighbour], self._news = None, True
@@ -169,14 +185,26 @@ class Importing:
             span_chunks = self._span_chunks(group, len(peers))
             if (wanted & better).bit_count() > span_chunks:
                 break  # the better sites are far ahead
-            share = share_of(sorted(peers).index(state.me), len(peers), len(state.lengths))
+            is_crowded = sites > FEEDERS_MAX and len(peers) > 1 and not group[0].imports
+            if is_crowded:
+                self.add_feeders((state.me,))
+            share = share_of(state.me, self.feeders if is_crowded else peers, len(state.lengths))
             span = span_of(wanted ^ (wanted & better), span_chunks)
-            choice = Choice(better, share, span, self._overdue, rng)
-            for site in group:
+            holders = None
+            if rng and group[0].imports:
+                holders = Availability()
+                for site in group:
+                    holders.add(site.held)
+            choice = Choice(better, share, span, self._overdue, rng, holders)
+            for site in group if share or not self._imports.senders() else ():
                 self._passed |= choice.passed(wanted & site.held)
             sources = self._usable(group, wanted ^ (wanted & better), quota, only_named)
             choices.update(dict.fromkeys(sources, choice))
-            if only_named or self._probing.is_open or group is groups[-1]:
+            if (
+                only_named
+                or (self._probing.is_open and sites <= FEEDERS_MAX)
+                or group is groups[-1]
+            ):
                 continue
             least = state.have.count - self._span_chunks(groups[-1], len(peers) + len(group))
             for site in group:
@@ -194,20 +222,18 @@ class Importing:
     def _usable(
         self, group: list[FarSite], wanted: int, quota: int, only_named: bool
     ) -> list[Neighbour]:
-        """The machines of these sites that may be asked: those that are sending, and as many more
-        as the limits and each site's `quota` allow."""
+        """The machines of these sites that may be asked: of each site those that are sending, and
+        more up to its `quota`. Of too many the slowest get no more requests, which makes room."""
         is_busy = self._imports.senders().__contains__
-        busy: list[Neighbour] = []
-        idle: list[Neighbour] = []
+        usable: list[Neighbour] = []
         for site in group:
             sources = [n for n in site.sources if n.is_named] if only_named else site.willing()
-            sending = sorted(filter(is_busy, sources), key=lambda n: n.stalls)[:quota]
-            others = [n for n in sources if not is_busy(n) and n.have.bits & wanted]
-            room = max(0, quota - sum(not n.stalls for n in sending))
-            busy += sending
-            idle += sorted(others, key=_promise)[:room]
-        room = max(0, self._senders_max - sum(not n.stalls for n in busy))
-        return busy + sorted(idle, key=_promise)[:room]
+            sources = [n for n in sources if is_busy(n) or n.have.bits & wanted]
+            usable += sorted(sources, key=lambda n: (n.unreliable, not is_busy(n)))[:quota]
+        usable.sort(key=lambda n: (n.unreliable, n.received_pace))
+        sending = sum(is_busy(n) and not n.stalls for site in group for n in site.sources)
+        idle = [n for n in usable if not is_busy(n)][: max(0, self._senders_max - sending)]
+        return [n for n in usable[: self._senders_max] if is_busy(n) or n in idle]
 
     def _fill(self, source: Neighbour, wanted: int, choice: Choice, now: float) -> int:
         """Request chunks of `wanted` until the source's window is full. Returns the rest."""
@@ -376,8 +402,3 @@ def _recent_bytes(source: Neighbour, sender: _Sender, now: float) -> float:
     """At a steady rate this is what the source delivers in the time of its window."""
     window_s = WINDOW_ROUND_TRIPS * (source.rtt_s + sender.queued_s) + WINDOW_SPARE_S
     return sender.recent_bytes * math.exp(min(0.0, sender.recent_s - now) / window_s)
-
-
-def _promise(source: Neighbour) -> tuple[bool, int, int]:
-    """A sort key: reliable neighbours first, then those with the most chunks."""
-    return source.unreliable, source.refusals, -source.have.count

@@ -59,6 +59,7 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     messages.Distance: Proof.LINK,
     gateways.Gateway: Proof.LINK,
     gateways.Enrol: Proof.LINK,
+    gateways.Feeders: Proof.LINK,
     gateways.Inlet: Proof.LINK,
     **dict.fromkeys(PACING_MESSAGES, Proof.LINK),
 }
