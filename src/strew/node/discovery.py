@@ -24,6 +24,7 @@ from strew.discovery.gossip.protocol import Holder, Member
 from strew.limits.bounded import BoundedMap
 from strew.node.dialling import MESH, MESH_MEMBERS_MAX, Dialler
 from strew.node.invitations import PER_LINK_MAX, Invitations, invites, terms_of
+from strew.node.mesh import Successors
 from strew.node.participation import Participation, inactive_holding
 from strew.node.peers import Address, Link, PeerBook
 from strew.node.pending import (
@@ -134,6 +135,8 @@ class Discovery:
         self._rng = rng
         self._admits = admits
         self._dialler = Dialler(me, neighbours)
+        self._successors: Successors | None = None
+        """Those that the mesh is reduced to; None while the fleet is small."""
         self._pending = PendingPublications()
         self._parts: dict[int, Participation] = {}
         """The swarms between `on_opened` and `on_closed`, the newest last."""
@@ -493,6 +496,9 @@ class Discovery:
                     pass  # done
                 case ProvidersFound():
                     actions += self._on_providers(action, now)
+                case MemberGone() if self._successors and action.id in self._successors:
+                    self._successors = None
+                    actions += self._keep_mesh((), now)
                 case MemberGone():
                     pass  # gossip may be wrong; the link tells whether it is gone
                 case _:
@@ -515,13 +521,8 @@ class Discovery:
         return actions + self._name_members(publication.artifact, now)
 
     def _on_members(self, members: Sequence[Member], now: float) -> list[Action]:
-        """There are new members. Origins may have something for them, and in a small fleet all
-        members are linked."""
-        actions: list[Action] = []
-        if self.sources.members <= MESH_MEMBERS_MAX:
-            actions += self._on_peers(MESH, tuple(map(_peer_of, members)), "gossip", now)
-        else:  # the fleet has outgrown the mesh
-            self._dialler.closed(MESH)
+        """There are new members. Origins may have something for them."""
+        actions = self._keep_mesh(members, now)
         for key in self._origins:
             part = self._parts[key]
             if part.wants_peers(now):
@@ -529,6 +530,20 @@ class Discovery:
                 peers = tuple(_peer_of(member) for member in members if is_follower(member.follows))
                 actions += self._on_peers(key, peers, "gossip", now)
         return actions
+
+    def _keep_mesh(self, members: Sequence[Member], now: float) -> list[Action]:
+        """Link to all new members of a small fleet, and to a few of a large one."""
+        gossip = self.sources.gossip
+        if gossip is None or gossip.living <= MESH_MEMBERS_MAX:
+            self._successors = None
+            return self._on_peers(MESH, tuple(map(_peer_of, members)), "gossip", now)
+        if self._successors is None:
+            self._successors = Successors(gossip.me)
+            self._successors.consider(gossip.members())
+        elif not self._successors.consider(members):
+            return []
+        self.book.forget(MESH)
+        return self._on_peers(MESH, tuple(map(_peer_of, self._successors.members)), "gossip", now)
 
     def _on_providers(self, found: ProvidersFound, now: float) -> list[Action]:
         peers = [

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import msgspec
 
 from strew.errors import ProtocolError
-from strew.protocol.gateways import Enrol, Feeders, Gateway, Inlet
+from strew.protocol.gateways import Enrol, Feeders, Fetching, Gateway, Inlet
 from strew.protocol.messages import (
     BadChunk,
     Cancel,
@@ -87,6 +87,7 @@ _TYPES: dict[int, type[Wire]] = {
     0x20: Enrol,
     0x21: Inlet,
     0x22: Feeders,
+    0x23: Fetching,
     0x28: Priority,
     0x29: Pace,
     0x2A: Echo,

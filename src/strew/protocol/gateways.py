@@ -26,6 +26,13 @@ class Enrol(Wire, frozen=True, array_like=True, gc=False):
     members: list[tuple[PlanMember, ZoneText]]
 
 
+class Fetching(Wire, frozen=True, array_like=True, gc=False):
+    """A gateway has requested these chunks from the origin's site, so others need not. Sent to one
+    machine of each site, and passed on to its gateway."""
+
+    indexes: list[int]
+
+
 class Feeders(Wire, frozen=True, array_like=True, gc=False):
     """Among many sites, the few gateways that fetch from the origin's: the lowest ids that the
     sender knows. Passed on to other sites."""

@@ -8,7 +8,7 @@ requests (`exporting`). So no distance and no slow link elsewhere can delay this
 from __future__ import annotations
 
 from strew.content.bitfield import bits_of
-from strew.protocol.gateways import Feeders, Gateway
+from strew.protocol.gateways import Feeders, Fetching, Gateway
 from strew.protocol.messages import (
     Ban,
     Cancel,
@@ -57,6 +57,14 @@ class Border:
             bits |= neighbour.have.bits
         return bits
 
+    @property
+    def only_here(self) -> int:
+        """What only this node has and far neighbours are fetching, as a bit set."""
+        state = self._state
+        if not any(n.imports and not n.have.complete for n in state.far.values()):
+            return 0
+        return state.availability.held_by(0, state.have.bits & ~self.held)
+
     def add(self, neighbour: Neighbour, now: float) -> None:
         """A far neighbour came."""
         self._state.far[neighbour.id] = neighbour
@@ -92,12 +100,22 @@ class Border:
             case Offer() | Close():
                 neighbour.offers = type(message) is Offer
                 self.importing.on_changed()
+            case Fetching():
+                self.on_fetching(neighbour, message, now)
             case Feeders():
                 self.importing.add_feeders(message.nodes)
             case Gateway():
                 neighbour.gateway = message
                 neighbour.imports = message.node == neighbour.id and not message.is_origin
                 self.importing.on_changed()
+
+    def on_fetching(self, sender: Neighbour, message: Fetching, now: float) -> None:
+        """Another gateway says what it has requested. That takes at most two steps in this site."""
+        state, election = self._state, self._planning.election
+        if state.origin:
+            self.importing.on_fetching(message.indexes)
+        elif (towards := election.towards) and (sender.is_far or towards.origin):
+            state.send(towards, message)
 
     def decide(self, now: float, *, is_fit: bool, only_named: bool, first: int) -> None:
         """Request chunks from other sites, if that is this node's part. One that is not fit fetches

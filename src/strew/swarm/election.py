@@ -32,7 +32,7 @@ BEAT_S, SILENT_S = 1.0, 3.0
 """A gateway that has stored nothing for the first time shows that it is alive. It is replaced if
 neither that nor a chunk has come for the second."""
 
-STARVED_S, STARVED_CHUNKS, STARVED_BYTES_PER_S = 30.0, 24, 125_000
+STARVED_S, STARVED_CHUNKS, STARVED_BYTES_PER_S = 30.0, 24, 16 << 10
 """A machine that gets nothing from its site fetches from others itself, whatever the gateway says:
 after this time, plus that of so many chunks at this rate."""
 
@@ -73,6 +73,7 @@ class Election:
         self._needed_since_s: float | None = None
         """Since when other sites have chunks that this one lacks."""
         self._spread = 0.0
+        self._has_replaced = False
         self._enrolling: list[tuple[PlanMember, str]] = []
         self._enrol_s = 0.0
         self._enrol_tries = 0
@@ -81,6 +82,12 @@ class Election:
     def is_busy(self) -> bool:
         """Whether enrolments wait to be passed on."""
         return bool(self._enrolling)
+
+    @property
+    def towards(self) -> Neighbour | None:
+        """The gateway if it is a neighbour, else the neighbour on the way to it."""
+        neighbours, gateway = self._state.neighbours, PeerId(self.gateway.node)
+        return neighbours.get(gateway) or neighbours.get(self._towards) if gateway else None
 
     def is_starved(self, now: float) -> bool:
         """Whether the site brings this node nothing, although other sites have what it lacks."""
@@ -107,6 +114,12 @@ class Election:
             return
         self._towards = sender.id
         self._adopt(claim, now)
+
+    def replace_slow(self, now: float) -> None:
+        """The gateway sends so slowly that this node would do better. It tries that once."""
+        if not (self._has_replaced or self.gateway.is_origin):
+            self._has_replaced = True
+            self._claim(now)
 
     def _claim(self, now: float) -> None:
         state = self._state
@@ -189,13 +202,12 @@ class Election:
     def enrol(self, now: float, *, wants_place: bool) -> None:
         """Pass enrolments on. The gateway gives its own neighbours a place without one."""
         state = self._state
-        direct = state.neighbours.get(PeerId(self.gateway.node))
-        if wants_place and direct is None and self._enrol_tries and now >= self._enrol_s:
+        is_direct = self.gateway.node in state.neighbours
+        if wants_place and not is_direct and self._enrol_tries and now >= self._enrol_s:
             self._enrol_s, self._enrol_tries = now + ENROL_EVERY_S, self._enrol_tries - 1
             self._enrolling.append((PlanMember(state.me, "", 0), state.zone))
         members, self._enrolling = self._enrolling, []
-        towards = direct or state.neighbours.get(self._towards)
-        if members and towards is not None and self.gateway.node:
+        if members and (towards := self.towards) is not None:
             state.send(towards, Enrol(state.key, members))
 
 

@@ -65,6 +65,20 @@ class FarSite:
         return [n for n in self.sources if n.offers or n.is_named or not n.assigns]
 
 
+class Lasting:
+    """The chunks that have been in some state for a while: at the last two looks."""
+
+    __slots__ = ("_last", "bits")
+
+    def __init__(self) -> None:
+        self.bits = 0
+        self._last = 0
+
+    def look(self, bits: int) -> None:
+        """These are in the state now."""
+        self.bits, self._last = self._last, bits
+
+
 class Choice(NamedTuple):
     """How chunks are chosen at the sites of one rank. All but `rng` are bit sets."""
 
@@ -72,24 +86,24 @@ class Choice(NamedTuple):
     """What better sites have."""
     share: int
     span: int
-    overdue: int
-    """What other gateways have had time to fetch."""
+    undone: int
+    """Chunks of other gateways' shares that this one may take."""
     rng: random.Random | None
     """None: in the order of the file."""
     holders: Availability | None
     """With `rng`: the number of sites that have each chunk, if the rarest is to be taken."""
 
     def next_of(self, chunks: int) -> int | None:
-        """The first chunk of this gateway's share within the span, else the last overdue one in it,
-        else the first of its share beyond."""
+        """The chunk to request of these, if any: the first of this gateway's share within the span;
+        else one that another has left undone, where that is not at work; else the next own one."""
         chunks ^= chunks & self.better
-        if self.rng and self.holders and (own := chunks & self.share):
-            return random_index(self.holders.rarest(own), self.rng)
-        if own := chunks & self.share & self.span:
-            return random_index(own, self.rng) if self.rng else lowest_index(own)
-        if overdue := chunks & self.span & self.overdue:
-            return random_index(overdue, self.rng) if self.rng else overdue.bit_length() - 1
         own = chunks & self.share
+        if own and self.rng and self.holders:
+            return random_index(self.holders.rarest(own), self.rng)
+        if first := own & self.span:
+            return random_index(first, self.rng) if self.rng else lowest_index(first)
+        if undone := chunks & self.undone:
+            return random_index(undone, self.rng) if self.rng else undone.bit_length() - 1
         return lowest_index(own) if own else None
 
     def passed(self, chunks: int) -> int:

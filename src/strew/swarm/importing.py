@@ -16,13 +16,17 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import chain
 
 from strew.content.availability import Availability
+from strew.content.bitfield import bits_of, indexes_of
+from strew.protocol.gateways import Fetching
 from strew.protocol.messages import Cancel, PeerId, Request
 from strew.swarm.far_sites import (
     FEEDERS_MAX,
     Choice,
     FarSite,
+    Lasting,
     Probing,
     ranked_sites,
     share_of,
@@ -41,8 +45,8 @@ GAP_S, QUEUED_MAX_S = 0.005, 0.5
 """After such a gap between two chunks, the second one has waited only for its request. That shows
 how long queues make the round trip, which counts up to the second time."""
 
-START_BYTES = 512 << 10
-"""Requested in all before anything is known of the links."""
+START_BYTES, SMALL_BYTES = 512 << 10, 2 << 20
+"""Requested in all before anything is known of the links. A small artifact is requested whole."""
 
 SENDERS_MIN, SENDERS_MAX, CHUNKS_PER_SENDER = 8, 24, 32
 """Senders at once: one for so many chunks of the artifact, within these bounds. More spread the
@@ -51,10 +55,14 @@ load and make up for lost packets, but each chunk takes longer to pass a site.""
 PATIENCE = Timeout(4.0, 0.5)
 """Another gateway has this long to fetch a chunk of its share, and to announce it."""
 
-SPAN_MIN, SPAN_RATIO = 32, 3
+SPAN_MIN, SPAN_RATIO = 32, 5
 """Gateways divide a span of chunks from the first missing one: so many at least, and this multiple
 of what all of them have under way. Lower: they take each other's chunks. Higher: a site receives
 the file less in order."""
+
+BEHIND_RATIO = 0.33
+"""A gateway that is this share of a span behind a better site asks no worse one. The other leaves
+it its share until it is a whole span behind, so that the two never fetch the same chunks."""
 
 IN_ORDER_SITES_MAX = 4
 """With more sites than this, chunks are taken from a span at random: not all gateways may know each
@@ -95,6 +103,8 @@ class Importing:
         self._stall_s = stall_s
         chunks = len(state.lengths)
         self._senders_max = min(max(SENDERS_MIN, chunks // CHUNKS_PER_SENDER), SENDERS_MAX)
+        size_bytes = state.average_bytes * chunks
+        self._start_bytes = size_bytes if size_bytes <= SMALL_BYTES else START_BYTES
         self._senders: dict[Neighbour, _Sender] = {}
         self._ranked: list[list[FarSite]] | None = None
         """None after a change of the neighbours."""
@@ -114,12 +124,15 @@ class Importing:
         self._look_s = 0.0
         self._passed = 0
         """Chunks of other gateways' shares that this one has passed in its own."""
-        self._passed_before = 0
-        self._overdue = 0
-        """The same at the last look, and at the one before."""
-        self._held_better = 0
-        self._held_better_long = 0
-        """The same for what better sites had, and worse ones too."""
+        self._taken = self._taken_before = 0
+        """What they have requested from the origin's site since the last look, and before it."""
+        self._spans = 0
+        self._overdue = Lasting()
+        """Those of them that the others have had time for."""
+        self._stuck = Lasting()
+        """Those of these in a span. There the others are at work, so they get that time twice."""
+        self._held_twice = Lasting()
+        """What better sites have, and worse ones too."""
 
     # --- neighbours ------------------------------------------------------------------------------
 
@@ -168,9 +181,26 @@ class Importing:
         if self._choices is None:
             self._choices = self._choose_senders(wanted, only_named)
             stirred = dict.fromkeys(self._choices)
-        for source in stirred:
-            if source in self._choices:
-                wanted = self._fill(source, wanted, self._choices[source], now)
+        fetching = 0
+        for source in filter(self._choices.__contains__, stirred):
+            is_last = not self._site_of[source].imports
+            taken = self._taken | self._taken_before if is_last else 0
+            requested = self._fill(source, wanted & ~taken, self._choices[source], now)
+            wanted ^= requested
+            fetching |= requested if is_last else 0
+        if fetching and state.origin:
+            self._tell_gateways(Fetching(state.key, list(indexes_of(fetching))))
+
+    def _tell_gateways(self, message: Fetching) -> None:
+        """A Have would tell them a chunk's time later, when they may have requested it too."""
+        for site in chain.from_iterable(self._sites()):
+            if site.imports and site.held != self._state.all:
+                self._state.send(max(site.sources, key=lambda n: n.assigns), message)
+
+    def on_fetching(self, indexes: Iterable[int]) -> None:
+        """Another gateway has requested these chunks from the origin's site."""
+        chunks = len(self._state.lengths)
+        self._taken |= bits_of([index for index in indexes if 0 <= index < chunks], chunks)
 
     def _choose_senders(self, wanted: int, only_named: bool) -> dict[Neighbour, Choice]:
         """The neighbours that may be asked, the best first, and for which chunks."""
@@ -179,12 +209,13 @@ class Importing:
         quota = max(1, self._senders_max // max(1, sites))
         rng = state.rng if sites > IN_ORDER_SITES_MAX else None
         choices: dict[Neighbour, Choice] = {}
-        better, peers = 0, [state.me]
-        self._passed = 0
+        better, most, peers = 0, 0, [state.me]
+        count = len(state.lengths) - state.lacked_by_site.bit_count()
+        self._passed = self._spans = 0
         for group in groups:
             span_chunks = self._span_chunks(group, len(peers))
-            if (wanted & better).bit_count() > span_chunks:
-                break  # the better sites are far ahead
+            if most - count > BEHIND_RATIO * span_chunks:
+                break
             is_crowded = sites > FEEDERS_MAX and len(peers) > 1 and not group[0].imports
             if is_crowded:
                 self.add_feeders((state.me,))
@@ -195,7 +226,9 @@ class Importing:
                 holders = Availability()
                 for site in group:
                     holders.add(site.held)
-            choice = Choice(better, share, span, self._overdue, rng, holders)
+            undone = self._overdue.bits & ~span | self._stuck.bits
+            choice = Choice(better, share, span, undone, rng, holders)
+            self._spans |= span if len(peers) > 1 else 0
             for site in group if share or not self._imports.senders() else ():
                 self._passed |= choice.passed(wanted & site.held)
             sources = self._usable(group, wanted ^ (wanted & better), quota, only_named)
@@ -206,9 +239,10 @@ class Importing:
                 or group is groups[-1]
             ):
                 continue
-            least = state.have.count - self._span_chunks(groups[-1], len(peers) + len(group))
+            least = count - self._span_chunks(groups[-1], len(peers) + len(group))
             for site in group:
                 better |= site.held
+                most = max(most, site.held.bit_count())
                 if site.imports and least <= site.held.bit_count() < len(state.lengths):
                     peers.append(PeerId(site.gateway))
         return choices
@@ -236,31 +270,32 @@ class Importing:
         return [n for n in usable[: self._senders_max] if is_busy(n) or n in idle]
 
     def _fill(self, source: Neighbour, wanted: int, choice: Choice, now: float) -> int:
-        """Request chunks of `wanted` until the source's window is full. Returns the rest."""
+        """Request chunks of `wanted` until the source's window is full. Returns those."""
         state = self._state
         sender = self._senders.setdefault(source, _Sender())
         window_bytes = self._window_bytes(source, sender, now)
+        requested = 0
         deliveries_max = 1 if source.stalls else FAR_PIPELINE_MAX
         while sender.waiting_bytes < window_bytes and not sender.refused:
             deliveries = len(self._imports.from_sender(source))
-            index = choice.next_of(wanted & source.have.bits)
+            index = choice.next_of((wanted ^ requested) & source.have.bits)
             if index is None or deliveries >= deliveries_max:
                 break
             if not deliveries:
                 sender.progress_s, sender.stored_then = now, self._stored
-            wanted ^= 1 << index
+            requested |= 1 << index
             sender.waiting_bytes += state.lengths[index]
             self._imports.request(source, index, now)
             state.send(source, Request(state.key, index))
-        return wanted
+        return requested
 
     def _window_bytes(self, source: Neighbour, sender: _Sender, now: float) -> float:
         """The bytes that may be requested from a source and not be arriving yet; one chunk at
         least."""
         window_bytes = max(1.0, _recent_bytes(source, sender, now))
-        if source.received_bytes >= START_BYTES:
+        if source.received_bytes >= self._start_bytes:
             return window_bytes
-        return max(window_bytes, START_BYTES / min(len(self._site_of), self._senders_max))
+        return max(window_bytes, self._start_bytes / max(1, len(self._choices or ())))
 
     def cancel(self, source: Neighbour, index: int) -> bool:
         """A request is no longer open. False if it was not."""
@@ -357,9 +392,11 @@ class Importing:
                 held |= site.held
             twice |= available & held
             available |= held
-        self._overdue, self._passed_before = self._passed_before, self._passed
-        self._held_better_long, self._held_better = self._held_better, twice
-        waiting = self._held_better_long & state.lacked_by_site
+        self._taken, self._taken_before = 0, self._taken
+        self._overdue.look(self._passed)
+        self._stuck.look(self._overdue.bits & self._spans)
+        self._held_twice.look(twice)
+        waiting = self._held_twice.bits & state.lacked_by_site
         is_held_back = bool(waiting & ~self._imports.in_flight)
         noise_bytes = (1 + len(self._imports.senders())) * state.average_bytes
         self._probing.step(now, noise_bytes, is_held_back=is_held_back)

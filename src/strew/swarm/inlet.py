@@ -1,32 +1,39 @@
-"""Notices that this node's zone is behind a slow link, although its round trip is short.
+"""Notices that chunks reach this node's zone or site through something slow.
 
-Such a zone must not be in one plan with others, which would wait for it. It becomes a site of its
-own (strew.node.sites). One machine cannot tell a slow link from a slow sender, so the machines of a
-zone tell each other what they see, and the majority decides.
+A zone behind a slow link with a short round trip must not be in one plan with others, which would
+wait for it. It becomes a site of its own (strew.node.sites). One machine cannot tell a slow link
+from a slow sender, so the machines of a zone tell each other what they see, and the majority
+decides.
+
+A slow gateway holds up its whole site, and is replaced.
 """
 
 from __future__ import annotations
 
+from statistics import median_high
+
 from strew.protocol.gateways import Inlet, InletIsSlow
 from strew.protocol.messages import PeerId
+from strew.swarm.election import Election
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.state import SwarmState
 
 LOOK_EVERY_S = 0.25
 
 SLOW_RATIO, SLOW_MIN_S = 8.0, 0.02
-"""The link is slow if the quickest sender of another zone takes this many times as long for a chunk
-as the quickest of this zone, and this long at least: a busy processor is no slow link."""
+"""Senders are slow if they take this many times as long for a chunk as others, and this long at
+least: a busy processor is no slow link."""
 
 CHUNKS_MIN = 3
-"""Chunks from other zones before a node has an opinion."""
+"""Chunks from them before a node has an opinion."""
 
 
 class InletWatch:
     """One for each swarm."""
 
-    def __init__(self, state: SwarmState) -> None:
+    def __init__(self, state: SwarmState, election: Election) -> None:
         self._state = state
+        self._election = election
         self._look_s = 0.0
         self._is_slow: bool | None = None
         self._opinions: dict[PeerId, bool] = {}
@@ -41,18 +48,34 @@ class InletWatch:
         self._opinions.pop(peer, None)
 
     def tick(self, now: float) -> None:
-        """Compare the senders of other zones with those of this one."""
+        """Compare the senders."""
         state = self._state
-        if not state.zone or now < self._look_s:
+        if now < self._look_s or not (state.zone or state.far):
             return
         self._look_s = now + LOOK_EVERY_S
         senders = [n for n in state.neighbours.values() if n.received_pace > 0.0]
-        inside = [n.received_pace for n in senders if n.near]
-        outside = [n for n in senders if not n.near]
-        if not inside or sum(n.received_bytes for n in outside) < CHUNKS_MIN * state.average_bytes:
+        gateway = [n for n in senders if n.origin and not n.publishes]
+        others = [n for n in senders if not n.origin]
+        if state.far and self._are_slow(gateway, others):
+            self._election.replace_slow(now)
+        if state.zone:
+            outside = [n for n in senders if not n.near and n not in gateway]
+            self._judge_zone(self._are_slow(outside, [n for n in senders if n.near]))
+
+    def _are_slow(self, senders: list[Neighbour], others: list[Neighbour]) -> bool | None:
+        """Whether even the quickest of these senders is slow beside others; None if too few chunks
+        have come."""
+        average_bytes = self._state.average_bytes
+        if not others or sum(n.received_bytes for n in senders) < CHUNKS_MIN * average_bytes:
+            return None
+        usual_pace = median_high(n.received_pace for n in others)
+        pace = min(n.received_pace for n in senders)
+        return pace > max(SLOW_RATIO * usual_pace, SLOW_MIN_S / average_bytes)
+
+    def _judge_zone(self, is_slow: bool | None) -> None:
+        state = self._state
+        if is_slow is None:
             return
-        pace = min(n.received_pace for n in outside)
-        is_slow = pace > max(SLOW_RATIO * min(inside), SLOW_MIN_S / state.average_bytes)
         if is_slow != self._is_slow:
             self._is_slow = is_slow
             for neighbour in state.neighbours.values():

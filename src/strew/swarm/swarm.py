@@ -31,7 +31,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from strew.content.bitfield import Bitfield, bits_of
-from strew.protocol.gateways import Enrol, Gateway, Inlet, MemberIsFar
+from strew.protocol.gateways import Enrol, Fetching, Gateway, Inlet, MemberIsFar
 from strew.protocol.messages import (
     Action,
     BadChunk,
@@ -138,7 +138,7 @@ class Swarm:
         self._filling = Filling(state)
         self._serving = Serving(state, self._haves)
         self._border = Border(state, self._haves, self._planning, stall_s)
-        self._inlet = InletWatch(state)
+        self._inlet = InletWatch(state, self._planning.election)
         self._handover = HandOver(state)
         self._misbehaviour = Misbehaviour(state)
         self._receiving = Receiving(
@@ -189,6 +189,7 @@ class Swarm:
             BadChunk: self._on_bad,
             Gateway: self._planning.election.on_claim,
             Enrol: self._planning.election.on_enrol,
+            Fetching: self._border.on_fetching,
             Inlet: self._inlet.on_opinion,
         }
 
@@ -310,7 +311,7 @@ class Swarm:
     @property
     def owed(self) -> int:
         """The number of chunks that only this node has and a neighbour could take."""
-        return self._handover.only_here.bit_count()
+        return (self._handover.only_here | self._border.only_here).bit_count()
 
     @property
     def unavailable(self) -> int:
@@ -383,7 +384,8 @@ class Swarm:
         if not (state.have.complete or self._handover.begun):
             for pusher in self._pull.watch(now):
                 self._planning.report_sender(pusher.id, now)
-            self._inlet.tick(now)
+            if self.fit:
+                self._inlet.tick(now)
 
     def _on_retiring(self, event: Retiring, now: float) -> None:
         self._serving.close()

@@ -60,6 +60,7 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     gateways.Gateway: Proof.LINK,
     gateways.Enrol: Proof.LINK,
     gateways.Feeders: Proof.LINK,
+    gateways.Fetching: Proof.LINK,
     gateways.Inlet: Proof.LINK,
     **dict.fromkeys(PACING_MESSAGES, Proof.LINK),
 }
