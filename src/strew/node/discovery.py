@@ -61,6 +61,7 @@ from strew.protocol.messages import (
 )
 from strew.protocol.publication import Admits, Publication, is_withdrawn
 from strew.protocol.releases import DeploymentChanged
+from strew.protocol.zones import canonical
 
 DISCOVERY_EVENTS = (
     AnnounceAnswered,
@@ -577,7 +578,7 @@ class Discovery:
         if part is None or not part.origin:
             return self._connect(key, now)
         members = tuple(
-            (PlanMember(p.id, p.host, p.port), p.zone)
+            (PlanMember(p.id, p.host, p.port), canonical(p.zone))
             for p in peers
             if p.id not in ("", self._me)
             and not (p.complete or part.is_filled_from((p.host, p.port)))

@@ -64,6 +64,7 @@ from strew.protocol.messages import (
     swarm_key_of,
 )
 from strew.protocol.publication import Admits, admit_all
+from strew.protocol.zones import canonical
 from strew.swarm.pull import CREDIT_DEFAULT, STALL_DEFAULT_S
 from strew.swarm.slots import SLOTS_DEFAULT, UploadSlots
 from strew.swarm.swarm import Swarm
@@ -119,7 +120,7 @@ class Node:
     ) -> None:
         self.me = me
         self.zone = zone
-        self.sites = Sites(zone)
+        self.sites = Sites(canonical(zone))
         """To be read only."""
         self.participations: dict[int, Participation] = {}
         self._undecided: dict[int, None] = {}
@@ -367,7 +368,7 @@ class Node:
             event.have,
             self.slots,
             random.Random(self._rng.getrandbits(64)),
-            zone=self.zone,
+            zone=canonical(self.zone),
             origin=event.origin,
             fit=not event.only_sources,
             takes_over=not event.listed
@@ -462,7 +463,9 @@ class Node:
             self._out.append(Disconnect(event.peer, "banned or too many links"))
             return
         self._discovery.on_link_up(event, now)
-        self._from_sites(self.sites.on_link(event.peer, event.zone, event.rtt_s, now), now)
+        self._from_sites(
+            self.sites.on_link(event.peer, canonical(event.zone), event.rtt_s, now), now
+        )
         for key, part in self.participations.items():
             lacks = not part.swarm.have.complete
             if (lacks and part.listed) or ((lacks or part.origin) and self._is_named(key, event)):
@@ -571,7 +574,7 @@ class Node:
             self._ban(peer, Ban.BREACH, reason, now)
             self._out.append(Disconnect(peer, reason))
             return
-        self._meet(key, peer, have, join.zone, join.origin, join.fit, now)
+        self._meet(key, peer, have, canonical(join.zone), join.origin, join.fit, now)
         self._out += [Send(peer, have) for have in part.missed_haves(peer)]
 
     def _meet(

@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Collection
+from functools import lru_cache
 
 
 def levels_of(zone: str) -> list[str]:
     """The names in a zone; none for a machine without a zone."""
     return [name for name in zone.split("/") if name]
+
+
+@lru_cache(maxsize=4096)
+def canonical(zone: str) -> str:
+    """The form in which zones are compared: `eu/fra` for `EU/fra/`."""
+    return "/".join(levels_of(zone)).lower()
 
 
 def parent_of(zone: str) -> str:

@@ -190,7 +190,7 @@ def parse_zone(text: str) -> str:
     if len(text) > ZONE_MAX_CHARS or not text.isprintable() or not text.isascii() or " " in text:
         raise UsageError(
             f"{quoted(text)} is not a zone",
-            hint=f"up to {ZONE_MAX_CHARS} ASCII characters without spaces, such as rack-12",
+            hint=f"up to {ZONE_MAX_CHARS} ASCII characters without spaces, such as eu/fra/rack7",
         )
     return text
 

@@ -352,10 +352,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "zone",
             parse_zone,
-            "rack or site of this machine; chunks are downloaded from the same zone first",
+            "where this machine is, such as eu/fra/rack7; a file crosses each boundary once",
             unit="label",
             raising="smaller zones save more traffic between zones",
-            lowering="no zone: every machine counts as near",
+            lowering="no zone: sites are found by their round trip",
         ),
     ]
     rate_up_bytes_per_s: Annotated[
