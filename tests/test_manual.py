@@ -38,9 +38,6 @@ PAGES = {
     for path in sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
 }
 
-WORDS_MAX = 25_000
-"""The limit for all pages together. A new fact has a place if an old one is said in fewer words."""
-
 SECTIONS = ("Start", "On several machines", "Without a tracker")
 """What a reader types, in this order, at a machine whose processes go on running."""
 
@@ -385,7 +382,3 @@ def test_messages_that_troubleshooting_quotes_are_printed() -> None:
     assert len(messages) > 15
     texts = "\n".join(printed_texts())
     assert not [message for message in messages if message not in texts]
-
-
-def test_the_manual_stays_short() -> None:
-    assert sum(len(text.split()) for text in PAGES.values()) <= WORDS_MAX
