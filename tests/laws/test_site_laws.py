@@ -78,3 +78,73 @@ def test_other_scenarios_finish_behind_nat_with_loss_and_slow_racks(scenario: st
     result = run(scenario, replace(SMALL, chunks=15, size_bytes=15_000_000, sites=sites))
     assert result.verified == result.wanted >= 11
     assert result.ratio_to_bound > 1.0
+
+
+# --- marks ---------------------------------------------------------------------------------------
+
+MARKED = SimConfig(nodes=9, chunks=300, size_bytes=60_000_000)
+"""With 20 Mbit/s for each site, a copy takes 24 s."""
+
+RATE = 2.5e6
+
+
+def marked(scenario: str, seed: int, nodes: int = 9, **sites: object) -> SimResult:
+    network = Sites(**{"rates_bytes_per_s": (RATE,), **sites})
+    config = replace(MARKED, seed=seed, nodes=nodes, sites=network)
+    print(f"seed {seed}")
+    result = simulate(SWARM, scenario, config).result
+    assert result.verified == result.wanted
+    return result
+
+
+SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 7))]
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(
+    "scenario",
+    ["sites3", "sites-unzoned", "sites-nat", "site-late", "site-mirror", "site-entry-dies"],
+)
+def test_a_site_receives_one_copy_at_the_rate_of_its_link(scenario: str, seed: int) -> None:
+    result = marked(scenario, seed)
+    assert max(zone.entered_ratio for zone in result.zones) <= 1.05
+    assert result.zones[0].entered_ratio <= 0.01
+    assert max(site.ratio_to_bound for site in result.sites[1:]) <= 1.2
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_site_receives_the_changes_of_an_update_once(seed: int) -> None:
+    entered = [zone.entered_ratio for zone in marked("site-update", seed).zones]
+    assert max(entered) <= 1.05 * CHANGED_RATIO
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(
+    ("order", "zones", "rtt_s"),
+    [((1, 2), "all", 0.02), ((2, 1), "all but origin", 0.15), ((1, 2), "all", 0.0002)],
+)
+def test_a_slow_site_delays_no_other(
+    order: tuple[int], zones: str, rtt_s: float, seed: int
+) -> None:
+    rates = (RATE, RATE / 5, RATE)
+    result = marked(
+        "flash", seed, shape=(3,), rates_bytes_per_s=rates, order=order, zones=zones, rtt_s=rtt_s
+    )
+    _, branch, other = result.sites
+    assert branch.ratio_to_bound <= 1.15 and other.ratio_to_bound <= 1.3
+    assert result.zones[1].left_ratio <= 0.1
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_distance_costs_round_trips_and_no_rate(seed: int) -> None:
+    near, far = (
+        marked("flash", seed, nodes=2, shape=(2,), rates_bytes_per_s=(5 * RATE,), rtt_s=rtt_s)
+        for rtt_s in (0.02, 0.3)
+    )
+    assert far.seconds_last - near.seconds_last <= 12 * 0.3
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_each_boundary_of_three_levels_is_crossed_once(seed: int) -> None:
+    result = marked("flash", seed, nodes=24, shape=(2, 2, 2), inner_rtts_s=(0.008, 0.0002))
+    assert max(zone.entered_ratio for zone in result.zones) <= 1.06

@@ -27,10 +27,12 @@ class Enrol(Wire, frozen=True, array_like=True, gc=False):
 
 
 class Fetching(Wire, frozen=True, array_like=True, gc=False):
-    """A gateway has requested these chunks from the origin's site, so others need not. Sent to one
-    machine of each site, and passed on to its gateway."""
+    """The gateway in `zone` has requested these chunks from a site that it asks later than the
+    receiver's, so the receiver's need not. Sent to one machine there, and passed on to its
+    gateway."""
 
     indexes: list[int]
+    zone: ZoneText = ""
 
 
 class Feeders(Wire, frozen=True, array_like=True, gc=False):

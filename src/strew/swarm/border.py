@@ -111,11 +111,10 @@ class Border:
 
     def on_fetching(self, sender: Neighbour, message: Fetching, now: float) -> None:
         """Another gateway says what it has requested. That takes at most two steps in this site."""
-        state, election = self._state, self._planning.election
-        if state.origin:
-            self.importing.on_fetching(message.indexes)
-        elif (towards := election.towards) and (sender.is_far or towards.origin):
-            state.send(towards, message)
+        self.importing.on_fetching(message)
+        towards = self._planning.election.towards
+        if towards is not None and (sender.is_far or towards.origin):
+            self._state.send(towards, message)
 
     def decide(self, now: float, *, is_fit: bool, only_named: bool, first: int) -> None:
         """Request chunks from other sites, if that is this node's part. One that is not fit fetches

@@ -39,6 +39,10 @@ PROBE_MIN_S, PROBE_MAX_S = 2.0, 64.0
 SLOWER_RATIO = 0.75
 """The better sites hold this one back if they bring less than this share of what all did."""
 
+Rank = tuple[int, bool]
+"""Minus the levels that a site's zone shares with this one, and whether it is the origin's. The
+lower, the better."""
+
 
 @dataclass(slots=True, eq=False)
 class FarSite:
@@ -46,8 +50,7 @@ class FarSite:
 
     gateway: str
     """The id of its gateway or origin; empty if it has none."""
-    rank: tuple[int, bool]
-    """The lower, the better."""
+    rank: Rank
     sources: list[Neighbour] = field(default_factory=list)
     held: int = 0
     """What its reliable machines have, as a bit set."""
@@ -77,6 +80,31 @@ class Lasting:
     def look(self, bits: int) -> None:
         """These are in the state now."""
         self.bits, self._last = self._last, bits
+
+
+class Taken:
+    """The chunks that other gateways have requested since the look before the last."""
+
+    __slots__ = ("_earlier", "_recent")
+
+    def __init__(self) -> None:
+        self._recent: dict[Rank, int] = {}
+        self._earlier: dict[Rank, int] = {}
+
+    def add(self, rank: Rank, bits: int) -> None:
+        """The gateway of a site of this rank has requested these."""
+        self._recent[rank] = self._recent.get(rank, 0) | bits
+
+    def look(self) -> None:
+        """Forget the older ones: they have arrived, or will not."""
+        self._recent, self._earlier = {}, self._recent
+
+    def by_better_than(self, rank: Rank) -> int:
+        """What sites of a better rank have requested, as a bit set."""
+        taken = 0
+        for other, bits in (*self._recent.items(), *self._earlier.items()):
+            taken |= bits if other < rank else 0
+        return taken
 
 
 class Choice(NamedTuple):

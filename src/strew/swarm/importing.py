@@ -22,12 +22,15 @@ from strew.content.availability import Availability
 from strew.content.bitfield import bits_of, indexes_of
 from strew.protocol.gateways import Fetching
 from strew.protocol.messages import Cancel, PeerId, Request
+from strew.protocol.zones import shared_levels
 from strew.swarm.far_sites import (
     FEEDERS_MAX,
     Choice,
     FarSite,
     Lasting,
     Probing,
+    Rank,
+    Taken,
     ranked_sites,
     share_of,
     span_of,
@@ -124,8 +127,7 @@ class Importing:
         self._look_s = 0.0
         self._passed = 0
         """Chunks of other gateways' shares that this one has passed in its own."""
-        self._taken = self._taken_before = 0
-        """What they have requested from the origin's site since the last look, and before it."""
+        self._taken = Taken()
         self._spans = 0
         self._overdue = Lasting()
         """Those of them that the others have had time for."""
@@ -181,26 +183,29 @@ class Importing:
         if self._choices is None:
             self._choices = self._choose_senders(wanted, only_named)
             stirred = dict.fromkeys(self._choices)
-        fetching = 0
+        fetching: dict[Rank, int] = {}
         for source in filter(self._choices.__contains__, stirred):
-            is_last = not self._site_of[source].imports
-            taken = self._taken | self._taken_before if is_last else 0
-            requested = self._fill(source, wanted & ~taken, self._choices[source], now)
-            wanted ^= requested
-            fetching |= requested if is_last else 0
-        if fetching and state.origin:
-            self._tell_gateways(Fetching(state.key, list(indexes_of(fetching))))
+            rank = self._site_of[source].rank
+            free = wanted & ~self._taken.by_better_than(rank)
+            if requested := self._fill(source, free, self._choices[source], now):
+                wanted ^= requested
+                fetching[rank] = fetching.get(rank, 0) | requested
+        for rank, requested in fetching.items() if state.origin else ():
+            self._tell_better_sites(rank, requested)
 
-    def _tell_gateways(self, message: Fetching) -> None:
+    def _tell_better_sites(self, rank: Rank, requested: int) -> None:
         """A Have would tell them a chunk's time later, when they may have requested it too."""
+        state = self._state
+        message = Fetching(state.key, list(indexes_of(requested)), state.zone)
         for site in chain.from_iterable(self._sites()):
-            if site.imports and site.held != self._state.all:
-                self._state.send(max(site.sources, key=lambda n: n.assigns), message)
+            if site.rank < rank and site.imports and site.held != state.all:
+                state.send(max(site.sources, key=lambda n: n.assigns), message)
 
-    def on_fetching(self, indexes: Iterable[int]) -> None:
-        """Another gateway has requested these chunks from the origin's site."""
+    def on_fetching(self, message: Fetching) -> None:
+        """Another gateway has requested chunks."""
         chunks = len(self._state.lengths)
-        self._taken |= bits_of([index for index in indexes if 0 <= index < chunks], chunks)
+        bits = bits_of([index for index in message.indexes if 0 <= index < chunks], chunks)
+        self._taken.add((-shared_levels(self._state.zone, message.zone), False), bits)
 
     def _choose_senders(self, wanted: int, only_named: bool) -> dict[Neighbour, Choice]:
         """The neighbours that may be asked, the best first, and for which chunks."""
@@ -392,7 +397,7 @@ class Importing:
                 held |= site.held
             twice |= available & held
             available |= held
-        self._taken, self._taken_before = 0, self._taken
+        self._taken.look()
         self._overdue.look(self._passed)
         self._stuck.look(self._overdue.bits & self._spans)
         self._held_twice.look(twice)

@@ -1,0 +1,148 @@
+"""Which peers are far, and which members a node of a large fleet stays linked to."""
+
+from __future__ import annotations
+
+import pytest
+
+from strew.discovery.gossip.protocol import Member
+from strew.node.mesh import Successors
+from strew.node.sites import APART_S, Sites
+from strew.protocol.messages import (
+    Distance,
+    DistanceChanged,
+    LinkUp,
+    MessageReceived,
+    PeerId,
+    Plan,
+    PlanMember,
+    RoundTripFell,
+    Send,
+)
+from strew.protocol.zones import canonical
+from tests.node.test_node import HIGHER, KEY, LOWER, Play, peer
+
+LAN_S, WAN_S = 0.0002, 0.06
+
+
+def link(sites, name, zone="", rtt_s=LAN_S, *, says_far=False):
+    actions = sites.on_link(PeerId(name), zone, rtt_s, 0.0)
+    return actions + sites.on_distance(PeerId(name), Distance(0, says_far), 0.0)
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "rtt_s", "is_far"),
+    [
+        ("", "", LAN_S, False),
+        ("", "", 0.005, True),
+        ("rack1", "rack2", 0.002, False),
+        ("site1", "site2", WAN_S, True),
+        ("site1", "site1", WAN_S, False),
+        ("eu/fra/rack7", "eu/fra/rack8", LAN_S, False),
+        ("eu/fra/rack7", "eu/ams/rack7", LAN_S, True),
+        ("eu/fra", "eu/ams", 0.008, True),
+        ("eu/fra/rack7", "", LAN_S, False),
+    ],
+)
+def test_zones_and_round_trip_decide(own, other, rtt_s, is_far):
+    sites = Sites(own)
+    link(sites, "mate", own)
+    link(sites, "a", other, rtt_s)
+    assert sites.is_far(PeerId("a")) == is_far
+
+
+@pytest.mark.parametrize("zone", ["EU/Fra", "eu/fra/", "/eu//fra"])
+def test_spellings_of_a_zone_are_one(zone):
+    assert canonical(zone) == "eu/fra"
+
+
+def test_a_link_is_far_if_either_end_says_so():
+    assert DistanceChanged(PeerId("a"), True) in link(Sites(""), "a", says_far=True)
+
+
+def test_an_earlier_release_is_never_far():
+    sites = Sites("")
+    sites.on_link(PeerId("old"), "", WAN_S, 0.0)
+    assert not sites.is_far(PeerId("old"))
+    assert sites.peers(far=True) == sites.peers(far=False) == []
+
+
+def test_a_network_with_even_delays_is_one_site_until_a_closer_peer_comes():
+    sites = Sites("")
+    link(sites, "a", rtt_s=0.01)
+    link(sites, "b", rtt_s=0.012)
+    assert sites.peers(far=True) == []
+    link(sites, "c")
+    assert sites.peers(far=True) == ["a", "b"]
+
+
+def test_a_link_whose_handshake_met_a_queue_becomes_near():
+    sites = Sites("")
+    link(sites, "a", rtt_s=WAN_S)
+    assert sites.on_round_trip(PeerId("a"), LAN_S, 1.0) == [
+        Send(PeerId("a"), Distance(0, False)),
+        DistanceChanged(PeerId("a"), False),
+    ]
+
+
+def test_a_machine_without_a_zone_does_not_join_two_sites():
+    sites = Sites("")
+    link(sites, "a", "eu/one/rack1")
+    link(sites, "b", "eu/two/rack1")
+    link(sites, "c", "eu/one/rack2")
+    assert sites.peers(far=True) == ["b"]
+
+
+def test_a_slow_zone_is_apart_for_a_while_and_tells_its_machines():
+    sites, mates = Sites("branch"), Sites("branch")
+    link(sites, "mate", "branch")
+    link(sites, "dc", "dc")
+    link(mates, "me", "branch")
+    link(mates, "dc", "dc")
+    news = next(action for action in sites.set_apart(10.0) if action.peer == "mate")
+    mates.on_distance(PeerId("me"), news.message, 10.0)
+    assert sites.peers(far=True) == mates.peers(far=True) == ["dc"]
+    assert sites.review(9.0 + APART_S) == []
+    sites.review(10.0 + APART_S)
+    assert sites.peers(far=True) == []
+
+
+def test_members_that_are_not_linked_are_judged_by_their_zone():
+    sites = Sites("eu/rack1")
+    link(sites, "near", "")
+    link(sites, "far", "", WAN_S)
+    link(sites, "seen", "eu/rack3", WAN_S)
+    zones = {"near": "", "far": "", "a": "", "b": "eu/rack2", "c": "eu/rack3", "d": "us/rack1"}
+    members = [(PlanMember(name, "10.0.0.1", 1), zone) for name, zone in zones.items()]
+    assert [member.id for member, _ in sites.without_far(members)] == ["near", "b"]
+
+
+def test_an_origin_plans_for_its_own_site_and_for_a_peer_that_turns_out_near():
+    play = Play()
+    for name, rtt_s in ((LOWER, LAN_S), (HIGHER, WAN_S)):
+        play.do(LinkUp(name, f"10.0.0.{name[0]}", 7301, "", False, rtt_s))
+        play.do(MessageReceived(name, Distance(0, False)))
+    play.opens(have=40, origin=True)
+    play.handed(peer(1), peer(9))
+
+    def planned(actions):
+        plans = [a.message for a in actions if isinstance(a, Send) and isinstance(a.message, Plan)]
+        return {member.id for group in plans[-1].groups for member in group}
+
+    assert planned(play.joins(LOWER) + play.joins(HIGHER) + play.wait(0.5)) == {LOWER}
+    assert planned(play.do(RoundTripFell(HIGHER, LAN_S)) + play.wait(0.5)) == {LOWER, HIGHER}
+    assert not play.node.participations[KEY].swarm.neighbours[HIGHER].is_far
+
+
+def test_successors_connect_each_of_many_small_sites():
+    members = [
+        Member(PeerId(f"{site * 7919 % 100:02}{n}"), f"10.{site}.0.{n}", 7301)
+        for site in range(100)
+        for n in range(1, 6)
+    ]
+    for me in members:
+        successors = Successors(me)
+        for start in range(0, len(members), 50):
+            successors.consider(members[start : start + 50])
+        site, _, number = me.host.rpartition(".")
+        in_site = [m.host for m in successors.members if m.host.startswith(f"{site}.")]
+        assert in_site == [f"{site}.{n}" for n in range(int(number) + 1, 6)][:3]
