@@ -24,7 +24,18 @@ from strew.discovery.dht.contact import Contact, Key, NodeId
 from strew.discovery.gossip import protocol as gossip
 from strew.fleet import FleetKey, Role
 from strew.protocol import codec
-from strew.protocol.messages import Gone, Have, Join, PeerId, Plan, Request, Unfit, swarm_key_of
+from strew.protocol.gateways import Enrol, Gateway
+from strew.protocol.messages import (
+    Gone,
+    Have,
+    Join,
+    PeerId,
+    Plan,
+    PlanMember,
+    Request,
+    Unfit,
+    swarm_key_of,
+)
 from strew.protocol.publication import Publication
 from strew.security.access import signing
 from strew.security.certificates.authority import request_of
@@ -219,6 +230,8 @@ def _frames() -> list[bytes]:
         Plan(SWARM, 1, NODE, 8, [[(NODE, "10.0.0.1", 7301)]], 0, 0),
         Unfit(SWARM, [NODE]),
         Gone(SWARM, [NODE]),
+        Gateway(SWARM, 1, False, NODE),
+        Enrol(SWARM, [(PlanMember(NODE, "", 0), "eu/fra")]),
     )
     frames = [codec.encode(message) for message in messages]
     return [*frames, b"".join(frames)]

@@ -138,6 +138,7 @@ class Board:
         push_slots: int = PUSH_SLOTS_MIN,
         credit: int = 3,
         me: str = "m",
+        chunk_bytes: int = CHUNK_BYTES,
     ) -> None:
         self.now = 100.0
         self.chunks = chunks
@@ -146,7 +147,7 @@ class Board:
         self.swarm = Swarm(
             KEY,
             PeerId(me),
-            [CHUNK_BYTES] * chunks,
+            [chunk_bytes] * chunks,
             self.bits(ALL if origin else have),
             self.slots,
             random.Random(1),

@@ -22,7 +22,7 @@ from strew.swarm.slots import FAR_PIPELINE_MAX
 from tests.swarm.board import ALL, KEY, Board, containing, member, plan
 
 RTT_S = 0.1
-CHUNKS = 4000
+CHUNKS, CHUNK_BYTES = 4000, 8000
 CLAIMED_S = 0.4
 
 
@@ -198,18 +198,18 @@ def test_a_zone_is_slow_only_if_most_of_its_machines_find_that():
 
 
 def lone_gateway(**settings):
-    board = Board(CHUNKS, **settings)
+    board = Board(CHUNKS, chunk_bytes=CHUNK_BYTES, **settings)
     return board, site(board, "x", ALL, zone="us/one", is_origin=True)
 
 
 def test_the_window_grows_with_what_a_far_sender_delivers():
-    board, lines = lone_gateway(credit=1)
+    board, lines = lone_gateway()
     windows = [requests(board.wait(0.1), "x")]
     for _ in range(2):
         board.now += RTT_S
         lines = [line for index in windows[-1] for line in board.brings("x", index)]
         windows.append(requests(lines, "x"))
-    assert 500 < len(windows[0]) <= len(windows[1]) < len(windows[2]) <= FAR_PIPELINE_MAX
+    assert 60 < len(windows[0]) <= len(windows[1]) < len(windows[2]) / 1.4
 
 
 def test_a_chunk_is_requested_from_the_closest_site_and_from_the_origins_last():
@@ -271,11 +271,38 @@ def test_a_sender_is_late_beside_one_that_delivers():
     assert not board.drops
 
 
+def test_chunks_at_a_site_that_falls_silent_are_requested_from_an_idle_one():
+    board = Board(100, have=range(10, 100), chunk_bytes=CHUNK_BYTES)
+    site(board, "x", ALL, is_origin=True)
+    for name, have in (("y", range(5)), ("z", range(5, 10))):
+        joins(board, name, have, far=True)
+        board.receives(name, Gateway(KEY, 1, False, "Y"))
+    lines = board.wait(0.1)
+    assert requests(lines, "y") and requests(lines, "z") and not requests(lines, "x")
+    assert sorted(requests(board.wait(6.0), "x")) == list(range(10))
+
+
+def test_a_late_zone_divides_what_it_pulls_from_another():
+    board = Board(zone="late", credit=50)
+    joins(board, "a", zone="late"), joins(board, "z", zone="late")
+    joins(board, "x", ALL, zone="other")
+    board.wait(0.1)
+    own = [index for _ in range(20) for index in requests(board.offers("x"), "x")]
+    assert len(own) == 20 and {index % 3 for index in own} == {1}
+
+
 def test_no_sender_is_late_when_all_slow_down():
     board, at_x, at_w = two_senders()
     for one, other in zip(at_x[:10], at_w, strict=False):
         board.brings("x", one), board.brings("w", other)
     assert not containing(board.wait(10.0), "Cancel")
+
+
+def test_a_chunk_that_a_sender_skips_is_requested_again():
+    board, at_x, at_w = two_senders()
+    assert at_x[0] in requests(board.begins("x", at_x[1]) + board.wait(0.1), "x") + requests(
+        board.brings("w", at_w[0]), "w"
+    )
 
 
 def test_a_bad_chunk_from_another_site_is_requested_elsewhere():

@@ -7,7 +7,7 @@ Distance must not cost rate, so each sender has as many requests open as it deli
 few round trips. That grows as TCP's slow start does until a link is full, and shrinks with it. The
 requests wait at the sender as indexes, so they take no memory for payload.
 
-A sender is late by its own round trip and pace, and only beside others that deliver: if all slow
+A sender is late by its own round trip and pace, and only beside others that deliver or are idle: if all slow
 down, this site's link has, and asking again would send the chunks twice.
 """
 
@@ -16,7 +16,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 from dataclasses import dataclass
-from itertools import chain
+from itertools import chain, takewhile
 
 from strew.content.availability import Availability
 from strew.content.bitfield import bits_of, indexes_of
@@ -38,7 +38,7 @@ from strew.swarm.far_sites import (
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.slots import FAR_PIPELINE_MAX
 from strew.swarm.state import SwarmState
-from strew.swarm.timing import REQUEST, Pace, Timeout
+from strew.swarm.timing import PATIENCE, REQUEST, Pace
 
 WINDOW_ROUND_TRIPS, WINDOW_SPARE_S = 2.5, 0.05
 """A sender has requests for this time. Lower: the window grows more slowly than TCP's, and busy
@@ -48,15 +48,15 @@ GAP_S, QUEUED_MAX_S = 0.005, 0.5
 """After such a gap between two chunks, the second one has waited only for its request. That shows
 how long queues make the round trip, which counts up to the second time."""
 
+REQUESTS_MAX = FAR_PIPELINE_MAX // 2
+"""Open at one sender, which may still count as many that were cancelled."""
+
 START_BYTES, SMALL_BYTES = 512 << 10, 2 << 20
 """Requested in all before anything is known of the links. A small artifact is requested whole."""
 
 SENDERS_MIN, SENDERS_MAX, CHUNKS_PER_SENDER = 8, 24, 32
 """Senders at once: one for so many chunks of the artifact, within these bounds. More spread the
 load and make up for lost packets, but each chunk takes longer to pass a site."""
-
-PATIENCE = Timeout(4.0, 0.5)
-"""Another gateway has this long to fetch a chunk of its share, and to announce it."""
 
 SPAN_MIN, SPAN_RATIO = 32, 5
 """Gateways divide a span of chunks from the first missing one: so many at least, and this multiple
@@ -280,7 +280,7 @@ class Importing:
         sender = self._senders.setdefault(source, _Sender())
         window_bytes = self._window_bytes(source, sender, now)
         requested = 0
-        deliveries_max = 1 if source.stalls else FAR_PIPELINE_MAX
+        deliveries_max = 1 if source.stalls else REQUESTS_MAX
         while sender.waiting_bytes < window_bytes and not sender.refused:
             deliveries = len(self._imports.from_sender(source))
             index = choice.next_of((wanted ^ requested) & source.have.bits)
@@ -330,6 +330,7 @@ class Importing:
         """A chunk's header came."""
         sender = self._senders.setdefault(source, _Sender())
         is_after_gap = now > sender.recent_s + GAP_S and not self._imports.arrivals(source)
+        self._cancel_skipped(source, index)
         requested_s = self._imports.begin(source, index, now, pushed=False)
         if requested_s is not None:
             sender.waiting_bytes -= self._state.lengths[index]
@@ -339,6 +340,13 @@ class Importing:
             sender.queued_s += weight * (sample_s - sender.queued_s)
         sender.progress_s, sender.stored_then = now, self._stored
         self._stir(source)
+
+    def _cancel_skipped(self, source: Neighbour, index: int) -> None:
+        """A sender keeps the order of the requests, so it could not read what it has skipped."""
+        if self._imports.find(source, index, arriving=False):
+            earlier = takewhile(lambda d: d.index != index, self._imports.from_sender(source))
+            for request in [delivery for delivery in earlier if not delivery.arriving]:
+                self.cancel(source, request.index)
 
     def on_stored(self, source: Neighbour | None, index: int, now: float) -> None:
         """A chunk is stored; `source` is None if it did not come from another site."""
@@ -419,9 +427,19 @@ class Importing:
         if not self._pace.known:
             timeout_s = max(timeout_s, self._stall_s * (1 + length_bytes / UNTIMED_BYTES))
         others_deliver = self._stored - sender.stored_then >= 2 * senders
-        if senders > 1 and not others_deliver:
-            timeout_s *= DOUBT_RATIO
-        return now - sender.progress_s > timeout_s
+        silent_s = now - sender.progress_s
+        if silent_s <= timeout_s:
+            return False
+        is_sure = senders == 1 or others_deliver or self._idle_site_has_chunks_of(source)
+        return is_sure or silent_s > DOUBT_RATIO * timeout_s
+
+    def _idle_site_has_chunks_of(self, source: Neighbour) -> bool:
+        """Whether a site that sends nothing could send what this source is to."""
+        awaited = sum({1 << delivery.index for delivery in self._imports.from_sender(source)})
+        return any(
+            site.held & awaited and not any(map(self._imports.from_sender, site.sources))
+            for site in chain.from_iterable(self._sites())
+        )
 
     def _give_up(self, source: Neighbour, now: float) -> None:
         """What a late source was to send may be requested from others."""

@@ -19,6 +19,7 @@ from strew.swarm.neighbour import Neighbour, by_joining
 from strew.swarm.readers import Readers
 from strew.swarm.state import FEW_CHUNKS, SwarmState
 from strew.swarm.timing import REQUEST, SECOND_REQUEST
+from strew.swarm.zone_share import ZoneShare
 from strew.telemetry.protocol import Downlink
 
 CREDIT_DEFAULT = 3
@@ -71,6 +72,7 @@ class Pull:
         self._state = state
         self._incoming = state.incoming
         self.readers = Readers(state)
+        self._zone_share = ZoneShare(state)
         self._stall_max_s = stall_s
         self._credit = credit
         self._extra_credit = 0
@@ -249,9 +251,9 @@ class Pull:
         """The chunks not to be requested from a neighbour in this zone, from one in another, and
         from an origin.
 
-        Another zone is asked only for what no neighbour in this one has. An origin is asked only
-        for what no other neighbour has, and for nothing while it pushes: what it has sent is on
-        its way. What a source has, `filling` requests there.
+        Another zone is asked only for what no neighbour in this one has or fetches. An origin is
+        asked only for what no other neighbour has, and for nothing while it pushes: what it has
+        sent is on its way. What a source has, `filling` requests there.
         """
         state, urgent = self._state, self._incoming.urgent
         expected = state.expected(now)
@@ -262,10 +264,12 @@ class Pull:
             near |= state.at_sources
         if now < self._unrestricted_until_s:
             return near, near, near
-        far = near | (state.held_near ^ (state.held_near & urgent))
+        in_zone = state.held_near | self._zone_share.left_to_others
+        far = near | (in_zone ^ (in_zone & urgent))
         if state.pushing(now) and not self._origin_fills:
             return near, far, near | (state.all ^ urgent)
-        return near, far, near | (state.held ^ (state.held & urgent))
+        origin = far if self._zone_share.is_origin_outside else near
+        return near, far, origin | (state.held ^ (state.held & urgent))
 
     def _choose(self, neighbour: Neighbour, now: float) -> int | None:
         """The rarest of a few random chunks that this neighbour has and this node wants,
@@ -351,6 +355,7 @@ class Pull:
         incoming = self._incoming
         self._detect_idle_download(now)
         self._find_far_ahead()
+        self._zone_share.update(now)
         senders = sorted(incoming.senders(), key=by_joining)
         self._extra_credit = sum(len(incoming.requests(n)) for n in senders if n.stalls)
         for sender in senders:

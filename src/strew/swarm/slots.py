@@ -20,7 +20,8 @@ SOURCE_PIPELINE_MAX = 16
 of 12 ms with chunks of 1 MiB at 10 Gbit/s."""
 
 FAR_PIPELINE_MAX = 1024
-"""Requested chunks on a connection to another site: 0.8 s at 10 Gbit/s with chunks of 1 MiB."""
+"""Requested chunks on a connection to another site. Half of them are 0.4 s at 10 Gbit/s with
+chunks of 1 MiB."""
 
 DETACHED_MAX_RATIO = 2
 """Slow sends without a slot, as a multiple of the slots for requested chunks."""

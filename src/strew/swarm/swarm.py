@@ -13,7 +13,7 @@ generator.
 | `inlet` | notice that a zone is behind a slow link |
 | `receiving` | tell all of these about incoming chunks |
 | `layout` | the trees, by arithmetic that is the same everywhere |
-| `pull`, `serving` | request chunks, and serve requests |
+| `pull`, `zone_share`, `serving` | request chunks, and serve requests |
 | `filling`, `readers` | request in order: for an origin from its sources, and for programs |
 | `haves`, `handover`, `misbehaviour` | announce chunks, save last copies, ban peers |
 | `state`, `neighbour`, `incoming` | the facts that all of these share |

@@ -48,6 +48,10 @@ PASS_ON = Timeout(6.0, 0.0)
 """The origin sends the chunk to another machine, and none to its owner for a while. Lower: chunks
 are sent twice. Higher: a lost owner delays its chunks for all."""
 
+PATIENCE = Timeout(4.0, 0.5)
+"""Another machine has this long to fetch a chunk of its share for its zone or site, and to announce
+it. Lower: chunks cross the boundary twice. Higher: a slow machine delays the others."""
+
 MEMORY = 0.1
 """Weight of the newest sample: about ten chunks make an estimate. Seconds per byte are averaged,
 not bytes per second, so that one chunk that met an empty queue does not outweigh ten that
