@@ -163,3 +163,11 @@ def test_data_that_waited_for_a_lost_packet_does_not_make_a_link_quick() -> None
         stats.sample(step / 10, LinkStates(Downlink.RECEIVING, Uplink.UNWANTED))
     found = stats.telemetry(10.0, Bitfield(10), timeline=False)
     assert found.fastest_entered_bytes_per_s == pytest.approx(1000, rel=0.07)
+
+
+def test_what_entered_through_a_gateway_still_counts_after_its_restart() -> None:
+    on = halfway()
+    report(on, 5, 6, 60.0, entered_bytes=0, elapsed_s=1.0)
+    report(on, 5, 7, 70.0, entered_bytes=100, elapsed_s=11.0)
+    rows = copy_of(on, 71.0).rows
+    assert max(row.entered_bytes for row in rows.values()) == 650

@@ -230,7 +230,7 @@ def _inflow_of(row: Row, facts: Facts) -> Inflow:
         is_origin=row.is_origin,
         is_done=is_done,
         wanted_bytes=_wanted_bytes(row, facts),
-        entered_bytes=row.traffic.entered_bytes,
+        entered_bytes=row.entered_bytes,
         fastest=telemetry.fastest_entered_bytes_per_s if telemetry else 0.0,
         began_s=0.0 if row.is_origin else max(0.0, began_s),
         until_s=(row.done_s(published_s) or 0.0) if is_done else row.reported_s - published_s,

@@ -86,6 +86,8 @@ class Row:
     """The part of `bits` that the board's count of copies includes."""
     have_chunks: int = 0
     traffic: Traffic = NO_TRAFFIC
+    entered_before: int = 0
+    """What it received from other sites before a restart set its counters back."""
     reused_bytes: int = 0
     received_bytes_per_s: float = 0.0
     sent_bytes_per_s: float = 0.0
@@ -140,6 +142,11 @@ class Row:
     def is_source_only(self) -> bool:
         """Whether it only gives the artifact to others: an origin that does not follow it."""
         return self.is_origin and not self.follows
+
+    @property
+    def entered_bytes(self) -> int:
+        """What it has received from other sites, also in earlier runs."""
+        return self.entered_before + self.traffic.entered_bytes
 
     @property
     def is_entering(self) -> bool:
@@ -205,7 +212,10 @@ class Row:
             self.state = "fetching"
         if self.telemetry is None or telemetry.received_bytes_per_s:
             self.received_s = now
-        self.telemetry = telemetry
+        before, self.telemetry = self.telemetry, telemetry
+        has_restarted = before is not None and telemetry.elapsed_s < before.elapsed_s
+        if before is not None and has_restarted and telemetry.entered_bytes < before.entered_bytes:
+            self.entered_before += before.entered_bytes
         self.telemetry_s = self.reported_s = now
         if telemetry.timeline is not None and not telemetry.failed and not telemetry.origin:
             ended_s = now - max(0.0, telemetry.elapsed_s - telemetry.timeline.elapsed_s)
@@ -273,7 +283,7 @@ class Row:
             cells=self.cells(),
             name=self.name,
             site=self.site,
-            entered_bytes=traffic.entered_bytes,
+            entered_bytes=self.entered_bytes,
         )
 
     def done_s(self, published_s: float) -> float | None:
