@@ -16,8 +16,8 @@ from strew.protocol.messages import (
     Send,
     Tick,
 )
-from strew.swarm.election import SILENT_S, TERM_MAX
-from strew.swarm.far_sites import PROBE_MIN_S, Probing
+from strew.swarm.sites.election import SILENT_S, TERM_MAX
+from strew.swarm.sites.ranking import PROBE_MIN_S, Probing
 from strew.swarm.slots import FAR_PIPELINE_MAX
 from tests.swarm.board import ALL, KEY, Board, containing, member, plan
 

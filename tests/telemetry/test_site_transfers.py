@@ -169,5 +169,5 @@ def test_what_entered_through_a_gateway_still_counts_after_its_restart() -> None
     on = halfway()
     report(on, 5, 6, 60.0, entered_bytes=0, elapsed_s=1.0)
     report(on, 5, 7, 70.0, entered_bytes=100, elapsed_s=11.0)
-    rows = copy_of(on, 71.0).rows
-    assert max(row.entered_bytes for row in rows.values()) == 650
+    branch, _ = copy_of(on, 71.0).by_site()
+    assert branch.entered_bytes == 650

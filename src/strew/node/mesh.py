@@ -1,6 +1,6 @@
 """The members that a node of a large fleet keeps links to while nothing is transferred.
 
-The machines of a site find their gateway only if links connect them (strew.swarm.election). Random
+The machines of a site find their gateway only if links connect them (strew.swarm.sites). Random
 peers do not ensure that where a fleet has many small sites. In the order of zones and addresses the
 machines of a site are next to each other, so each member links to the next few.
 """

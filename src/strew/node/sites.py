@@ -1,6 +1,6 @@
 """Decides which linked peers are *far*: in another site than this node.
 
-Within a site chunks are pushed, and between sites they are requested once (strew.swarm.election).
+Within a site chunks are pushed, and between sites they are requested once (strew.swarm.sites).
 The first of these rules that applies decides:
 
 1. Machines with the same zone are near.

@@ -1,5 +1,5 @@
 """Messages, events and actions with which the machines of a site share one download from other
-sites (strew.swarm.election)."""
+sites (strew.swarm.sites.election)."""
 
 from __future__ import annotations
 

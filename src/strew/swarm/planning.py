@@ -1,6 +1,6 @@
 """This node's part in the plan of its site: it makes the plans, or it follows them.
 
-The origin makes them, and in every other site the gateway (`election`). Within its site a gateway
+The origin makes them, and in every other site the gateway (`sites`). Within its site a gateway
 *is* a filling origin, so the rest of the swarm knows no difference. A node can become either, and a
 gateway can lose its part again.
 """
@@ -12,11 +12,11 @@ from collections.abc import Iterable
 from strew.protocol.gateways import MemberIsFar
 from strew.protocol.messages import Gone, MembersNamed, PeerId, Plan, Scope, Unfit
 from strew.swarm.assignment import ANNOUNCED_S, Assignment
-from strew.swarm.election import Election, Members
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.planner import Planner
 from strew.swarm.push import Push
 from strew.swarm.routes import NO_ROUTE, Routes
+from strew.swarm.sites.election import Election, Members
 from strew.swarm.state import SwarmState
 from strew.swarm.targets import Targets
 from strew.swarm.upkeep import Upkeep

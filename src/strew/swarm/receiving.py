@@ -15,13 +15,13 @@ from strew.protocol.messages import (
 )
 from strew.swarm.filling import Filling
 from strew.swarm.haves import Haves
-from strew.swarm.importing import Importing
 from strew.swarm.misbehaviour import DUPLICATES_CORRECTED, Misbehaviour
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.planning import Planning
 from strew.swarm.pull import Pull
 from strew.swarm.push import Push
 from strew.swarm.routes import Routes
+from strew.swarm.sites.importing import Importing
 from strew.swarm.state import PUSHING_MAX_S, SwarmState
 from strew.swarm.states import ChunkState
 

@@ -8,9 +8,8 @@ generator.
 | `push`, `backlog`, `routes` | pass chunks on along the trees of a plan |
 | `targets`, `upkeep` | keep the trees connected, and report gone and slow machines |
 | `assignment`, `planner` | at the origin: send out new chunks, and make the plans |
-| `planning`, `election` | who makes the plans of a site: the origin, or its gateway |
-| `border`, `importing`, `far_sites`, `exporting` | exchange chunks with other sites |
-| `inlet` | notice that a zone is behind a slow link |
+| `planning` | who makes the plans of a site: the origin, or its gateway |
+| `sites` | elect that gateway, and exchange chunks with other sites |
 | `receiving` | tell all of these about incoming chunks |
 | `layout` | the trees, by arithmetic that is the same everywhere |
 | `pull`, `zone_share`, `serving` | request chunks, and serve requests |
@@ -72,12 +71,10 @@ from strew.protocol.messages import (
     Tick,
     Unfit,
 )
-from strew.swarm.border import Border
 from strew.swarm.filling import Filling
 from strew.swarm.handover import HandOver
 from strew.swarm.haves import Haves
 from strew.swarm.incoming import Incoming
-from strew.swarm.inlet import InletWatch
 from strew.swarm.misbehaviour import Misbehaviour
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.planning import Planning
@@ -86,6 +83,8 @@ from strew.swarm.push import Push
 from strew.swarm.receiving import Receiving
 from strew.swarm.routes import Routes
 from strew.swarm.serving import Serving
+from strew.swarm.sites.border import Border
+from strew.swarm.sites.inlet import InletWatch
 from strew.swarm.slots import UploadSlots
 from strew.swarm.state import SwarmState
 from strew.telemetry.protocol import Downlink

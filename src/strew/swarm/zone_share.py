@@ -2,14 +2,14 @@
 
 Push crosses the boundary of a zone once. A zone that comes late has to pull, and its machines would
 request the same chunks outside before they hear of each other's. So each takes its share by index,
-as the gateways of sites do (`far_sites`), and the rest from the others.
+as the gateways of sites do (`sites.sourcing`), and the rest from the others.
 """
 
 from __future__ import annotations
 
 from statistics import median
 
-from strew.swarm.far_sites import share_of
+from strew.swarm.sites.ranking import share_of
 from strew.swarm.state import FEW_CHUNKS, SwarmState
 from strew.swarm.timing import PATIENCE
 

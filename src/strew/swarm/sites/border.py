@@ -22,11 +22,11 @@ from strew.protocol.messages import (
     Request,
     Wire,
 )
-from strew.swarm.exporting import Exporting
 from strew.swarm.haves import Haves
-from strew.swarm.importing import Importing
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.planning import Planning
+from strew.swarm.sites.exporting import Exporting
+from strew.swarm.sites.importing import Importing
 from strew.swarm.state import SwarmState
 
 
@@ -103,7 +103,7 @@ class Border:
             case Fetching():
                 self.on_fetching(neighbour, message, now)
             case Feeders():
-                self.importing.add_feeders(message.nodes)
+                self.importing.sourcing.add_feeders(message.nodes)
             case Gateway():
                 neighbour.gateway = message
                 neighbour.imports = message.node == neighbour.id and not message.is_origin
@@ -111,7 +111,7 @@ class Border:
 
     def on_fetching(self, sender: Neighbour, message: Fetching, now: float) -> None:
         """Another gateway says what it has requested. That takes at most two steps in this site."""
-        self.importing.on_fetching(message)
+        self.importing.sourcing.on_fetching(message)
         towards = self._planning.election.towards
         if towards is not None and (sender.is_far or towards.origin):
             self._state.send(towards, message)
@@ -135,8 +135,8 @@ class Border:
         state = self._state
         if state.origin or any(neighbour.offered for neighbour in state.far.values()):
             self.exporting.tick()
-        if self.importing.feeders != self._feeders.nodes:
-            self._feeders = Feeders(state.key, self.importing.feeders)
+        if self.importing.sourcing.feeders != self._feeders.nodes:
+            self._feeders = Feeders(state.key, self.importing.sourcing.feeders)
             for neighbour in state.far.values():
                 state.send(neighbour, self._feeders)
         if state.have.complete:

@@ -1,43 +1,28 @@
 """Requests chunks from other sites, in about the order of the file.
 
-A gateway does this for its site, and so does a node that fetches from named sources. `far_sites`
-has the rules for which site is asked for which chunk.
+A gateway does this for its site, and so does a node that fetches from named sources. `sourcing`
+decides which neighbour is asked for which chunk.
 
 Distance must not cost rate, so each sender has as many requests open as it delivered in the last
 few round trips. That grows as TCP's slow start does until a link is full, and shrinks with it. The
 requests wait at the sender as indexes, so they take no memory for payload.
 
-A sender is late by its own round trip and pace, and only beside others that deliver or are idle: if all slow
-down, this site's link has, and asking again would send the chunks twice.
+A sender is late by its own round trip and pace, and only beside others that deliver or are idle. If
+all slow down, this site's link has, and asking again would send the chunks twice.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
 from dataclasses import dataclass
-from itertools import chain, takewhile
+from itertools import takewhile
 
-from strew.content.availability import Availability
-from strew.content.bitfield import bits_of, indexes_of
-from strew.protocol.gateways import Fetching
-from strew.protocol.messages import Cancel, PeerId, Request
-from strew.protocol.zones import shared_levels
-from strew.swarm.far_sites import (
-    FEEDERS_MAX,
-    Choice,
-    FarSite,
-    Lasting,
-    Probing,
-    Rank,
-    Taken,
-    ranked_sites,
-    share_of,
-    span_of,
-)
+from strew.protocol.messages import Cancel, Request
 from strew.swarm.neighbour import Neighbour
+from strew.swarm.sites.ranking import Choice, Rank
+from strew.swarm.sites.sourcing import Sourcing
 from strew.swarm.slots import FAR_PIPELINE_MAX
-from strew.swarm.state import SwarmState
+from strew.swarm.state import FEW_CHUNKS, SwarmState
 from strew.swarm.timing import PATIENCE, REQUEST, Pace
 
 WINDOW_ROUND_TRIPS, WINDOW_SPARE_S = 2.5, 0.05
@@ -53,23 +38,6 @@ REQUESTS_MAX = FAR_PIPELINE_MAX // 2
 
 START_BYTES, SMALL_BYTES = 512 << 10, 2 << 20
 """Requested in all before anything is known of the links. A small artifact is requested whole."""
-
-SENDERS_MIN, SENDERS_MAX, CHUNKS_PER_SENDER = 8, 24, 32
-"""Senders at once: one for so many chunks of the artifact, within these bounds. More spread the
-load and make up for lost packets, but each chunk takes longer to pass a site."""
-
-SPAN_MIN, SPAN_RATIO = 32, 5
-"""Gateways divide a span of chunks from the first missing one: so many at least, and this multiple
-of what all of them have under way. Lower: they take each other's chunks. Higher: a site receives
-the file less in order."""
-
-BEHIND_RATIO = 0.33
-"""A gateway that is this share of a span behind a better site asks no worse one. The other leaves
-it its share until it is a whole span behind, so that the two never fetch the same chunks."""
-
-IN_ORDER_SITES_MAX = 4
-"""With more sites than this, chunks are taken from a span at random: not all gateways may know each
-other, and each needs chunks that the others lack."""
 
 DOUBT_RATIO = 8.0
 """A sender is late after this many timeouts even if no other delivers."""
@@ -98,55 +66,37 @@ class _Sender:
 
 
 class Importing:
-    """Decides which chunk is requested from which far neighbour."""
+    """Keeps the windows of far senders full."""
 
     def __init__(self, state: SwarmState, stall_s: float) -> None:
         self._state = state
         self._imports = state.imports
         self._stall_s = stall_s
-        chunks = len(state.lengths)
-        self._senders_max = min(max(SENDERS_MIN, chunks // CHUNKS_PER_SENDER), SENDERS_MAX)
-        size_bytes = state.average_bytes * chunks
+        self.sourcing = Sourcing(state)
+        size_bytes = state.average_bytes * len(state.lengths)
         self._start_bytes = size_bytes if size_bytes <= SMALL_BYTES else START_BYTES
         self._senders: dict[Neighbour, _Sender] = {}
-        self._ranked: list[list[FarSite]] | None = None
-        """None after a change of the neighbours."""
-        self._site_of: dict[Neighbour, FarSite] = {}
         self._choices: dict[Neighbour, Choice] | None = None
         """The neighbours that may be asked. None after a change, and after a tick with `_news`."""
         self._stirred: dict[Neighbour, None] = {}
         """Neighbours whose window or chunks have changed since they were last asked."""
         self._news = False
-        self.feeders: list[str] = []
-        """The lowest ids of gateways that know many sites and the origin's, in order."""
         self._pace = Pace()
-        self._probing = Probing()
         self._stored = 0
-
-        # one look for each time of patience
+        """Chunks that have come from other sites."""
         self._look_s = 0.0
-        self._passed = 0
-        """Chunks of other gateways' shares that this one has passed in its own."""
-        self._taken = Taken()
-        self._spans = 0
-        self._overdue = Lasting()
-        """Those of them that the others have had time for."""
-        self._stuck = Lasting()
-        """Those of these in a span. There the others are at work, so they get that time twice."""
-        self._held_twice = Lasting()
-        """What better sites have, and worse ones too."""
 
     # --- neighbours ------------------------------------------------------------------------------
 
     def on_changed(self) -> None:
         """A far neighbour came or left, or its site or reliability has changed."""
-        self._ranked = self._choices = None
+        self._choices = None
+        self.sourcing.on_changed()
 
     def on_have(self, neighbour: Neighbour) -> None:
         """A far neighbour has more chunks."""
         self._stir(neighbour)
-        if self._ranked is not None and not neighbour.unreliable:
-            self._site_of[neighbour].held |= neighbour.have.bits
+        self.sourcing.on_have(neighbour)
 
     def on_left(self, neighbour: Neighbour) -> None:
         """What a far neighbour was to send may be requested elsewhere."""
@@ -154,125 +104,35 @@ class Importing:
         self._senders.pop(neighbour, None)
         self.on_changed()
 
-    def add_feeders(self, nodes: Iterable[str]) -> None:
-        """These gateways can fetch from the origin's site."""
-        self.feeders = sorted({*self.feeders, *nodes})[:FEEDERS_MAX]
-
     def _stir(self, neighbour: Neighbour) -> None:
         self._stirred[neighbour], self._news = None, True
-
-    def _sites(self) -> list[list[FarSite]]:
-        if self._ranked is None:
-            self._ranked = ranked_sites(self._state.far.values(), self._state.zone)
-            sites = (site for group in self._ranked for site in group)
-            self._site_of = {source: site for site in sites for source in site.sources}
-        return self._ranked
 
     # --- requests --------------------------------------------------------------------------------
 
     def request(self, now: float, *, first: int, only_named: bool) -> None:
-        """Fill the windows of the senders, from chunk `first` on. With `only_named` those of named
-        sources alone."""
+        """Fill the windows of the senders, with the chunks from `first` on before others. With
+        `only_named` those of named sources alone."""
         if not self._stirred and self._choices is not None:
             return
-        state = self._state
-        wanted = state.lacked_by_site
-        wanted ^= wanted & (state.incoming.in_flight | self._imports.in_flight)
-        wanted = (wanted >> first << first) or wanted
+        state, sourcing = self._state, self.sourcing
+        wanted = state.lacked_by_site & ~(state.incoming.in_flight | self._imports.in_flight)
+        if first and (wanted & sourcing.held) >> first:
+            wanted = wanted >> first << first
         stirred, self._stirred = self._stirred, {}
         if self._choices is None:
-            self._choices = self._choose_senders(wanted, only_named)
+            self._choices = sourcing.choose(wanted, only_named=only_named)
             stirred = dict.fromkeys(self._choices)
         fetching: dict[Rank, int] = {}
         for source in filter(self._choices.__contains__, stirred):
-            rank = self._site_of[source].rank
-            free = wanted & ~self._taken.by_better_than(rank)
-            if requested := self._fill(source, free, self._choices[source], now):
+            choice = self._choices[source]
+            free = wanted & ~sourcing.taken(choice.rank)
+            if source.stalls and wanted.bit_count() <= FEW_CHUNKS and not only_named:
+                free &= ~sourcing.held  # the last chunks must not wait for it again
+            if requested := self._fill(source, free, choice, now):
                 wanted ^= requested
-                fetching[rank] = fetching.get(rank, 0) | requested
+                fetching[choice.rank] = fetching.get(choice.rank, 0) | requested
         for rank, requested in fetching.items() if state.origin else ():
-            self._tell_better_sites(rank, requested)
-
-    def _tell_better_sites(self, rank: Rank, requested: int) -> None:
-        """A Have would tell them a chunk's time later, when they may have requested it too."""
-        state = self._state
-        message = Fetching(state.key, list(indexes_of(requested)), state.zone)
-        for site in chain.from_iterable(self._sites()):
-            if site.rank < rank and site.imports and site.held != state.all:
-                state.send(max(site.sources, key=lambda n: n.assigns), message)
-
-    def on_fetching(self, message: Fetching) -> None:
-        """Another gateway has requested chunks."""
-        chunks = len(self._state.lengths)
-        bits = bits_of([index for index in message.indexes if 0 <= index < chunks], chunks)
-        self._taken.add((-shared_levels(self._state.zone, message.zone), False), bits)
-
-    def _choose_senders(self, wanted: int, only_named: bool) -> dict[Neighbour, Choice]:
-        """The neighbours that may be asked, the best first, and for which chunks."""
-        state, groups = self._state, self._sites()
-        sites = sum(map(len, groups))
-        quota = max(1, self._senders_max // max(1, sites))
-        rng = state.rng if sites > IN_ORDER_SITES_MAX else None
-        choices: dict[Neighbour, Choice] = {}
-        better, most, peers = 0, 0, [state.me]
-        count = len(state.lengths) - state.lacked_by_site.bit_count()
-        self._passed = self._spans = 0
-        for group in groups:
-            span_chunks = self._span_chunks(group, len(peers))
-            if most - count > BEHIND_RATIO * span_chunks:
-                break
-            is_crowded = sites > FEEDERS_MAX and len(peers) > 1 and not group[0].imports
-            if is_crowded:
-                self.add_feeders((state.me,))
-            share = share_of(state.me, self.feeders if is_crowded else peers, len(state.lengths))
-            span = span_of(wanted ^ (wanted & better), span_chunks)
-            holders = None
-            if rng and group[0].imports:
-                holders = Availability()
-                for site in group:
-                    holders.add(site.held)
-            undone = self._overdue.bits & ~span | self._stuck.bits
-            choice = Choice(better, share, span, undone, rng, holders)
-            self._spans |= span if len(peers) > 1 else 0
-            for site in group if share or not self._imports.senders() else ():
-                self._passed |= choice.passed(wanted & site.held)
-            sources = self._usable(group, wanted ^ (wanted & better), quota, only_named)
-            choices.update(dict.fromkeys(sources, choice))
-            if (
-                only_named
-                or (self._probing.is_open and sites <= FEEDERS_MAX)
-                or group is groups[-1]
-            ):
-                continue
-            least = count - self._span_chunks(groups[-1], len(peers) + len(group))
-            for site in group:
-                better |= site.held
-                most = max(most, site.held.bit_count())
-                if site.imports and least <= site.held.bit_count() < len(state.lengths):
-                    peers.append(PeerId(site.gateway))
-        return choices
-
-    def _span_chunks(self, group: list[FarSite], gateways: int) -> int:
-        """The length of the span in which so many gateways divide the chunks of these sites."""
-        deliveries = self._imports.from_sender
-        under_way = sum(len(deliveries(source)) for site in group for source in site.sources)
-        return max(SPAN_MIN, SPAN_RATIO * gateways * (under_way + 1))
-
-    def _usable(
-        self, group: list[FarSite], wanted: int, quota: int, only_named: bool
-    ) -> list[Neighbour]:
-        """The machines of these sites that may be asked: of each site those that are sending, and
-        more up to its `quota`. Of too many the slowest get no more requests, which makes room."""
-        is_busy = self._imports.senders().__contains__
-        usable: list[Neighbour] = []
-        for site in group:
-            sources = [n for n in site.sources if n.is_named] if only_named else site.willing()
-            sources = [n for n in sources if is_busy(n) or n.have.bits & wanted]
-            usable += sorted(sources, key=lambda n: (n.unreliable, not is_busy(n)))[:quota]
-        usable.sort(key=lambda n: (n.unreliable, n.received_pace))
-        sending = sum(is_busy(n) and not n.stalls for site in group for n in site.sources)
-        idle = [n for n in usable if not is_busy(n)][: max(0, self._senders_max - sending)]
-        return [n for n in usable[: self._senders_max] if is_busy(n) or n in idle]
+            sourcing.announce(rank, requested)
 
     def _fill(self, source: Neighbour, wanted: int, choice: Choice, now: float) -> int:
         """Request chunks of `wanted` until the source's window is full. Returns those."""
@@ -364,7 +224,7 @@ class Importing:
         sender.stored_then = self._stored = self._stored + 1
         source.count_received(length_bytes, seconds)
         self._pace.add_sample(length_bytes, seconds, at_once)
-        self._probing.count(length_bytes)
+        self.sourcing.probing.count(length_bytes)
         self._stir(source)
         if source.unreliable:
             source.unreliable = False
@@ -398,21 +258,7 @@ class Importing:
         )
         self._look_s = now + PATIENCE.seconds(rtt_s + self._pace.seconds(state.average_bytes))
         self._news = True
-        available = twice = 0
-        for group in self._sites():
-            held = 0
-            for site in group:
-                held |= site.held
-            twice |= available & held
-            available |= held
-        self._taken.look()
-        self._overdue.look(self._passed)
-        self._stuck.look(self._overdue.bits & self._spans)
-        self._held_twice.look(twice)
-        waiting = self._held_twice.bits & state.lacked_by_site
-        is_held_back = bool(waiting & ~self._imports.in_flight)
-        noise_bytes = (1 + len(self._imports.senders())) * state.average_bytes
-        self._probing.step(now, noise_bytes, is_held_back=is_held_back)
+        self.sourcing.look(now)
 
     def _is_late(self, source: Neighbour, now: float) -> bool:
         state, sender = self._state, self._senders[source]
@@ -438,7 +284,7 @@ class Importing:
         awaited = sum({1 << delivery.index for delivery in self._imports.from_sender(source)})
         return any(
             site.held & awaited and not any(map(self._imports.from_sender, site.sources))
-            for site in chain.from_iterable(self._sites())
+            for site in self.sourcing.sites()
         )
 
     def _give_up(self, source: Neighbour, now: float) -> None:

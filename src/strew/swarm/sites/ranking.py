@@ -1,19 +1,7 @@
-"""The other sites as a gateway sees them, and which chunks it takes from which.
+"""The other sites as a gateway sees them, and the sets of chunks with which `sourcing` chooses.
 
 Sites are ranked: first those whose zone shares more levels with this one, and among equals the
-origin's last. A site is asked only for what no better one has. So a chunk crosses each boundary of
-zones once, and leaves the origin's site once.
-
-Gateways that advance side by side divide the chunks of a worse site among them by index, and get
-the rest from each other. A site that falls behind has no share any more and finds all that it needs
-at the others: a slow site becomes a leaf, and nobody has to measure its link. What a gateway leaves
-undone for long, another takes, from the end of its window so that the two do not meet (work
-stealing).
-
-Among many sites no gateway knows all others. There the few with the lowest ids are the *feeders*,
-which divide the chunks of the origin's site; the others ask it only if they get nothing else.
-
-If the better sites have chunks but send them slowly, all sites are asked for a while (`Probing`).
+origin's last.
 """
 
 from __future__ import annotations
@@ -29,9 +17,6 @@ from strew.content.availability import Availability
 from strew.content.bitfield import lowest_index, random_index
 from strew.protocol.zones import shared_levels
 from strew.swarm.neighbour import Neighbour
-
-FEEDERS_MAX = 16
-"""Lower: each feeder's link must carry more. Higher: chunks leave the origin's site more slowly."""
 
 PROBE_MIN_S, PROBE_MAX_S = 2.0, 64.0
 """All sites are asked for the first time at least, and twice as long each time that it helped."""
@@ -108,12 +93,15 @@ class Taken:
 
 
 class Choice(NamedTuple):
-    """How chunks are chosen at the sites of one rank. All but `rng` are bit sets."""
+    """How chunks are chosen at the sites of one rank. Sets of chunks are bit sets."""
 
+    rank: Rank
     better: int
     """What better sites have."""
     share: int
+    """What this gateway fetches there."""
     span: int
+    """The part of the file in which the gateways are at work."""
     undone: int
     """Chunks of other gateways' shares that this one may take."""
     rng: random.Random | None
