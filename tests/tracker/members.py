@@ -33,7 +33,7 @@ class Rumours:
         self.driver: Any = SimpleNamespace(node=node, participation=lambda _: None)
         unused: Any = None
         names = KnownNames(self.driver, tracker)
-        self.view = NodeGossip(self.driver, names, unused, {}, unused, unused, unused)
+        self.view = NodeGossip(self.driver, names, unused, {}, unused, unused, unused, unused)
         self._sequence = 0
         if tracker is not None:
             tracker.fleet.gossip = self.view

@@ -11,6 +11,7 @@ from typing import Any
 
 from strew.agent.arrivals import Arrivals
 from strew.agent.driver import Driver
+from strew.agent.hidden_peers import HiddenPeers
 from strew.agent.metrics import AgentMetrics
 from strew.agent.priorities import Priorities
 from strew.agent.sampling import Sampler
@@ -25,6 +26,7 @@ from strew.fleet import FleetKey
 from strew.logs import Logger
 from strew.node.sites import NEAR_S
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
+from strew.protocol.manifests import ManifestPart, ManifestWanted
 from strew.protocol.messages import (
     Banned,
     CancelSend,
@@ -93,6 +95,7 @@ class Agent:
         self._repair = repair
         self.port = Port(identity, key, self, buckets, security, payload_threads)
         self._pacer = pacer
+        self.hidden_peers = HiddenPeers(driver, self.port.links, swarms.manifests)
         self.priorities = Priorities(driver, self.port.links, pacer.background, saves_in)
         self.sampler = Sampler(identity.node, driver, self.port, buckets, store, transfers)
         self._arrivals = Arrivals(
@@ -246,7 +249,9 @@ class Agent:
         self._driver.tell(LinkLost(link.peer, reason, fault))
 
     def on_message(self, link: PeerLink, message: Wire) -> None:
-        if type(message) not in PACING_MESSAGES:
+        if type(message) is ManifestWanted or type(message) is ManifestPart:
+            self.hidden_peers.on_message(link, message)
+        elif type(message) not in PACING_MESSAGES:
             self._driver.tell(MessageReceived(link.peer, message))
         elif type(message) is Priority and message.swarm:
             self.priorities.on_message(link, message)

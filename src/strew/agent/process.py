@@ -172,6 +172,7 @@ class Process:
             disk_failed=lambda artifact, error: self.fetches.disk_failed(artifact, error),
         )
         self.port, self.sampler = self._agent.port, self._agent.sampler
+        self.hidden_peers = self._agent.hidden_peers
         self.gossiping: Gossiping | None = None
         if seeds is not None:
             self.gossiping = Gossiping(
@@ -251,6 +252,7 @@ class Process:
             self.port,
             self.swarms,
             self._site,
+            self.hidden_peers,
             trackers,
             announces=announces,
             keeps_state=self.saved_names is not None,
@@ -344,6 +346,7 @@ class Process:
             self.fetches.manifest,
             self.clients,
             self.sampler,
+            self.hidden_peers,
             self.fetches.arriving,
         )
         tracker, settings = self.tracker, self.settings

@@ -29,7 +29,7 @@ from strew.api.mirror_values import (
 )
 from strew.api.responses import json_response
 from strew.content.reference import Address
-from strew.discovery.announce.address import address_of, reachable_host
+from strew.discovery.announce.address import address_of, reachable_host, within_nat
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, Peer, decoded
 from strew.discovery.gossip.protocol import Member
 from strew.errors import NotFoundError, StrewError, UsageError
@@ -219,8 +219,10 @@ def _age(member: Member) -> tuple[int, str]:
     return member.incarnation, member.id
 
 
-async def answer_node(leases: Leases, request: web.Request) -> web.Response:
-    """The route of the table."""
+async def answer_node(
+    leases: Leases, member: Callable[[PeerId], Member | None], request: web.Request
+) -> web.Response:
+    """The route of the table. `member` looks a node up in gossip."""
     question = decoded(await body_of(request, CONTROL_BODY_BYTES_MAX), _decoder, "reading")
     host, reached = caller_of(request, question.node.id, question.node.host)
     node = structs.replace(question.node, host=host)
@@ -230,7 +232,8 @@ async def answer_node(leases: Leases, request: web.Request) -> web.Response:
         structs.replace(peer, host=reachable_host(peer.host, asker=asker, reached=reached))
         for peer in report.peers
     )
-    return json_response(structs.replace(report, peers=tuple(peers)))
+    reachable = tuple(within_nat(peer, asker, member) for peer in peers)
+    return json_response(structs.replace(report, peers=reachable))
 
 
 def caller_of(request: web.Request, node: str, hint: str) -> tuple[str, str]:

@@ -16,6 +16,7 @@ from strew.api.gate import Handler, source_of
 from strew.api.mirror_values import SourceRecord
 from strew.api.problem import Refusal
 from strew.api.responses import json_response
+from strew.discovery.gossip.protocol import Member
 from strew.errors import (
     DeniedError,
     InputChangedError,
@@ -41,6 +42,7 @@ from strew.mirrors.sources.addresses import Sources
 from strew.mirrors.sources.repositories import PAGE_BYTES_MAX, Page
 from strew.mirrors.sources.upstream import url_from
 from strew.mirrors.sources.web import Location
+from strew.protocol.messages import PeerId
 from strew.security.access.routes import OCI_WRITES
 from strew.settings.settings import Settings
 from strew.transfer import background
@@ -63,7 +65,7 @@ class Mirrors:
         """By op of strew.security.access.routes."""
         return {
             **ImportHandlers(lambda: self._required().imports).handlers(),
-            "reading": partial(answer_node, self._leases),
+            "reading": partial(answer_node, self._leases, self._member),
             "lease": self._released.answer,
             "copy": self._copy,
             "transfers": self._transfers,
@@ -91,6 +93,10 @@ class Mirrors:
         finally:
             self._running = None
             await running.close()
+
+    def _member(self, peer: PeerId) -> Member | None:
+        node = self._running.process.node if self._running is not None else None
+        return node.gossip.member(peer) if node is not None and node.gossip is not None else None
 
     async def _url(self, request: web.Request) -> web.StreamResponse:
         """The content of the URL that follows `/url/`."""

@@ -238,6 +238,10 @@ class Node:
         """The number of chunks that only this node has and that a neighbour could take."""
         return sum(part.swarm.owed for part in self.participations.values())
 
+    def joined_early(self, key: int) -> list[PeerId]:
+        """The linked peers that have joined a swarm which this node is not in yet."""
+        return [peer for peer, link in self._discovery.links.items() if key in link.early_joins]
+
     @property
     def book(self) -> PeerBook:
         """The peers that this node knows; to be read only."""

@@ -33,7 +33,7 @@ from strew.api.values import ArtifactReport, PublicationEvent, PublishRequest
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
-from strew.discovery.announce.address import address_of
+from strew.discovery.announce.address import address_of, within_nat
 from strew.discovery.announce.naming import (
     PublishAsked,
     RecordGiven,
@@ -377,7 +377,8 @@ class Tracker:
         may_ask_others = not announce.leaving and announce.node != self._registry.own
         if self._cut_off and may_ask_others and self._cut_off.sends_away(announce.node):
             raise Refusal(503, UnavailableError.code, "database unreachable; use another tracker")
-        is_gone = await self._is_gone(announce, address_of(source, announce.host, reached))
+        host = address_of(source, announce.host, reached)
+        is_gone = await self._is_gone(announce, host)
         is_new = self.state.node(announce.node) is None and not announce.leaving
         stream = self.feed.stream(announce.stream)
         if stream is not None:
@@ -388,7 +389,14 @@ class Tracker:
         if isinstance(reply, Refused):
             raise refusal_of_decision(reply)
         assert isinstance(reply, Handout)
-        return msgspec.structs.replace(reply, node=self.fleet.own, date_s=self.clock()), is_new
+        peers, gossip = reply.peers, self.fleet.gossip
+        if gossip is not None:
+            peers = {
+                artifact: tuple(within_nat(peer, host, gossip.member) for peer in named)
+                for artifact, named in peers.items()
+            }
+        own, now = self.fleet.own, self.clock()
+        return msgspec.structs.replace(reply, peers=peers, node=own, date_s=now), is_new
 
     def _stream_ended(self, node: PeerId, stream: str) -> None:
         """A node that listened was given a long lease. If it lives, it opens another stream within

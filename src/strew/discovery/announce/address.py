@@ -4,9 +4,12 @@ A node's address is the source address of its connection, not one that it claims
 could make a thousand others connect to a third party.
 """
 
+from collections.abc import Callable
+
 import msgspec
 
 from strew.discovery.announce.protocol import Handout, Peer
+from strew.discovery.gossip.protocol import Member
 from strew.protocol.addresses import is_dialable, is_loopback, is_same_machine, parse_ip
 from strew.protocol.messages import PeerId
 
@@ -34,6 +37,15 @@ def reachable_host(host: str, *, asker: str, reached: str) -> str:
     if reached and is_loopback(host) and not is_loopback(asker) and is_dialable(reached):
         return str(parse_ip(reached))
     return host
+
+
+def within_nat(peer: Peer, asker: str, member: Callable[[PeerId], Member | None]) -> Peer:
+    """A peer that connects from the same address as the machine `asker`, with the address that it
+    gives in gossip. Both are behind one NAT then, and reach each other only at such addresses."""
+    found = member(peer.id) if peer.host == asker and not is_loopback(asker) else None
+    if found is None or is_loopback(found.host) or not is_dialable(found.host):
+        return peer
+    return msgspec.structs.replace(peer, host=found.host, port=found.port)
 
 
 def dialable_handout(handout: Handout, own: PeerId) -> Handout:

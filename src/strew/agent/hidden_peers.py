@@ -1,0 +1,89 @@
+"""Gets manifests from peers behind NAT, and gives them to others.
+
+Manifests travel over HTTP. A node behind NAT can open a link, but nobody outside can connect to its
+port. So what was published or read there could not leave its site; its link carries the manifest
+instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping
+
+from strew.agent.driver import Driver
+from strew.content.digest import ArtifactId, artifact_id_of
+from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
+from strew.errors import IntegrityError, NotFoundError, UnavailableError
+from strew.protocol.manifests import PART_BYTES, ManifestPart, ManifestWanted
+from strew.protocol.messages import PeerId, swarm_key_of
+from strew.transfer.peer import PeerLink
+
+PART_WITHIN_S = 20.0
+"""A part takes this long at 100 kbit/s."""
+
+
+class HiddenPeers:
+    """One for each agent. `links` and `manifests`, those of open swarms by key, are live."""
+
+    def __init__(
+        self, driver: Driver, links: Mapping[PeerId, PeerLink], manifests: Mapping[int, Manifest]
+    ) -> None:
+        self._driver = driver
+        self._links = links
+        self._manifests = manifests
+        self._awaited: dict[tuple[PeerLink, int, int], list[asyncio.Future[ManifestPart]]] = {}
+        """By link, swarm and offset."""
+
+    def links_to(self, peers: Iterable[PeerId]) -> list[PeerLink]:
+        """The links to those of these peers that are behind NAT: they are in another site, and have
+        connected from another address than they give in gossip."""
+        gossip = self._driver.node.gossip if self._driver.node is not None else None
+        hidden: list[PeerLink] = []
+        for link in filter(None, map(self._links.get, peers)):
+            member = gossip.member(link.peer) if gossip is not None else None
+            if link.is_far and not link.dialled and member is not None and member.host != link.host:
+                hidden.append(link)
+        return hidden
+
+    async def manifest(self, link: PeerLink, artifact: ArtifactId) -> bytes:
+        """The exact bytes of a manifest. NotFoundError, UnavailableError, IntegrityError."""
+        raw = bytearray()
+        while True:
+            part = await self._part(link, ManifestWanted(swarm_key_of(artifact), len(raw)))
+            if not part.data or part.total > MANIFEST_BYTES_MAX:
+                raise NotFoundError(f"{link.host} does not have the manifest of {artifact}")
+            raw += part.data
+            if len(raw) >= part.total:
+                break
+        whole = bytes(raw)
+        if await asyncio.to_thread(artifact_id_of, whole) != artifact:
+            raise IntegrityError(f"{link.host} sent a wrong manifest for {artifact}")
+        return whole
+
+    async def _part(self, link: PeerLink, wanted: ManifestWanted) -> ManifestPart:
+        key = (link, wanted.swarm, wanted.offset)
+        future: asyncio.Future[ManifestPart] = asyncio.get_running_loop().create_future()
+        self._awaited.setdefault(key, []).append(future)
+        link.send(wanted)
+        try:
+            async with asyncio.timeout(PART_WITHIN_S):
+                return await future
+        except TimeoutError:
+            raise UnavailableError(f"{link.host} did not send a manifest in time") from None
+        finally:
+            self._awaited[key].remove(future)
+            if not self._awaited[key]:
+                del self._awaited[key]
+
+    def on_message(self, link: PeerLink, message: ManifestWanted | ManifestPart) -> None:
+        """Answer a request, or pass an answer on to those who wait for it."""
+        if isinstance(message, ManifestWanted):
+            manifest, offset = self._manifests.get(message.swarm), message.offset
+            raw = manifest.raw if manifest is not None and offset >= 0 else b""
+            link.send(
+                ManifestPart(message.swarm, offset, len(raw), raw[offset : offset + PART_BYTES])
+            )
+            return
+        for future in self._awaited.get((link, message.swarm, message.offset), ()):
+            if not future.done():
+                future.set_result(message)

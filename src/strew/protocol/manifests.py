@@ -1,0 +1,22 @@
+"""Messages that carry a manifest over a link, from a node whose HTTP port cannot be reached."""
+
+from __future__ import annotations
+
+from strew.protocol.messages import Wire
+
+PART_BYTES = 256 << 10
+"""Of a manifest in one message. Other messages wait behind it."""
+
+
+class ManifestWanted(Wire, frozen=True, array_like=True, gc=False):
+    """Send the part of this swarm's manifest that begins at `offset`."""
+
+    offset: int
+
+
+class ManifestPart(Wire, frozen=True, array_like=True, gc=False):
+    """A part of a manifest of `total` bytes; that is 0 if the sender is not in the swarm."""
+
+    offset: int
+    total: int
+    data: bytes
