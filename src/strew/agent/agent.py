@@ -26,7 +26,7 @@ from strew.fleet import FleetKey
 from strew.logs import Logger
 from strew.node.sites import NEAR_S
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
-from strew.protocol.manifests import ManifestPart, ManifestWanted
+from strew.protocol.hidden import ManifestPart, ManifestWanted
 from strew.protocol.messages import (
     Banned,
     CancelSend,

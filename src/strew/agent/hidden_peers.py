@@ -14,7 +14,7 @@ from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.errors import IntegrityError, NotFoundError, UnavailableError
-from strew.protocol.manifests import PART_BYTES, ManifestPart, ManifestWanted
+from strew.protocol.hidden import PART_BYTES, ManifestPart, ManifestWanted
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.transfer.peer import PeerLink
 
@@ -35,15 +35,10 @@ class HiddenPeers:
         """By link, swarm and offset."""
 
     def links_to(self, peers: Iterable[PeerId]) -> list[PeerLink]:
-        """The links to those of these peers that are behind NAT: they are in another site, and have
-        connected from another address than they give in gossip."""
-        gossip = self._driver.node.gossip if self._driver.node is not None else None
-        hidden: list[PeerLink] = []
-        for link in filter(None, map(self._links.get, peers)):
-            member = gossip.member(link.peer) if gossip is not None else None
-            if link.is_far and not link.dialled and member is not None and member.host != link.host:
-                hidden.append(link)
-        return hidden
+        """The links to those of these peers that are behind the NAT of another site."""
+        node = self._driver.node
+        hidden = filter(node.is_hidden, peers) if node is not None else ()
+        return [self._links[peer] for peer in hidden if peer in self._links]
 
     async def manifest(self, link: PeerLink, artifact: ArtifactId) -> bytes:
         """The exact bytes of a manifest. NotFoundError, UnavailableError, IntegrityError."""

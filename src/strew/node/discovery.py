@@ -38,6 +38,7 @@ from strew.node.pending import (
     Withdrawn,
 )
 from strew.node.sources import SAMPLE, Sources
+from strew.protocol.hidden import NewName
 from strew.protocol.messages import (
     NOTICE_BYTES_MAX,
     Action,
@@ -96,6 +97,9 @@ CONSIDERED_MAX = 2000
 FEW_NEIGHBOURS = 12
 """A fetch with fewer neighbours asks gossip for more each second: a random graph with fewer links
 may fall apart."""
+
+NEW_NAMES_MAX = 16
+"""More names at once are no news but a member's whole list, and are not passed on over links."""
 
 REFRESH_S = 1.0
 """How often a node that fetches reports its progress."""
@@ -335,6 +339,31 @@ class Discovery:
         self.book.lost(peer, now)
         return self.look_for_peers(MESH, now)
 
+    def is_behind_nat(self, peer: PeerId) -> bool:
+        """Whether a peer has connected from another address than it gives in gossip."""
+        link, gossip = self.links.get(peer), self.sources.gossip
+        member = gossip.member(peer) if gossip is not None else None
+        return bool(link and member and not link.dialled and member.host != link.host)
+
+    def _tell_behind_nat(self, publications: Sequence[Publication]) -> list[Action]:
+        """Gossip would reach these peers only when they ask."""
+        if not 0 < len(publications) <= NEW_NAMES_MAX:
+            return []
+        hidden = list(filter(self.is_behind_nat, self.links))
+        return [Send(peer, NewName(0, named)) for named in publications for peer in hidden]
+
+    def on_new_name(self, publication: Publication, now: float) -> list[Action]:
+        """A linked peer passes a name on, because this node is behind NAT."""
+        gossip = self.sources.gossip
+        if gossip is None or not self._admits(publication):
+            return []
+        known = gossip.named(publication.reference)
+        if known is not None and known.publication.version >= publication.version:
+            return []
+        if is_withdrawn(publication) or self.sources.follows(publication.reference):
+            return self._on_publication(Published(publication), now)
+        return self._spread(publication, now)
+
     def on_early_join(self, peer: PeerId, join: Join, now: float) -> list[Action]:
         """A linked peer takes part in a swarm that this node is not in. If the publication is
         pending, it can be fetched now."""
@@ -427,13 +456,14 @@ class Discovery:
             holders = tuple(me if holder.id == me.id else holder for holder in event.holders)
             actions = self._spread(publication, now, holders)
             return actions + self._on_name(NameUpdated(publication, event.holders), now)
+        news = self._tell_behind_nat((publication,)) if isinstance(event, PublishedHere) else []
         if is_withdrawn(publication):
-            return [*self._spread(publication, now), Withdrawn(publication)]
+            return [*news, *self._spread(publication, now), Withdrawn(publication)]
         if isinstance(event, Published):
             actions = self._expect(publication, None, now + event.spread_s + PEERS_WITHIN_S)
             actions += self._spread(publication, now)
             return actions + self._take(self.sources.handle(Nudge(event.spread_s), now), now)
-        actions = self._spread(publication, now, (me,))
+        actions = news + self._spread(publication, now, (me,))
         actions += self._name_members(publication.artifact, now)
         if self.sources.follows(publication.reference):
             actions.append(Obtain(publication, b""))
@@ -489,6 +519,9 @@ class Discovery:
         """Handle what sources found. Their other actions are passed on to be carried out."""
         members = [action.member for action in from_sources if isinstance(action, MemberUpdated)]
         actions = self._on_members(members, now) if members else []
+        actions += self._tell_behind_nat(
+            [a.publication for a in from_sources if isinstance(a, NameUpdated)]
+        )
         for action in from_sources:
             match action:
                 case NameUpdated():

@@ -24,6 +24,7 @@ from strew.node.pending import SourceNamed
 from strew.node.sites import Sites
 from strew.node.sources import Sources
 from strew.protocol.gateways import InletIsSlow, MemberIsFar
+from strew.protocol.hidden import NewName
 from strew.protocol.messages import (
     Action,
     Ban,
@@ -237,6 +238,11 @@ class Node:
     def owed(self) -> int:
         """The number of chunks that only this node has and that a neighbour could take."""
         return sum(part.swarm.owed for part in self.participations.values())
+
+    def is_hidden(self, peer: PeerId) -> bool:
+        """Whether a linked peer is behind the NAT of another site, so that only its link reaches
+        it."""
+        return self.sites.is_far(peer) and self._discovery.is_behind_nat(peer)
 
     def joined_early(self, key: int) -> list[PeerId]:
         """The linked peers that have joined a swarm which this node is not in yet."""
@@ -521,6 +527,9 @@ class Node:
             if message.is_void and part is not None and event.peer in part.swarm.neighbours:
                 self._out.append(Voided(part.artifact))
             self._on_leave(event, now)
+        elif type(message) is NewName:
+            self._from_discovery(self._discovery.on_new_name(message.publication, now), now)
+            self._look_ahead()
         elif type(message) is Distance:
             self._from_sites(self.sites.on_distance(event.peer, message, now), now)
         else:

@@ -216,3 +216,17 @@ def test_an_unknown_contender_is_refused_with_a_suggestion(
 ) -> None:
     assert main(["lab", "--contender", "strow"]) == EXIT_USAGE
     assert "unknown contender 'strow' (did you mean 'strew'?)" in capsys.readouterr().err
+
+
+@needs_nat
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "how", [["--way", "push-node"], ["--way", "mirror-url"], ["--contender", "trackerless"]]
+)
+def test_one_copy_enters_a_site_behind_nat(tmp_path: Path, how: list[str]) -> None:
+    words = ["--nodes", "6", "--size", "16M", "--sites", "3", "--nat", "--site-rate", "40Mbit"]
+    lab = Running("lab", *words, *how, env=home(tmp_path), cwd=tmp_path)
+    result = lab.event("result", within_s=2 * PATIENCE_S)
+    assert lab.process.wait(PATIENCE_S) == lab.stop() == 0
+    assert result["verified"] == 6
+    assert all(1.0 <= site["entered_ratio"] <= 1.2 for site in result["sites"][1:])

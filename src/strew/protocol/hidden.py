@@ -1,11 +1,18 @@
-"""Messages that carry a manifest over a link, from a node whose HTTP port cannot be reached."""
+"""Messages for nodes behind NAT, which only their own links reach: neither HTTP nor gossip does."""
 
 from __future__ import annotations
 
 from strew.protocol.messages import Wire
+from strew.protocol.publication import Publication
 
 PART_BYTES = 256 << 10
 """Of a manifest in one message. Other messages wait behind it."""
+
+
+class NewName(Wire, frozen=True, array_like=True, gc=False):
+    """A name that was just published or withdrawn. It is about no swarm."""
+
+    publication: Publication
 
 
 class ManifestWanted(Wire, frozen=True, array_like=True, gc=False):
