@@ -58,8 +58,8 @@ PIP_INSTALL = PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.tx
 
 # System packages (Debian's names): what makes links, what measures them, and the rivals. The tests
 # of the lab need them too.
-LAB_PACKAGES := iproute2 iperf3 curl aria2 nginx-light netcat-openbsd skopeo
-LAB_TOOLS := ip iperf3 curl aria2c nginx nc skopeo
+LAB_PACKAGES := iproute2 iperf3 curl aria2 nginx-light netcat-openbsd skopeo iptables
+LAB_TOOLS := ip iperf3 curl aria2c nginx nc skopeo iptables-restore
 # What breaks processes, disks and clocks in the tests of faults.
 FAULT_PACKAGES := strace faketime e2fsprogs mount systemd
 FAULT_TOOLS := strace faketime mkfs.ext4 losetup systemd-analyze
@@ -89,7 +89,8 @@ help:
 	@sed -n 's/^#   make/make/p' Makefile
 
 # The virtual environment is made anew whenever what it is made from changes, so that nothing of
-# an older set of versions is left in it.
+# an older set of versions is left in it. Without bytecode each command would start half a second
+# later where Python may write none.
 $(VENV)/.run-stamp: pyproject.toml constraints.txt Makefile
 	@set -e; python="$$($(FIND_PYTHON))"; \
 	if [ -z "$$python" ]; then \
@@ -101,6 +102,7 @@ $(VENV)/.run-stamp: pyproject.toml constraints.txt Makefile
 	rm -rf $(VENV); \
 	"$$python" -m venv $(VENV); \
 	$(PIP_INSTALL) --editable .; \
+	$(BIN)/python -m compileall -q src; \
 	touch $@
 
 $(VENV)/.tools-stamp: $(VENV)/.run-stamp

@@ -90,6 +90,8 @@ def test_a_machine_without_a_zone_does_not_join_two_sites():
     link(sites, "b", "eu/two/rack1")
     link(sites, "c", "eu/one/rack2")
     assert sites.peers(far=True) == ["b"]
+    link(sites, "d", "eu/two/rack2", LAN_S / 4)
+    assert sites.peers(far=True) == ["a", "c"]
 
 
 def test_a_slow_zone_is_apart_for_a_while_and_tells_its_machines():

@@ -57,6 +57,8 @@ class Sites:
         self._links: dict[PeerId, _Link] = {}
         self._parent = parent_of(zone) if zone else None
         """Of this node's zone, or of the one that it counts as being in."""
+        self._parent_within_s = -1.0 if zone else NEAR_S
+        """A peer with a zone that is this close decides that."""
         self._near_s = EVEN_MAX_S
         self._apart_until_s = -math.inf
         self._is_apart = False
@@ -111,8 +113,8 @@ class Sites:
         link.rtt_s = min(link.rtt_s, rtt_s)
         near_s = min(self._near_s, max(NEAR_S, EVEN_RATIO * link.rtt_s))
         parent = self._parent
-        if parent is None and link.zone and link.rtt_s <= NEAR_S:
-            parent = parent_of(link.zone)
+        if link.zone and link.rtt_s < self._parent_within_s:
+            parent, self._parent_within_s = parent_of(link.zone), link.rtt_s / EVEN_RATIO
         if (near_s, parent) == (self._near_s, self._parent):
             return self._judge(peer, link, now)
         self._near_s, self._parent = near_s, parent

@@ -34,6 +34,6 @@ def shared_levels(one: str, other: str) -> int:
 
 def common_zone(zones: Collection[str]) -> str:
     """The narrowest zone that all of these are in: `eu` for `eu/fra` and `eu/ams/rack1`."""
-    first = next(iter(zones), "")
-    count = min((shared_levels(first, zone) for zone in zones), default=0)
+    first = max(zones, default="")
+    count = min((shared_levels(first.lower(), zone.lower()) for zone in zones), default=0)
     return "/".join(levels_of(first)[:count])

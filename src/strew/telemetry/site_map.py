@@ -18,7 +18,7 @@ import msgspec
 from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import PeerText, Seconds
-from strew.protocol.zones import common_zone, parent_of
+from strew.protocol.zones import canonical, common_zone, parent_of
 from strew.telemetry.protocol import Rate
 from strew.telemetry.steps import ROWS, Steps
 
@@ -184,7 +184,7 @@ def _join(members: Sequence[SiteMember]) -> Steps[_Components]:
 
 
 def _zone_key(member: SiteMember) -> str:
-    return f"zone {member.zone}"
+    return f"zone {canonical(member.zone)}"
 
 
 def _names(groups: Sequence[Sequence[SiteMember]]) -> Steps[list[str]]:
@@ -206,7 +206,7 @@ def _possible_names(group: Sequence[SiteMember]) -> Steps[tuple[str, ...]]:
         first = min(first, *lasting[start : start + ROWS], key=_address_order)
         yield
     host = f"[{first.host}]" if ":" in first.host else first.host
-    return zone, host_name, first.host, f"{host}:{first.port}", first.id
+    return zone, host_name, first.host, f"{host}:{first.port}", f"{host}#{first.id[:6]}", first.id
 
 
 def _address_order(member: SiteMember) -> tuple[bool, bytes, int, str]:
