@@ -179,6 +179,9 @@ class Tracker(NodeClient):
     async def nodes(self, *, deployments: bool = False) -> list[NodeReport]:
         return [machine.report(deployment=self._deployment(machine)) for machine in self._living()]
 
+    async def set_priority(self, artifact: ArtifactId, name: object, *, background: bool) -> None:
+        pass
+
     async def away(self) -> list[NodeReport]:
         return [machine.report(away_s=90.0) for machine in self._away]
 

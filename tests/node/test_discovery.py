@@ -300,11 +300,11 @@ def test_a_mesh_has_no_more_links_than_a_swarm_has_neighbours() -> None:
     assert dialled(play.wait(10.0)) == set()
 
 
-def test_a_large_fleet_has_no_mesh() -> None:
+def test_in_a_large_fleet_a_node_links_only_to_the_next_few_addresses() -> None:
     play = Play()
     for other in map(higher, range(MESH_MEMBERS_MAX + 1)):
         play.receive(other)
-    assert dialled(play.wait(10.0)) == set()
+    assert dialled(play.wait(10.0)) == {"10.1.0.0", "10.1.0.1", "10.1.0.10"}
 
 
 # --- the hash table -------------------------------------------------------------------------------
