@@ -11,7 +11,7 @@ from typing import Any
 
 from strew.agent.arrivals import Arrivals
 from strew.agent.driver import Driver
-from strew.agent.hidden_peers import HiddenPeers
+from strew.agent.link_manifests import LinkManifests
 from strew.agent.metrics import AgentMetrics
 from strew.agent.priorities import Priorities
 from strew.agent.sampling import Sampler
@@ -95,7 +95,7 @@ class Agent:
         self._repair = repair
         self.port = Port(identity, key, self, buckets, security, payload_threads)
         self._pacer = pacer
-        self.hidden_peers = HiddenPeers(driver, self.port.links, swarms.manifests)
+        self.link_manifests = LinkManifests(driver, self.port.links, swarms.manifests)
         self.priorities = Priorities(driver, self.port.links, pacer.background, saves_in)
         self.sampler = Sampler(identity.node, driver, self.port, buckets, store, transfers)
         self._arrivals = Arrivals(
@@ -250,7 +250,7 @@ class Agent:
 
     def on_message(self, link: PeerLink, message: Wire) -> None:
         if type(message) is ManifestWanted or type(message) is ManifestPart:
-            self.hidden_peers.on_message(link, message)
+            self.link_manifests.on_message(link, message)
         elif type(message) not in PACING_MESSAGES:
             self._driver.tell(MessageReceived(link.peer, message))
         elif type(message) is Priority and message.swarm:

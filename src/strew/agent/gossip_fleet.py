@@ -10,8 +10,8 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 
 from strew.agent.driver import Driver
-from strew.agent.hidden_peers import HiddenPeers
 from strew.agent.known_names import KnownNames
+from strew.agent.link_manifests import LinkManifests
 from strew.agent.member_recordings import recording_of
 from strew.agent.sampling import Sampler
 from strew.api.arriving import Arriving
@@ -50,7 +50,7 @@ class NodeGossip:
         find_manifest: Callable[[ArtifactId, float], Awaitable[bytes]],
         clients: Clients,
         sampler: Sampler,
-        hidden_peers: HiddenPeers,
+        link_manifests: LinkManifests,
         arriving: Callable[[ArtifactId], Arriving | None] = lambda _: None,
     ) -> None:
         self._driver = driver
@@ -61,7 +61,7 @@ class NodeGossip:
         self._arriving = arriving
         self._clients = clients
         self._sampler = sampler
-        self._hidden_peers = hidden_peers
+        self._link_manifests = link_manifests
         self._recordings: dict[ArtifactId, tuple[float, asyncio.Future[Recording]]] = {}
         """Cached, each with the time of its request."""
         self._last_line = 0
@@ -137,9 +137,9 @@ class NodeGossip:
         if known is not None:
             return known.raw
         holders = [member.id for member in self._holders(artifact)]
-        for link in self._hidden_peers.links_to(holders)[:1]:
+        for link in self._link_manifests.hidden(holders)[:1]:
             with contextlib.suppress(StrewError):
-                return await self._hidden_peers.manifest(link, artifact)
+                return await self._link_manifests.manifest(link, artifact)
         for client in self._some_holders(artifact):
             with contextlib.suppress(StrewError):
                 return await client.held_manifest(artifact)

@@ -172,7 +172,7 @@ class Process:
             disk_failed=lambda artifact, error: self.fetches.disk_failed(artifact, error),
         )
         self.port, self.sampler = self._agent.port, self._agent.sampler
-        self.hidden_peers = self._agent.hidden_peers
+        self.link_manifests = self._agent.link_manifests
         self.gossiping: Gossiping | None = None
         if seeds is not None:
             self.gossiping = Gossiping(
@@ -252,7 +252,7 @@ class Process:
             self.port,
             self.swarms,
             self._site,
-            self.hidden_peers,
+            self.link_manifests,
             trackers,
             announces=announces,
             keeps_state=self.saved_names is not None,
@@ -346,7 +346,7 @@ class Process:
             self.fetches.manifest,
             self.clients,
             self.sampler,
-            self.hidden_peers,
+            self.link_manifests,
             self.fetches.arriving,
         )
         tracker, settings = self.tracker, self.settings

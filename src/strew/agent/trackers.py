@@ -11,8 +11,8 @@ from functools import partial
 import msgspec
 
 from strew.agent.driver import Driver
-from strew.agent.hidden_peers import HiddenPeers
 from strew.agent.hooks import REPORT_WITHIN_S
+from strew.agent.link_manifests import LinkManifests
 from strew.agent.saved_names import NAMES_FILE
 from strew.agent.site_reporter import SiteReporter
 from strew.agent.swarms import Swarms
@@ -23,7 +23,6 @@ from strew.api.client import Clients, NodeClient
 from strew.api.connection import FeedEvent
 from strew.api.events import Opened
 from strew.api.values import PublicationEvent
-from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
 from strew.discovery.announce.patterns import follows
@@ -114,7 +113,7 @@ class Trackers:
         port: Port,
         swarms: Swarms,
         site: SiteReporter,
-        hidden_peers: HiddenPeers,
+        link_manifests: LinkManifests,
         addresses: tuple[tuple[str, int], ...],
         *,
         announces: bool,
@@ -130,7 +129,7 @@ class Trackers:
         self._port = port
         self._swarms = swarms
         self._site = site
-        self._hidden_peers = hidden_peers
+        self._link_manifests = link_manifests
         self._keeps_state = keeps_state
         self._is_tracker = is_tracker
         self._on_published = on_published
@@ -371,12 +370,13 @@ class Trackers:
             f"no known tracker or peer has the manifest of {transfer.artifact}",
             hint="name one with --at or --join",
         )
-        transfer.arriving = Arriving()
+        transfer.arriving, from_inviter = Arriving(), self._link_manifests.from_inviter
         for attempt in range(MANIFEST_ROUNDS):
             holders = self.holders(transfer)
             denials = 0
             for client in holders:
-                if raw := await self._manifest_from_behind_nat(transfer.artifact):
+                only_hidden = attempt > 0 or client is not holders[0]
+                if raw := await from_inviter(transfer.artifact, only_hidden=only_hidden):
                     return raw
                 try:
                     return await self._manifest_from(client, transfer)
@@ -391,17 +391,6 @@ class Trackers:
                 break
             await asyncio.sleep(MANIFEST_RETRY_S)
         raise last_error
-
-    async def _manifest_from_behind_nat(self, artifact: ArtifactId) -> bytes:
-        """The manifest from such a peer that has joined its swarm; empty if none gives it."""
-        node = self._driver.node
-        assert node is not None
-        for link in self._hidden_peers.links_to(node.joined_early(swarm_key_of(artifact)))[:1]:
-            try:
-                return await self._hidden_peers.manifest(link, artifact)
-            except StrewError as error:
-                _log.debug("peer did not return the manifest", peer=link.peer, reason=error.message)
-        return b""
 
     async def _manifest_from(self, client: NodeClient, transfer: Transfer) -> bytes:
         """The manifest from `client`, or from the peer that it redirects to if that one answers."""

@@ -241,14 +241,14 @@ class Fetch:
         return manifest
 
     async def _first_manifest(self, artifact: ArtifactId, peers: list[Peer]) -> bytes | None:
-        hidden_peers = self._process.hidden_peers
+        link_manifests = self._process.link_manifests
 
         async def request(peer: Peer) -> bytes | None:
             client = self._process.clients.at(Address(peer.host, peer.port))
             began_s = self._process.now()
             try:
-                for link in hidden_peers.links_to((peer.id,)):
-                    return await hidden_peers.manifest(link, artifact)
+                for link in link_manifests.hidden((peer.id,)):
+                    return await link_manifests.manifest(link, artifact)
                 return await client.held_manifest(artifact, MANIFEST_SILENCE_S)
             except StrewError as error:
                 _log.debug("a peer did not return a manifest", peer=peer.id, reason=error.message)

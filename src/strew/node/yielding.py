@@ -17,7 +17,7 @@ from __future__ import annotations
 import math
 from collections import deque
 
-TARGET_RATIO, TARGET_MIN_S, TARGET_MAX_S = 0.17, 0.003, 0.04
+TARGET_RATIO, TARGET_MIN_S, TARGET_MAX_S = 0.11, 0.003, 0.04
 """The target is this share of the round trip, within these bounds. It must stay well below one
 round trip, which is the longest queue that BBR builds. Lower: jitter is taken for a queue."""
 

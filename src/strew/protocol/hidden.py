@@ -1,4 +1,4 @@
-"""Messages for nodes behind NAT, which only their own links reach: neither HTTP nor gossip does."""
+"""Names and manifests over a link. Neither gossip nor HTTP reaches a node behind NAT."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Gets manifests from peers behind NAT, and gives them to others.
+"""Gets manifests from peers in other sites over their links, and gives them to others.
 
-Manifests travel over HTTP. A node behind NAT can open a link, but nobody outside can connect to its
-port. So what was published or read there could not leave its site; its link carries the manifest
-instead.
+Manifests usually travel over HTTP. But nobody outside can connect to a node behind NAT, so what was
+published or read there could not leave its site. And a new HTTP connection costs three round trips
+more than a link that is open, which a whole distant site would wait for.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from collections.abc import Iterable, Mapping
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
-from strew.errors import IntegrityError, NotFoundError, UnavailableError
+from strew.errors import IntegrityError, NotFoundError, StrewError, UnavailableError
+from strew.logs import Logger
 from strew.protocol.hidden import PART_BYTES, ManifestPart, ManifestWanted
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.transfer.peer import PeerLink
@@ -21,8 +22,14 @@ from strew.transfer.peer import PeerLink
 PART_WITHIN_S = 20.0
 """A part takes this long at 100 kbit/s."""
 
+SHORTCUT_BYTES_MAX, SHORTCUT_WITHIN_S = 2 * PART_BYTES, 3.0
+"""If HTTP can reach the peer, the link is used only for a manifest that is this small and quick.
+Trackers spread the requests for larger ones."""
 
-class HiddenPeers:
+_log = Logger(__name__)
+
+
+class LinkManifests:
     """One for each agent. `links` and `manifests`, those of open swarms by key, are live."""
 
     def __init__(
@@ -34,19 +41,37 @@ class HiddenPeers:
         self._awaited: dict[tuple[PeerLink, int, int], list[asyncio.Future[ManifestPart]]] = {}
         """By link, swarm and offset."""
 
-    def links_to(self, peers: Iterable[PeerId]) -> list[PeerLink]:
+    def hidden(self, peers: Iterable[PeerId]) -> list[PeerLink]:
         """The links to those of these peers that are behind the NAT of another site."""
         node = self._driver.node
         hidden = filter(node.is_hidden, peers) if node is not None else ()
         return [self._links[peer] for peer in hidden if peer in self._links]
 
-    async def manifest(self, link: PeerLink, artifact: ArtifactId) -> bytes:
+    async def from_inviter(self, artifact: ArtifactId, *, only_hidden: bool) -> bytes:
+        """The manifest from a far peer that has joined its swarm before this node; empty if there
+        is none, or it does not give it. With `only_hidden` from one that HTTP cannot reach."""
+        node = self._driver.node
+        peers = node.joined_early(swarm_key_of(artifact)) if node is not None else []
+        links = [self._links[peer] for peer in peers if peer in self._links]
+        try:
+            if hidden := self.hidden(peers):
+                return await self.manifest(hidden[0], artifact)
+            if links and not only_hidden and all(link.is_far for link in links):
+                async with asyncio.timeout(SHORTCUT_WITHIN_S):
+                    return await self.manifest(links[0], artifact, SHORTCUT_BYTES_MAX)
+        except (StrewError, TimeoutError) as error:
+            _log.debug("a link did not bring the manifest", artifact=artifact, reason=str(error))
+        return b""
+
+    async def manifest(
+        self, link: PeerLink, artifact: ArtifactId, bytes_max: int = MANIFEST_BYTES_MAX
+    ) -> bytes:
         """The exact bytes of a manifest. NotFoundError, UnavailableError, IntegrityError."""
         raw = bytearray()
         while True:
             part = await self._part(link, ManifestWanted(swarm_key_of(artifact), len(raw)))
-            if not part.data or part.total > MANIFEST_BYTES_MAX:
-                raise NotFoundError(f"{link.host} does not have the manifest of {artifact}")
+            if not part.data or part.total > bytes_max:
+                raise NotFoundError(f"{link.host} has no manifest of {artifact} to send")
             raw += part.data
             if len(raw) >= part.total:
                 break

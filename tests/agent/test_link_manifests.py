@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from strew.agent.hidden_peers import HiddenPeers
+from strew.agent.link_manifests import LinkManifests
 from strew.content.digest import artifact_id_of
 from strew.discovery.announce.address import within_nat
 from strew.discovery.announce.protocol import Peer
@@ -29,7 +29,7 @@ class End:
     host = "10.0.0.1"
 
     def __init__(self, manifests):
-        self.peers = HiddenPeers(None, {}, manifests)
+        self.peers = LinkManifests(None, {}, manifests)
         self.other = None
 
     def send(self, message):
@@ -58,6 +58,12 @@ async def test_a_missing_or_wrong_manifest_is_an_error(raw, error):
     asker = asker_of(raw)
     with pytest.raises(error):
         await asker.peers.manifest(asker, ARTIFACT)
+
+
+async def test_a_manifest_above_the_limit_is_left_to_http():
+    asker = asker_of(RAW)
+    with pytest.raises(NotFoundError):
+        await asker.peers.manifest(asker, ARTIFACT, len(RAW) - 1)
 
 
 @pytest.mark.parametrize(
