@@ -109,12 +109,9 @@ class ChunkSender:
         self._queue.background = swarms
 
     def interleave(self, *, is_distant: bool) -> None:
-        """The peer accepts the slices of several chunks in turn. A distant one counts as slow until
-        it is measured."""
+        """The peer accepts the slices of several chunks in turn."""
         if self._slicing is None:
-            self._slicing = Slicing()
-            if is_distant:
-                self._slicing.bytes_per_s = 0.0
+            self._slicing = Slicing(is_distant=is_distant)
 
     def set_rates(self, rates: Rates) -> None:
         """Change the limits, also for the chunk that is being sent."""

@@ -31,6 +31,10 @@ more system calls and wake-ups at both ends."""
 
 SLICE_BYTES_MIN = 16 << 10
 
+NEAR_WHOLE_BYTES = 512 << 10
+"""Within a LAN a chunk of this size is never cut. Many connections share an uplink there, and with
+short slices in their sockets it idles whenever the process waits for a processor."""
+
 MEASURE_BYTES = 4 << 20
 """A link's rate is measured over WHOLE_S of sending, or over so many bytes if that is sooner."""
 
@@ -65,8 +69,10 @@ class Outgoing:
 class Slicing:
     """Chooses the length of slices from the rate of a link while it has something to send."""
 
-    def __init__(self) -> None:
-        self.bytes_per_s = math.inf
+    def __init__(self, *, is_distant: bool = False) -> None:
+        """A distant link counts as slow until it is measured."""
+        self.bytes_per_s = 0.0 if is_distant else math.inf
+        self._whole_bytes = 0 if is_distant else NEAR_WHOLE_BYTES
         self._busy_s = 0.0
         self._moved_bytes = 0
         self._last: tuple[float, int] | None = None
@@ -87,7 +93,7 @@ class Slicing:
 
     def slice_bytes(self, chunk_bytes: int) -> int | None:
         """The length for the slices of a chunk; None if it need not be cut."""
-        if chunk_bytes <= self.bytes_per_s * WHOLE_S:
+        if chunk_bytes <= max(self._whole_bytes, self.bytes_per_s * WHOLE_S):
             return None
         return min(max(int(self.bytes_per_s * SLICE_S), SLICE_BYTES_MIN), SLICE_BYTES_MAX)
 
