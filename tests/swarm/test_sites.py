@@ -137,6 +137,16 @@ def test_only_the_plan_of_the_present_gateway_is_followed():
         assert ("meet a" in board.receives(origin, own)) == is_followed
 
 
+def test_the_first_plan_of_a_gateway_that_has_become_the_origin_is_followed():
+    board = Board()
+    joins(board, "g")
+    board.receives("g", Gateway(KEY, 1, False, "g"))
+    board.receives("g", structs.replace(plan("ma", origin="g", version=5), scope=Scope.GATEWAY))
+    board.receives("g", Gateway(KEY, 2, True, "g"))
+    first = structs.replace(plan("mb", origin="g"), scope=Scope.ORIGIN)
+    assert "meet b" in board.receives("g", first)
+
+
 def test_a_gateway_gives_way_to_the_plan_of_an_earlier_release():
     board = Board()
     site(board, "x", ALL, is_origin=True)

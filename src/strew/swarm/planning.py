@@ -108,7 +108,7 @@ class Planning:
         self.upkeep = self._new_upkeep()
 
     def _on_elected(self, gateway: PeerId, now: float) -> None:
-        state = self._state
+        state, plan = self._state, self._routes.newest.plan
         for neighbour in state.neighbours.values():
             state.set_origin(neighbour, neighbour.publishes or neighbour.id == gateway)
         if gateway == state.me and not state.origin:
@@ -119,8 +119,8 @@ class Planning:
             self.upkeep.plan_again(now)  # machines that followed another claim have none
         elif state.is_gateway:
             self._change_part(origin=False)
-        elif not state.origin and gateway != self._routes.newest.plan.origin:
-            self._routes.forget()
+        elif not state.origin and (gateway != plan.origin or plan.scope == Scope.GATEWAY):
+            self._routes.forget()  # with a new term a gateway may count its versions anew
 
     def _on_enrolled(self, members: Members, now: float) -> None:
         if isinstance(self.upkeep, Planner):
