@@ -7,6 +7,7 @@ from functools import cache
 
 import pytest
 
+from strew.swarm.sites.importing import START_BYTES
 from strew_experiments.sim.fleet import CHANGED_RATIO, SimConfig
 from strew_experiments.sim.network import Network
 from strew_experiments.sim.result import SimResult
@@ -115,7 +116,8 @@ def test_a_site_receives_one_copy_at_the_rate_of_its_link(scenario: str, seed: i
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_site_receives_the_changes_of_an_update_once(seed: int) -> None:
     entered = [zone.entered_ratio for zone in marked("site-update", seed).zones]
-    assert max(entered) <= 1.05 * CHANGED_RATIO
+    second_claim = 2 * START_BYTES / MARKED.size_bytes  # two machines may begin as gateways
+    assert max(entered) <= CHANGED_RATIO + second_claim
 
 
 @pytest.mark.parametrize("seed", SEEDS)
