@@ -255,10 +255,14 @@ class PlanMembers:
         groups: list[list[PlanMember]] = []
         small: list[PlanMember] = []
         for number, zone in enumerate(self._zones.values()):
-            if zone.size >= (GROUP_MIN if number else 1):
+            if zone.size >= GROUP_MIN:
                 groups.append(zone.laid_out())
+                continue
+            members = [member for member in zone.places if member.id]
+            if members and number == 0:
+                groups.append(members)
             else:
-                small += [member for member in zone.places if member.id]
+                small += members
         if small:
             groups.append(small)
         return Plan(swarm, self.version, self._me, self._fanout(groups), groups, -1, -1, scope)
