@@ -73,7 +73,7 @@ class LinkManifests:
             if not part.data or part.total > bytes_max:
                 raise NotFoundError(f"{link.host} has no manifest of {artifact} to send")
             raw += part.data
-            if len(raw) >= part.total:
+            if len(raw) >= part.total or len(part.data) < PART_BYTES:  # only the last is short
                 break
         whole = bytes(raw)
         if await asyncio.to_thread(artifact_id_of, whole) != artifact:

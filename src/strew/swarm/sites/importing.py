@@ -179,7 +179,6 @@ class Importing:
     def on_refusal(self, source: Neighbour, index: int) -> None:
         """The source does not have a chunk after all."""
         if self.cancel(source, index):
-            source.refusals += 1
             source.have.discard(index)
             self._senders[source].refused = True
             self.on_changed()
