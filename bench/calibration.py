@@ -10,7 +10,7 @@ import sys
 from dataclasses import dataclass
 from statistics import median
 
-from strew.cli.tables import table
+from strew.cli.terminal.tables import table
 from strew_experiments.lab.config import LabConfig, Late, Slow, goodput
 from strew_experiments.lab.contenders import CONTENDERS
 from strew_experiments.lab.result import LabResult

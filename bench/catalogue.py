@@ -19,7 +19,7 @@ import aiohttp
 from bench.announce import KEY
 from strew.agent.data_folder import open_tracker, peer_id_in
 from strew.agent.process import Process, open_process
-from strew.agent.trusting import trusting_of
+from strew.agent.trust.trusting import trusting_of
 from strew.api.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest

@@ -11,7 +11,7 @@ import aiohttp
 
 from bench.figures import GB, GIB
 from bench.processes import Process, Processes
-from strew.agent.securing import Security, Tls
+from strew.agent.trust.securing import Security, Tls
 from strew.api.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, parse_name

@@ -35,9 +35,9 @@ from strew.protocol.codec import (
     ChunkHeader,
     unpack_chunk_header,
 )
-from strew.store.cores import available_cores
-from strew.store.ingest import read_manifest
-from strew.store.scanning import scan
+from strew.store.ingest.ingest import read_manifest
+from strew.store.ingest.scanning import scan
+from strew.store.system.cores import available_cores
 
 CASE = "relay"
 Written = queue.SimpleQueue[ChunkHeader]

@@ -16,8 +16,8 @@ from bench.fleet import Fleet, Node
 from bench.processes import Ended, Processes
 from bench.scratch import Bench, write_noise
 from bench.trees import wait_for_deletion
-from strew.store import loans
-from strew.store.borrowing import COPY_AFTER_S
+from strew.store.chunks import loans
+from strew.store.reuse.borrowing import COPY_AFTER_S
 
 CASE = "update"
 NODES = 2

@@ -20,7 +20,7 @@ import msgspec
 from cryptography import x509
 
 from fuzz import seeds
-from strew.agent.versions import VERSIONS_FILE, Versions
+from strew.agent.artifacts.versions import VERSIONS_FILE, Versions
 from strew.api.dialback import decode_probe, probe_datagram
 from strew.api.files import part_asked_for
 from strew.api.problem import error_of_answer
@@ -31,8 +31,8 @@ from strew.api.values import (
     PublishRequest,
     TokenRequest,
 )
-from strew.cli import transfer_text
-from strew.cli.text import columns_of, rendered
+from strew.cli.terminal.text import columns_of, rendered
+from strew.cli.views import transfer as transfer_text
 from strew.client.text import clean
 from strew.content import listing, paths
 from strew.content.bitfield import Bitfield
@@ -70,8 +70,8 @@ from strew.security.vault import TOKENS_FILE, Vault
 from strew.settings.config import load
 from strew.settings.keys import KEYS
 from strew.settings.quantity import parse_duration, parse_rate, parse_size
-from strew.store import hidden
-from strew.store.mark import Mark
+from strew.store.target import hidden
+from strew.store.target.mark import Mark
 from strew.telemetry import protocol as telemetries
 from strew.telemetry import recording as recordings
 from strew.telemetry.board_copy import BoardCopy

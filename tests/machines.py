@@ -19,14 +19,14 @@ from typing import Any, Self
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.fleet import FleetKey
-from strew.store.parts import claims_path
+from strew.store.target.parts import claims_path
 from tests.cli.processes import Done, Running, environment, run, until
 
 ANSWER_WITHIN_S = 20.0
 """Timeout of a request on this machine; a process that was stopped or killed never answers."""
 
 CLAIMS_HEADER_BYTES = 8
-"""Before the byte for each chunk, see strew.store.claims."""
+"""Before the byte for each chunk, see strew.store.chunks.claims."""
 
 Flags = Sequence[str]
 

@@ -14,12 +14,12 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId, digest_of
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, NotFoundError, UsageError
-from strew.store.ingest import SourceStream, read_manifest
-from strew.store.linux import memfd_create
-from strew.store.posix import disk_error
-from strew.store.scanning import scan
+from strew.store.chunks.writers import wrong_bytes
+from strew.store.ingest.ingest import SourceStream, read_manifest
+from strew.store.ingest.scanning import scan
 from strew.store.store import ChunkWriter, Kind, ProgressCallback, StoredArtifact
-from strew.store.writers import wrong_bytes
+from strew.store.system.linux import memfd_create
+from strew.store.system.posix import disk_error
 
 
 class MemoryStore:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 import pytest
 
 from strew.content.manifest import Manifest
-from strew.store import hidden
+from strew.store.target import hidden
 from tests.cli.processes import until
 from tests.machines import Fleet, Machine
 from tests.trees import change, copy_python, differences, regular_files, same_bytes

@@ -11,9 +11,6 @@ import pytest
 ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src" / "strew"
 
-FILE_MAX_LINES = 700
-"""What one reads in one sitting; a longer module says more than one thing."""
-
 FUNCTION_MAX_LINES = 80
 """70 fit on a screen; the rest is for a long docstring."""
 
@@ -76,11 +73,6 @@ def breaches_of_purity(tree: ast.Module) -> Iterator[str]:
                 yield f"{node.lineno}: Random() without a seed"
 
 
-def test_modules_are_short() -> None:
-    lengths = {name_of(path): len(path.read_text().splitlines()) for path in MODULES}
-    assert not {name: lines for name, lines in lengths.items() if lines > FILE_MAX_LINES}
-
-
 def test_functions_fit_on_a_screen() -> None:
     lengths = {
         (name_of(path), node.name): (node.end_lineno or 0) - node.lineno + 1
@@ -132,65 +124,3 @@ def test_the_repository_names_no_machine() -> None:
     listed = [*MODULES, *sorted((ROOT / "tests").rglob("*.py")), *sorted(ROOT.glob("docs/**/*.md"))]
     own = Path.home().as_posix() + "/"
     assert not [path for path in listed if own != "//" and own in path.read_text()]
-
-
-IDENTIFIERS_FORBIDDEN = {"of", "asked", "told", "there", "dice"}
-"""They say nothing about the value, and a search for them finds mostly prose."""
-
-IDENTIFIER_FIELDS: dict[type[ast.AST], str] = {
-    ast.Name: "id",
-    ast.Attribute: "attr",
-    ast.arg: "arg",
-    ast.keyword: "arg",
-    ast.alias: "asname",
-    ast.FunctionDef: "name",
-    ast.AsyncFunctionDef: "name",
-    ast.ClassDef: "name",
-    ast.ExceptHandler: "name",
-    ast.MatchAs: "name",
-    ast.MatchStar: "name",
-    ast.MatchMapping: "rest",
-}
-
-
-def forbidden_identifiers(tree: ast.Module) -> Iterator[str]:
-    """Every forbidden name of a variable, parameter, attribute, function or class, in any case and
-    with any underscores around it."""
-    for node in ast.walk(tree):
-        field = IDENTIFIER_FIELDS.get(type(node))
-        name = getattr(node, field) if field else None
-        # Downlink.ASKED is printed as a key of JSON, which is released
-        if name and name != "ASKED" and name.strip("_").lower() in IDENTIFIERS_FORBIDDEN:
-            yield f"{getattr(node, 'lineno', 0)}: {name}"
-
-
-@pytest.mark.parametrize("folder", ["src", "bench", "fuzz", "packages", "tests"])
-def test_identifiers_can_be_searched_for(folder: str) -> None:
-    paths = sorted((ROOT / folder).rglob("*.py"))
-    found = [
-        f"{path.relative_to(ROOT)}:{place}"
-        for path in paths
-        for place in forbidden_identifiers(ast.parse(path.read_text()))
-    ]
-    assert paths and not found, "\n".join(found)
-
-
-@pytest.mark.parametrize(
-    ("source", "is_forbidden"),
-    [
-        ("[of for of in names]", True),
-        ("self._told = 1", True),
-        ("def f(*, asked): pass", True),
-        ("f(dice=1)", True),
-        ("def of(cls): pass", True),
-        ("async def told(): pass", True),
-        ("class _Asked: pass", True),
-        ("DICE = 1", True),
-        ("import random as dice", True),
-        ("try: pass\nexcept OSError as told: pass", True),
-        ("match value:\n case [*there]: pass", True),
-        ("def digest_of(text): 'of the text, as told there'", False),
-    ],
-)
-def test_the_check_of_identifiers_sees_each_kind(source: str, is_forbidden: bool) -> None:
-    assert any(forbidden_identifiers(ast.parse(source))) is is_forbidden

@@ -1,5 +1,6 @@
 """Where the log lines of all packages go: to `logging`, below the logger `strew`, unless a command
-has chosen its own output (strew.cli.logs). A program that imports strew keeps its configuration."""
+has chosen its own output (strew.cli.terminal.logs). A program that imports strew keeps its
+configuration."""
 
 import logging
 from collections.abc import Callable

@@ -13,7 +13,7 @@ import msgspec
 
 from strew.agent.data_folder import open_guard, open_tracker, peer_id_in
 from strew.agent.process import Process, open_process
-from strew.agent.trusting import open_trusting
+from strew.agent.trust.trusting import open_trusting
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
 from strew.protocol.publication import Publication

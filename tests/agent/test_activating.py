@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from strew.agent import following, retention
-from strew.agent.activating import Activator
+from strew.agent.artifacts import retention
+from strew.agent.install import following
+from strew.agent.install.activating import Activator
 from strew.agent.process import Process
 from strew.content.digest import ArtifactId
 from strew.protocol.releases import number_of

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent import following, retention
+from strew.agent.artifacts import retention
+from strew.agent.install import following
 from strew.agent.process import Process
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_active_name, is_pointer, is_previous

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from strew.agent.arrivals import Arrivals
+from strew.agent.links.arrivals import Arrivals
 from strew.errors import DiskError, ProtocolError
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import (

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent import retention
+from strew.agent.artifacts import retention
 from strew.agent.process import Process
 from strew.api.client import NodeClient
 from strew.api.values import CheckRequest

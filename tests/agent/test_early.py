@@ -17,8 +17,9 @@ from unittest import mock
 import msgspec
 import pytest
 
-from strew.agent import attempts, beginning, notices, retention
+from strew.agent.artifacts import attempts, beginning, retention
 from strew.agent.process import Process, open_process
+from strew.agent.requests import notices
 from strew.api.client import NodeClient
 from strew.api.values import NoticeRequest
 from strew.client.naming import publish
@@ -34,9 +35,9 @@ from strew.security.trust.notice import Notice, encode_notice
 from strew.security.trust.policy import Anchor
 from strew.security.trust.signing import Signatory
 from strew.settings.command import parse_command
-from strew.store import borrowing
 from strew.store.disk import DiskStore
-from strew.store.posix import no_room_error
+from strew.store.reuse import borrowing
+from strew.store.system.posix import no_room_error
 from tests.agent.gossiping_fleet import WITHIN_S, content, member, serving, until, write
 from tests.agent.test_fetches import KEY, settings_in
 

@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from strew.agent import retention
-from strew.agent.feeding import long_chunk_bytes
+from strew.agent.artifacts import retention
+from strew.agent.artifacts.feeding import long_chunk_bytes
+from strew.agent.artifacts.transfer import GivenPath, Transfer
 from strew.agent.process import Process, open_process
-from strew.agent.transfer import GivenPath, Transfer
 from strew.api.values import NoticeRequest
 from strew.client.naming import publish
 from strew.content.digest import ArtifactId
@@ -27,7 +27,7 @@ from strew.discovery.announce.naming import next_version
 from strew.discovery.announce.protocol import Peer
 from strew.errors import InputChangedError, NoRoomError, NotFoundError, StrewError, UsageError
 from strew.store.disk import DiskStore
-from strew.store.posix import no_room_error
+from strew.store.system.posix import no_room_error
 from tests.agent.gossiping_fleet import content, member, serving, until, write
 from tests.agent.test_early import follower, hidden, pushed
 from tests.agent.test_fetches import KEY, settings_in

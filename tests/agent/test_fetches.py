@@ -13,9 +13,10 @@ import pytest
 from aiohttp import web
 from structlog.testing import capture_logs
 
-from strew.agent import attempts, gossip_fleet, trackers
+from strew.agent.artifacts import attempts
+from strew.agent.artifacts.transfer import Followed, Transfer
+from strew.agent.fleet import gossip_fleet, trackers
 from strew.agent.process import open_process
-from strew.agent.transfer import Followed, Transfer
 from strew.api.arriving import Arriving
 from strew.api.connection import REFERRED
 from strew.api.problem import CONTENT_TYPE, Problem

@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent import following, retention
-from strew.agent.fetches import Fetches
+from strew.agent.artifacts import retention
+from strew.agent.artifacts.fetches import Fetches
+from strew.agent.fleet.saved_names import NAMES_FILE
+from strew.agent.install import following
 from strew.agent.process import Process
-from strew.agent.saved_names import NAMES_FILE
 from strew.content.digest import ArtifactId
 from strew.node import Remembered
 from strew.protocol.messages import Closed, swarm_key_of
@@ -170,7 +171,7 @@ class Unmounted(DiskStore):
 async def test_a_missing_disk_is_waited_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("strew.agent.fetches.DISK_RETRY_S", 0.05)
+    monkeypatch.setattr("strew.agent.artifacts.fetches.DISK_RETRY_S", 0.05)
     into = tmp_path / "into"
     async with (
         member(tmp_path / "origin") as origin,
@@ -210,7 +211,7 @@ async def test_what_is_pushed_to_a_node_counts_as_there_once_it_is_in_place(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its chunks are served all the time."""
-    monkeypatch.setattr("strew.agent.fetches.DISK_RETRY_S", 0.05)
+    monkeypatch.setattr("strew.agent.artifacts.fetches.DISK_RETRY_S", 0.05)
     into = tmp_path / "into"
     async with member(tmp_path / "node", into=into, store=Unmounted) as node:
         async with member(tmp_path / "publisher") as publisher:

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from strew.agent.publishing import GossipPublisher
+from strew.agent.fleet.publishing import GossipPublisher
 from strew.api.events import Feed
 from strew.api.values import SwarmNode, SwarmReport
 from strew.content.digest import artifact_id_of

@@ -15,12 +15,12 @@ import aiohttp
 import pytest
 from prometheus_client import generate_latest
 
-from strew.agent import gossiping, udp_check
 from strew.agent.data_folder import open_tracker, peer_id_in
 from strew.agent.driver import Driver
-from strew.agent.gossiping import Gossiping, next_incarnation, own_host
+from strew.agent.fleet import gossiping, udp_check
+from strew.agent.fleet.gossiping import Gossiping, next_incarnation, own_host
+from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.process import PORT_TRIES, Process, open_process
-from strew.agent.saved_names import NAMES_FILE
 from strew.api.client import NodeClient
 from strew.content.reference import Address, parse_name
 from strew.discovery.gossip import exchange
@@ -124,7 +124,9 @@ async def test_versions_of_a_name_grow_whatever_the_clock_says(
     async with fleet(tmp_path, 1) as [agent], client_of(agent) as client:
         versions = []
         for number, now_s in enumerate((2e9, 1e9, 1e9)):
-            monkeypatch.setattr("strew.agent.gossip_fleet.time.time", lambda now_s=now_s: now_s)
+            monkeypatch.setattr(
+                "strew.agent.fleet.gossip_fleet.time.time", lambda now_s=now_s: now_s
+            )
             (tmp_path / f"{number}").with_suffix(".in").write_bytes(bytes([number]) * 1000)
             manifest = agent.store.ingest(tmp_path / f"{number}.in")
             agent.swarms.seed(manifest, origin=True)

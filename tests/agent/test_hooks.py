@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from strew.agent import hooks
+from strew.agent.install import hooks
 from strew.settings.command import Command
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 

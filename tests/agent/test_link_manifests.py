@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from strew.agent.link_manifests import LinkManifests
+from strew.agent.links.manifests import LinkManifests
 from strew.content.digest import artifact_id_of
 from strew.discovery.announce.address import within_nat
 from strew.discovery.announce.protocol import Peer

@@ -7,7 +7,7 @@ from unittest import mock
 import msgspec
 import pytest
 
-from strew.agent.member_recordings import recording_of
+from strew.agent.observe.member_recordings import recording_of
 from strew.discovery.gossip.protocol import Member
 from strew.errors import NotFoundError
 from strew.telemetry.protocol import Downlink, SwarmTelemetry

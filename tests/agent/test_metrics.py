@@ -19,7 +19,7 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.parser import text_string_to_metric_families
 
 from strew import __version__
-from strew.agent import metrics
+from strew.agent.observe import metrics
 from strew.content.reference import Address
 from strew.security.access.routes import ROUTES
 from strew.store.store import StoredArtifact

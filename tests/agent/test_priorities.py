@@ -6,7 +6,7 @@ import json
 import random
 from pathlib import Path
 
-from strew.agent.priorities import PRIORITIES_FILE
+from strew.agent.artifacts.priorities import PRIORITIES_FILE
 from tests.cli.processes import until
 from tests.machines import Fleet, Machine
 

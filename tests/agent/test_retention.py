@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from strew.agent import retention
+from strew.agent.artifacts import retention
 from strew.agent.process import Process
 from strew.api.values import PublishRequest
 from strew.content.digest import ArtifactId

@@ -4,8 +4,8 @@ from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any
 
-from strew.agent.link_bytes import EnteredBytes
-from strew.agent.site_reporter import SiteReporter
+from strew.agent.fleet.site_reporter import SiteReporter
+from strew.agent.links.traffic import EnteredBytes
 from strew.discovery.announce.protocol import Holding
 from strew.node.sites import Sites
 from strew.protocol.messages import Distance

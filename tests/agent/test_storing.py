@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from strew.agent import storing
-from strew.agent.storing import SLOW_S, StoreThread
+from strew.agent.links import storing
+from strew.agent.links.storing import SLOW_S, StoreThread
 
 SWITCHES = storing._switches
 

@@ -18,9 +18,9 @@ import msgspec
 import pytest
 
 from strew.agent.data_folder import open_tracker
+from strew.agent.observe.telemetry_reporter import TelemetryReporter
 from strew.agent.process import Process, open_process
-from strew.agent.telemetry_reporter import TelemetryReporter
-from strew.agent.trusting import trusting_of
+from strew.agent.trust.trusting import trusting_of
 from strew.api.client import NodeClient
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
@@ -30,8 +30,8 @@ from strew.limits.backoff import Backoff
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.settings.settings import Settings
+from strew.store.chunks.placement import Placement
 from strew.store.disk import DiskStore
-from strew.store.placement import Placement
 from strew.telemetry.causes import CAUSES, LossCause
 from strew.telemetry.protocol import Downlink, Telemetry, TelemetryWanted, Uplink
 from strew.telemetry.recorder import MachineAddress, Recorder
@@ -238,7 +238,7 @@ async def test_what_was_not_heard_is_told_again(
             return await heard(client, telemetry)
 
         monkeypatch.setattr(NodeClient, "telemetry", deaf)
-        monkeypatch.setattr("strew.agent.telemetry_reporter.RETRY", Backoff(0.05, 60.0))
+        monkeypatch.setattr("strew.agent.observe.telemetry_reporter.RETRY", Backoff(0.05, 60.0))
         await fleet.publish(file_in(tmp_path))
         last = await until_reported(fleet, fleet.nodes[0])
         assert len(refused) == 2

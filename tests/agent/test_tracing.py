@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from strew.agent.tracing import trace_id_of
+from strew.agent.observe.tracing import trace_id_of
 from tests.cli.processes import call, environment, until
 from tests.discovery.announce.makers import artifact_id
 from tests.machines import Fleet

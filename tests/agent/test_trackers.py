@@ -9,9 +9,9 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from strew.agent import trackers
+from strew.agent.fleet import trackers
+from strew.agent.fleet.trackers import JOINED_FILE
 from strew.agent.process import open_process
-from strew.agent.trackers import JOINED_FILE
 from strew.api.problem import CONTENT_TYPE, Problem
 from strew.discovery.announce.protocol import Announce, Handout
 from strew.protocol.messages import Leaving

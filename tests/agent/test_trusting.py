@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from strew.agent import trusting as module
 from strew.agent.data_folder import open_tracker
-from strew.agent.trusting import Trusting, open_trusting, trusting_of
+from strew.agent.trust import trusting as module
+from strew.agent.trust.trusting import Trusting, open_trusting, trusting_of
 from strew.content.digest import artifact_id_of
 from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, DiskError, IntegrityError

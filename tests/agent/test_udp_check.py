@@ -2,7 +2,7 @@
 
 import pytest
 
-from strew.agent.udp_check import APART_S, WAIT_S, WARN_EVERY_S, UdpCheck
+from strew.agent.fleet.udp_check import APART_S, WAIT_S, WARN_EVERY_S, UdpCheck
 
 
 def warnings_s(exchanges_s: list[int], datagrams_s: list[int]) -> list[float]:

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent.safe_clock import CONFIRMED_S, SafeClock
-from strew.agent.versions import Versions
+from strew.agent.artifacts.safe_clock import CONFIRMED_S, SafeClock
+from strew.agent.artifacts.versions import Versions
 from strew.content.digest import ArtifactId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import TAKEN_BACK_S, Publication

@@ -13,9 +13,10 @@ import aiohttp
 import pytest
 
 import strew
-from strew.agent import following, retention
+from strew.agent.artifacts import retention
+from strew.agent.install import following
 from strew.agent.process import Process
-from strew.agent.transfer_requests import require_member_at
+from strew.agent.requests.transfers import require_member_at
 from strew.content.reference import Address
 from strew.errors import DeniedError
 from strew.security.audit import AUDIT_FILE
@@ -34,7 +35,8 @@ def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("place", "maker"), [("Followed", "agent/places.py"), ("GivenPath", "client/download.py")]
+    ("place", "maker"),
+    [("Followed", "agent/install/places.py"), ("GivenPath", "client/download.py")],
 )
 def test_a_place_outside_of_the_store_is_made_in_one_file(place: str, maker: str) -> None:
     source = Path(strew.__file__).parent
@@ -160,7 +162,7 @@ async def test_what_is_damaged_in_the_folder_is_mended_as_long_as_a_name_wants_i
         gossip = node.node.gossip
         await until(gossip.members)
         assert node.follower is not None
-        monkeypatch.setattr("strew.agent.following.START_WITHIN_S", 0.0)
+        monkeypatch.setattr("strew.agent.install.following.START_WITHIN_S", 0.0)
         for _ in range(2):
             await node.follower.check()
             assert not node.fetches.running

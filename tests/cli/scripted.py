@@ -131,7 +131,7 @@ class Tracker(NodeClient):
         async def connected(*_: object) -> AsyncIterator[NodeClient]:
             yield self
 
-        package = "cli" if words[0] == "rollback" else "client"
+        package = "cli.commands" if words[0] == "rollback" else "client"
         with (
             mock.patch(f"strew.{package}.{words[0]}.connected", connected),
             mock.patch("asyncio.events.new_event_loop", lambda: _VirtualLoop(self._clock)),

@@ -1,6 +1,6 @@
 """Cells as pixels."""
 
-from strew.cli.chunkmap import BEYOND, COLOURS, GROUND, pixels
+from strew.cli.top.chunkmap import BEYOND, COLOURS, GROUND, pixels
 from strew.telemetry.cells import cell
 from strew.telemetry.protocol import ChunkSource
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from strew.cli import completion
-from strew.cli.completion import _shell_of, candidates
+from strew.cli.commands import completion
+from strew.cli.commands.completion import _shell_of, candidates
 from strew.cli.main import COMMANDS, main
 from strew.errors import UsageError
 from tests.cli.processes import environment

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.cli.output import Output
+from strew.cli.terminal.output import Output
 from strew.client import download as download_module
 from strew.client.download import Job, download
 from strew.client.download_folder import download_folder, place_for

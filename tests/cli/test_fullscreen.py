@@ -10,8 +10,8 @@ from textual.pilot import Pilot
 from textual.widgets import Static
 
 from strew.api.client import NodeClient
-from strew.cli.fullscreen import SORTINGS, ChunkMap, Top, Transfer, Transfers
-from strew.cli.listing import Listing
+from strew.cli.top.fullscreen import SORTINGS, ChunkMap, Top, Transfer, Transfers
+from strew.cli.top.listing import Listing
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.errors import NotFoundError, StrewError

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from strew.cli import machine_check
-from strew.cli.machine_check import Finding, check_machine
+from strew.cli.checks import machine as machine_check
+from strew.cli.checks.machine import Finding, check_machine
+from strew.cli.checks.node import check_node
 from strew.cli.main import main
-from strew.cli.node_check import check_node
 from strew.settings.config import load
 from strew.settings.settings import Settings
 from tests.security.certificates.issued import Issuer

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.cli import network_check
+from strew.cli.checks import network as network_check
 from strew.security.access.signing import REPLAY_NONCE
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from strew.api.values import NodeSnapshot
-from strew.cli.node_check import check_node, judge
+from strew.cli.checks.node import check_node, judge
 from strew.content.reference import Address
 from strew.protocol.prefetches import DELETED
 from strew.settings.config import load

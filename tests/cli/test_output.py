@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from strew.cli.output import Output
-from strew.cli.text import wants_colour
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.text import wants_colour
 from strew.client.text import one_line
 from strew.errors import NotFoundError
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from strew.cli import report_text
+from strew.cli.views import report as report_text
 from strew.telemetry.protocol import Downlink
 from strew.telemetry.recorder import Recorder
 from strew.telemetry.report import report_of

@@ -4,8 +4,8 @@ import io
 
 import pytest
 
-from strew.cli.screen import LINE_INTERVAL_S, TERMINAL_INTERVAL_S, Screen
-from strew.cli.text import Line
+from strew.cli.terminal.screen import LINE_INTERVAL_S, TERMINAL_INTERVAL_S, Screen
+from strew.cli.terminal.text import Line
 
 ONE: Line = (("one", ""),)
 TWO: Line = (("two", "good"),)

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from strew.cli.serve import others_to_join
+from strew.cli.commands.serve import others_to_join
 from strew.content.reference import Address
 from strew.settings.config import load
 

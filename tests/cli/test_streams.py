@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from strew.cli import streams
-from strew.cli.streams import BackgroundWriter
+from strew.cli.terminal import streams
+from strew.cli.terminal.streams import BackgroundWriter
 from tests.cli.processes import call, environment, until
 from tests.members import make_file
 

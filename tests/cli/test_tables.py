@@ -3,9 +3,9 @@
 import pytest
 
 from strew.api.values import NodeReport, SwarmNode
-from strew.cli.status import _versions
-from strew.cli.tables import table
-from strew.cli.text import columns_of
+from strew.cli.commands.status import _versions
+from strew.cli.terminal.tables import table
+from strew.cli.terminal.text import columns_of
 from strew.client.addresses import with_addresses
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import MachineFacts

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.cli.text import columns_of
+from strew.cli.terminal.text import columns_of
 from tests.cli.crowds import NODES, REFERENCE, Crowd
 from tests.cli.processes import until
 from tests.cli.terminals import OnTerminal

@@ -7,13 +7,22 @@ import sys
 import pytest
 import structlog
 
-from strew.cli import completion
-from strew.cli.fullscreen import text_of
-from strew.cli.logs import configure_logs
-from strew.cli.output import Output
-from strew.cli.progress import Progress
-from strew.cli.tables import table
-from strew.cli.text import Line, ascii_only, bar, columns_of, cut, padded, rendered, sparkline
+from strew.cli.commands import completion
+from strew.cli.terminal.logs import configure_logs
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.progress import Progress
+from strew.cli.terminal.tables import table
+from strew.cli.terminal.text import (
+    Line,
+    ascii_only,
+    bar,
+    columns_of,
+    cut,
+    padded,
+    rendered,
+    sparkline,
+)
+from strew.cli.top.fullscreen import text_of
 from strew.client.listener import Transfer
 from strew.client.text import clean, one_line
 from strew.settings.config import load

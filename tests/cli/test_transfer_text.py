@@ -2,8 +2,8 @@
 
 import pytest
 
-from strew.cli.text import Line, columns_of, rendered
-from strew.cli.transfer_text import (
+from strew.cli.terminal.text import Line, columns_of, rendered
+from strew.cli.views.transfer import (
     block,
     done_of,
     line,

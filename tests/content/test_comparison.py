@@ -7,8 +7,8 @@ import pytest
 
 from strew.content.comparison import Comparison
 from strew.content.manifest import Manifest
-from strew.store.ingest import SourceStream, read_manifest
-from strew.store.scanning import Kept, Source, scan
+from strew.store.ingest.ingest import SourceStream, read_manifest
+from strew.store.ingest.scanning import Kept, Source, scan
 
 KIB = 1024
 

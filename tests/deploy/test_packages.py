@@ -12,7 +12,7 @@ import pytest
 
 from packages import deb, manpage, rpm
 from packages.tree import EXTRAS, ROOT, lay_out
-from strew.cli.completion import candidates
+from strew.cli.commands.completion import candidates
 from strew.cli.main import COMMANDS
 from strew.errors import MANUAL
 from strew.settings.config import load

@@ -25,7 +25,7 @@ from pathlib import Path
 
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_address
-from strew.store.pool import OPEN_FILES_MAX
+from strew.store.system.pool import OPEN_FILES_MAX
 from tests.cli.processes import until
 from tests.faults.liars import KINDS, Liars
 from tests.machines import Fleet, Machine

@@ -12,7 +12,7 @@ import pytest
 from strew.content.manifest import Manifest
 from strew.content.sizes import format_size
 from strew.store.disk import DiskStore
-from strew.store.parts import part_path
+from strew.store.target.parts import part_path
 from tests.cli.processes import until
 from tests.faults.disks import SmallDisk, fill
 from tests.faults.injection import strace

@@ -21,11 +21,11 @@ import pytest
 
 from strew.client.datafolders import ELSEWHERE
 from strew.security.signed_records import SIGNED_FILE
-from strew.store import reserve
 from strew.store.disk import DiskStore
-from strew.store.index import STATE_FILE
+from strew.store.index.database import STATE_FILE
 from strew.store.inspection import inspect
-from strew.store.parts import claims_path, part_path
+from strew.store.system import reserve
+from strew.store.target.parts import claims_path, part_path
 from tests.cli.processes import Running, until
 from tests.faults.injection import (
     CHANGES,

@@ -30,9 +30,9 @@ from hypothesis.stateful import (
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
-from strew.store import installing
 from strew.store.disk import DiskStore
-from strew.store.posix import libc
+from strew.store.install import installing
+from strew.store.system.posix import libc
 from tests.faults.followed_folder import PATHS, Files, FollowedFolder, files_in
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, noise

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from strew.content.manifest import Manifest
-from strew.store.parts import part_path
+from strew.store.target.parts import part_path
 from tests.cli.processes import Running, until
 from tests.machines import Fleet, Machine, remove
 from tests.members import make_file

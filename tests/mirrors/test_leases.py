@@ -20,8 +20,8 @@ from strew.api.mirror_values import (
 )
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import Peer
-from strew.mirrors.leases import LEASE_S, REFUSED_S, SUSPECT_S, Leases
-from strew.mirrors.released import ReleasedLeases
+from strew.mirrors.compat.peers import ReleasedLeases
+from strew.mirrors.coordination.leases import LEASE_S, REFUSED_S, SUSPECT_S, Leases
 from strew.protocol.messages import PeerId
 
 KEY = "0" * 64
@@ -166,7 +166,7 @@ async def test_holders_define_a_content_only_where_that_is_safe(is_strict: bool)
 
 
 async def test_the_table_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strew.mirrors.leases.NODES_MAX", 50)
+    monkeypatch.setattr("strew.mirrors.coordination.leases.NODES_MAX", 50)
     table = Table()
     await table.read(1, BEGUN)
     for number in range(2, 200):

@@ -4,7 +4,7 @@ stay."""
 from pathlib import Path
 from typing import Any
 
-from strew.mirrors.released_imports import take_over
+from strew.mirrors.compat.imports import take_over
 
 
 def test_only_what_strew_made_is_deleted(tmp_path: Path) -> None:

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from strew.api.mirror_values import IMAGE_MIRROR_PATH
-from strew.cli import mirror_node
-from strew.cli.mirror_check import check_images
+from strew.cli.checks.mirror import check_images
+from strew.cli.inputs import local_node as mirror_node
 from strew.content.image import is_registry_url, registry_urls
 from strew.settings.config import load
 from strew.settings.setting import parse_upstream

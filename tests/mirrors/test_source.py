@@ -32,7 +32,7 @@ from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
 from strew.mirrors.sources.urls import file_name, without_signature
 from strew.mirrors.sources.verifier import Verifier
 from strew.mirrors.sources.web import Location
-from strew.store.scanning import scan
+from strew.store.ingest.scanning import scan
 from tests.mirrors.sources import Source as Server
 
 SIZE_BYTES, RANGE_BYTES, CUT = 1_000_000, 100_000, 450_000

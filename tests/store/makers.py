@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from strew.content.manifest import Manifest
-from strew.store import installing, keeping, repair
 from strew.store.disk import DiskStore
-from strew.store.scanning import Kept
+from strew.store.ingest.scanning import Kept
+from strew.store.install import installing, keeping
 from strew.store.store import ChunkStore
+from strew.store.target import repair
 
 KIB = 1024
 MIB = 1024 * KIB

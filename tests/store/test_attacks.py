@@ -17,7 +17,7 @@ import pytest
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, StrewError
 from strew.store.disk import DiskStore
-from strew.store.parts import part_path
+from strew.store.target.parts import part_path
 from tests.memory_store import MemoryStore
 from tests.store.makers import (
     copy_chunks,

@@ -9,9 +9,10 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError
-from strew.store import borrowing, loans
+from strew.store.chunks import loans
 from strew.store.disk import DiskStore
 from strew.store.inspection import inspect
+from strew.store.reuse import borrowing
 from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, copy_chunks, fetch, noise, overwrite, write_bytes
 

@@ -9,9 +9,10 @@ import pytest
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError
-from strew.store import cache, catalogue
+from strew.store.cache import cache
 from strew.store.disk import DiskStore
-from strew.store.index import CACHED_BYTES_MIN
+from strew.store.index import catalogue
+from strew.store.index.database import CACHED_BYTES_MIN
 from strew.store.inspection import StoreInspection
 from strew.store.store import CacheEntry, CacheUsage
 from tests.memory_store import MemoryStore

@@ -6,7 +6,7 @@ import pytest
 
 from strew.errors import NotFoundError
 from strew.store.disk import DiskStore
-from strew.store.index import Index
+from strew.store.index.database import Index
 
 
 def test_an_artifact_that_is_deleted_while_it_is_opened_is_not_found(tmp_path, monkeypatch):

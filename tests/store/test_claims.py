@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from strew.store.claims import Claims
-from strew.store.folders import open_folder
+from strew.store.chunks.claims import Claims
+from strew.store.system.folders import open_folder
 
 INODE = 1 << 40
 NAME = "have"

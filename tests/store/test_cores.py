@@ -2,7 +2,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.store import cores
+from strew.store.system import cores
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,8 @@ import pytest
 
 from strew.content.chunker import cut, params_for
 from strew.content.digest import digest_of
-from strew.store import cores
-from strew.store.cutting import PART_MIN, Cutting
+from strew.store.ingest.cutting import PART_MIN, Cutting
+from strew.store.system import cores
 
 PARAMS = params_for(0)
 PART_BYTES = PART_MIN * PARAMS.max_bytes

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from strew.errors import DiskError
-from strew.store import deletion, hidden, mark
-from strew.store.copy import OldVersion
-from strew.store.deletion import AT_ONCE_MAX, Deletion
+from strew.store.chunks.copy import OldVersion
 from strew.store.disk import DiskStore
+from strew.store.target import deletion, hidden, mark
+from strew.store.target.deletion import AT_ONCE_MAX, Deletion
 from tests.memory_store import MemoryStore
 from tests.store.makers import fetch, put_store_on_another_disk, write_file
 

@@ -20,7 +20,7 @@ import pytest
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError
 from strew.store.disk import DiskStore
-from strew.store.mark import ATTRIBUTE
+from strew.store.target.mark import ATTRIBUTE
 from tests.store.makers import KIB, fetch, noise, overwrite
 
 TABLE = Path(__file__).with_name("edit_table.txt")

@@ -11,9 +11,9 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, NotFoundError
-from strew.store import mark, repair
 from strew.store.disk import DiskStore
-from strew.store.scanning import Kept
+from strew.store.ingest.scanning import Kept
+from strew.store.target import mark, repair
 from tests.memory_store import MemoryStore
 from tests.store.makers import (
     copy_chunks,

@@ -11,10 +11,11 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
-from strew.store import installing, parts, shape, swap
-from strew.store.changes import Changes, Verdict
 from strew.store.disk import DiskStore
-from strew.store.scanning import Kept
+from strew.store.ingest.scanning import Kept
+from strew.store.install import installing
+from strew.store.target import parts, shape, swap
+from strew.store.target.changes import Changes, Verdict
 from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, copy_chunks, fetch, noise, overwrite, portrait
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from strew.store import folders, linux
-from strew.store.folders import (
+from strew.store.system import folders, linux
+from strew.store.system.folders import (
     chmod_in,
     exchange,
     folder_of,

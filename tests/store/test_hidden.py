@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from strew.content.digest import ArtifactId
-from strew.store import hidden
 from strew.store.disk import DiskStore
+from strew.store.target import hidden
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, noise, write_file, write_tree
 

@@ -12,7 +12,7 @@ from strew.content.digest import ArtifactId, digest_of
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, NoRoomError
-from strew.store.index import Index, Row, prefix_of
+from strew.store.index.database import Index, Row, prefix_of
 
 
 @pytest.fixture
@@ -155,7 +155,7 @@ def test_a_full_disk_is_told_from_one_that_fails(
     with pytest.raises(DiskError, match="I/O error") as caught:
         Index(tmp_path / "i")
     assert not isinstance(caught.value, NoRoomError)
-    monkeypatch.setattr("strew.store.posix.free_bytes_at", lambda folder: 0)
+    monkeypatch.setattr("strew.store.system.posix.free_bytes_at", lambda folder: 0)
     with pytest.raises(NoRoomError):
         Index(tmp_path / "i")
 

@@ -9,9 +9,9 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import InputChangedError, NotFoundError, UsageError
-from strew.store import scanning
-from strew.store.ingest import read_manifest
-from strew.store.scanning import scan
+from strew.store.ingest import scanning
+from strew.store.ingest.ingest import read_manifest
+from strew.store.ingest.scanning import scan
 from tests.store.makers import KIB, MIB, write_file, write_tree
 
 

@@ -10,9 +10,9 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
-from strew.store import parts
 from strew.store.disk import DiskStore
-from strew.store.index import Index
+from strew.store.index.database import Index
+from strew.store.target import parts
 from tests.memory_store import MemoryStore
 from tests.store.makers import (
     KIB,

@@ -15,8 +15,8 @@ from typing import Any, TextIO
 
 import pytest
 
-from strew.store import shape, swap
 from strew.store.disk import DiskStore
+from strew.store.target import shape, swap
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, portrait, write_file, write_tree
 

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from strew.content.manifest import Manifest
-from strew.store import borrowing
+from strew.store.chunks.seals import Sealer
 from strew.store.disk import DiskStore
-from strew.store.seals import Sealer
+from strew.store.reuse import borrowing
 from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, copy_chunks, fetch, noise, portrait, write_bytes
 from tests.store.test_kill import CALLS

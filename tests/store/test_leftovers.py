@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from strew.content.manifest import Manifest
-from strew.store.deletion import ABANDONED_S
 from strew.store.disk import DiskStore
+from strew.store.target.deletion import ABANDONED_S
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, write_file, write_tree
 
@@ -133,8 +133,8 @@ def test_users_files_in_an_old_version_that_has_the_name_of_a_download_stay(
 def test_thousands_of_files_are_not_listed_for_each_download(
     tmp_path: Path, origin: MemoryStore, into: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("strew.store.leftovers._LOOKED_QUICKLY_S", 0.0)
-    monkeypatch.setattr("strew.store.leftovers._LOOKING_MAX", 1e-9)
+    monkeypatch.setattr("strew.store.target.leftovers._LOOKED_QUICKLY_S", 0.0)
+    monkeypatch.setattr("strew.store.target.leftovers._LOOKING_MAX", 1e-9)
     store = DiskStore(tmp_path / "node")
     manifests = [origin.ingest(write_file(tmp_path / str(n), 1000, n)) for n in range(9)]
     listed: list[object] = []

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.store import linux
+from strew.store.system import linux
 
 
 @pytest.fixture(params=["os", "library", "kernel"])

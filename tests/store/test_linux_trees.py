@@ -11,9 +11,9 @@ import pytest
 
 from strew.content.digest import ArtifactId
 from strew.errors import UsageError
-from strew.store import scanning
 from strew.store.disk import DiskStore
-from strew.store.scanning import PLAIN, Kept
+from strew.store.ingest import scanning
+from strew.store.ingest.scanning import PLAIN, Kept
 from tests.store.makers import fetched
 
 TIMES = Kept(times=True, any_name=True)

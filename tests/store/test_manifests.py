@@ -5,10 +5,10 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import IntegrityError, NotFoundError
-from strew.store import manifests as shelf_module
-from strew.store.ingest import read_manifest
-from strew.store.manifests import ManifestFiles
-from strew.store.scanning import scan
+from strew.store.index import manifests as shelf_module
+from strew.store.index.manifests import ManifestFiles
+from strew.store.ingest.ingest import read_manifest
+from strew.store.ingest.scanning import scan
 from tests.store.makers import write_file
 
 

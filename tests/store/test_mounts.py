@@ -10,10 +10,11 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
-from strew.store import deletion, mounts
 from strew.store.disk import DiskStore
-from strew.store.index import Index
-from strew.store.mounts import Mount
+from strew.store.index.database import Index
+from strew.store.system import mounts
+from strew.store.system.mounts import Mount
+from strew.store.target import deletion
 from tests.memory_store import MemoryStore
 from tests.store.makers import fetch, put_store_on_another_disk, write_file, write_tree
 

@@ -9,9 +9,10 @@ from typing import Any
 import pytest
 
 from strew.errors import UsageError
-from strew.store import posix, shape
 from strew.store.disk import DiskStore
-from strew.store.scanning import Kept
+from strew.store.ingest.scanning import Kept
+from strew.store.system import posix
+from strew.store.target import shape
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, noise, write_file
 

@@ -4,10 +4,10 @@ from pathlib import Path
 import pytest
 
 from strew.content.manifest import Manifest
-from strew.store.ingest import read_manifest
-from strew.store.placement import Placement, is_signed, unsign
-from strew.store.pool import FilePool
-from strew.store.scanning import scan
+from strew.store.chunks.placement import Placement, is_signed, unsign
+from strew.store.ingest.ingest import read_manifest
+from strew.store.ingest.scanning import scan
+from strew.store.system.pool import FilePool
 from tests.store.makers import KIB, noise, write_file, write_tree
 
 

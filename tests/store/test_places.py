@@ -9,9 +9,9 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, NoRoomError, UsageError
-from strew.store.copy import LocalCopy
+from strew.store.chunks.copy import LocalCopy
 from strew.store.disk import DiskStore
-from strew.store.index import Index
+from strew.store.index.database import Index
 from tests.memory_store import MemoryStore
 from tests.store.makers import (
     copy_chunks,
@@ -154,7 +154,9 @@ def test_a_file_that_a_user_replaces_after_a_failed_swap_goes_on_as_it_is_then(
     )
     app = fetch(store, origin, old, into / "app")
     (app / "own").write_text("before")
-    failing = mock.patch("strew.store.swap.exchange_at_once", side_effect=OSError(errno.EIO, ""))
+    failing = mock.patch(
+        "strew.store.target.swap.exchange_at_once", side_effect=OSError(errno.EIO, "")
+    )
     with failing, pytest.raises(DiskError):
         fetch(store, origin, new, app)
     (app / "own").unlink()

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.store.pool import FilePool, OpenFile
+from strew.store.system.pool import FilePool, OpenFile
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.store.posix import disk_error, preallocate, write_whole
+from strew.store.system.posix import disk_error, preallocate, write_whole
 
 
 def test_preallocated_is_reserved(tmp_path: Path) -> None:

@@ -8,8 +8,8 @@ import pytest
 
 from strew.errors import DiskError
 from strew.store.disk import DiskStore
-from strew.store.posix import write_whole
-from strew.store.private import hand_back, keep_database_private, keeper_of
+from strew.store.system.posix import write_whole
+from strew.store.system.private import hand_back, keep_database_private, keeper_of
 from tests.users import OTHER, OWNER, ROOT_ONLY, as_user, entered_by_all, masked
 
 

@@ -12,9 +12,10 @@ from strew.content.digest import digest_of
 from strew.content.listing import Entry
 from strew.content.manifest import SEAL_BYTES, Manifest
 from strew.errors import DiskError, InputChangedError, IntegrityError, NotFoundError, UsageError
-from strew.store import conversion, parts
+from strew.store.chunks.seals import Sealer, UnknownReaderError
 from strew.store.disk import DiskStore
-from strew.store.seals import Sealer, UnknownReaderError
+from strew.store.reuse import conversion
+from strew.store.target import parts
 from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, copy_chunks, fetch, noise, portrait, write_bytes, write_tree
 

@@ -5,7 +5,7 @@ import threading
 from pathlib import Path
 
 from strew.content.digest import digest_of
-from strew.store.copy import SPANS_MAX
+from strew.store.chunks.copy import SPANS_MAX
 from strew.store.disk import DiskStore
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, write_file, write_tree

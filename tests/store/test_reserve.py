@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from strew.store import reserve
 from strew.store.disk import DiskStore
-from strew.store.reserve import FILE, RESERVE_BYTES, SPARE_RATIO
+from strew.store.system import reserve
+from strew.store.system.reserve import FILE, RESERVE_BYTES, SPARE_RATIO
 
 
 def test_space_is_reserved_and_used_on_a_full_disk(

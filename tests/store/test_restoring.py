@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from strew.content.manifest import Manifest
 from strew.errors import NoRoomError
 from strew.store.disk import DiskStore
-from strew.store.index import Index
+from strew.store.index.database import Index
 from strew.store.store import StoredArtifact
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, overwrite, write_file, write_tree
@@ -193,7 +193,7 @@ def test_a_deletion_that_was_interrupted_is_finished(
             raise KeyboardInterrupt
 
     with monkeypatch.context() as context:
-        context.setattr("strew.store.retention.remove", killed)
+        context.setattr("strew.store.index.collection.remove", killed)
         with pytest.raises(KeyboardInterrupt):
             store.drop(newer.id)
     store.close()

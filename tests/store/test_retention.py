@@ -9,9 +9,10 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, NoRoomError
-from strew.store import keeping, parts
 from strew.store.disk import DiskStore
-from strew.store.index import Index
+from strew.store.index.database import Index
+from strew.store.install import keeping
+from strew.store.target import parts
 from tests.memory_store import MemoryStore
 from tests.store.makers import (
     copy_chunks,

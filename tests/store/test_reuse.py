@@ -7,7 +7,7 @@ import pytest
 
 from strew.content.bitfield import Bitfield
 from strew.content.chunker import params_for
-from strew.store import comparing
+from strew.store.chunks import comparing
 from strew.store.disk import DiskStore
 from tests.memory_store import MemoryStore
 from tests.store.makers import (

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from strew.store.saved import SavedFile
+from strew.store.system.saved import SavedFile
 
 
 def test_the_next_process_loads_what_was_saved(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from strew.errors import DiskError
 from strew.store.disk import DiskStore
-from strew.store.parts import part_path
+from strew.store.target.parts import part_path
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, force_repair, portrait, write_file, write_tree
 
@@ -67,7 +67,7 @@ def test_after_a_flush_that_failed_what_was_lost_can_be_written_again(
         def fail(fd: int) -> None:
             raise OSError(5, "Input/output error")
 
-        failing.setattr("strew.store.shape.sync_file_system", fail)
+        failing.setattr("strew.store.target.shape.sync_file_system", fail)
         with pytest.raises(DiskError, match="cannot flush"):
             store.finish(manifest.id)
     part = Path(part_path(str(into / "tree"), manifest.id))
@@ -92,7 +92,7 @@ def test_a_kernel_whose_syncfs_reports_no_errors_flushes_each_file(
     store.begin(manifest, into / "tree")
     copy_chunks(origin, store, manifest)
     flushed = []
-    monkeypatch.setattr("strew.store.shape.sync_file_system", flushed.append)
+    monkeypatch.setattr("strew.store.target.shape.sync_file_system", flushed.append)
     old = os.uname_result(("Linux", "box", "5.4.0-216-generic", "", "x86_64"))
     monkeypatch.setattr(os, "uname", lambda: old)
     store.finish(manifest.id)

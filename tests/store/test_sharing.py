@@ -10,8 +10,8 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
-from strew.store import parts
 from strew.store.disk import DiskStore
+from strew.store.target import parts
 from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, copy_chunks, fetch, portrait, write_file
 from tests.store.test_kill import check_recovery, fatal_call_at

@@ -10,10 +10,10 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, UsageError
-from strew.store import installing
-from strew.store.copy import LocalCopy
+from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.states import STATES, CopyState
 from strew.store.disk import DiskStore
-from strew.store.states import STATES, CopyState
+from strew.store.install import installing
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, noise, overwrite
 

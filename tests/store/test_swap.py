@@ -12,8 +12,10 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
-from strew.store import folders, installing, posix, swap
 from strew.store.disk import DiskStore
+from strew.store.install import installing
+from strew.store.system import folders, posix
+from strew.store.target import swap
 from tests.memory_store import MemoryStore
 from tests.store.makers import (
     KIB,

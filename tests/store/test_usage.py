@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.store import usage
+from strew.store.system import usage
 from tests.users import OWNER, ROOT_ONLY, as_user, entered_by_all
 
 HOLD = {

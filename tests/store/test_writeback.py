@@ -4,8 +4,8 @@ import os
 import threading
 from pathlib import Path
 
-from strew.store.pool import FilePool
-from strew.store.writeback import QUEUE_MAX, STEP_BYTES, Writeback
+from strew.store.system.pool import FilePool
+from strew.store.system.writeback import QUEUE_MAX, STEP_BYTES, Writeback
 
 
 def test_starts_are_carried_out_and_descriptors_given_back(tmp_path: Path) -> None:

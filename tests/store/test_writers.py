@@ -7,9 +7,9 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
-from strew.store import parts
+from strew.store.chunks.writers import PlaceWriter, SpareWriter
 from strew.store.disk import DiskStore
-from strew.store.writers import PlaceWriter, SpareWriter
+from strew.store.target import parts
 from tests.memory_store import MemoryStore
 from tests.store.makers import fetch, noise, overwrite
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from strew.agent.hooks import Ended, _failure_text
+from strew.agent.install.hooks import Ended, _failure_text
 from strew.telemetry.protocol import SwarmTelemetry
 from strew.telemetry.stragglers import (
     FINE,

@@ -4,8 +4,8 @@ import random
 from types import SimpleNamespace
 from typing import Any
 
-from strew.agent.gossip_fleet import NodeGossip
-from strew.agent.known_names import KnownNames
+from strew.agent.fleet.gossip_fleet import NodeGossip
+from strew.agent.fleet.known_names import KnownNames
 from strew.content.digest import ArtifactId
 from strew.discovery.gossip.gossip import Gossip, PublicationAdded
 from strew.discovery.gossip.protocol import Held, Holder, Member, Ping, Rumour

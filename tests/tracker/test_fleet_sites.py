@@ -2,7 +2,7 @@
 
 import msgspec
 
-from strew.cli import status
+from strew.cli.commands import status
 from strew.client.status import fleet_status, transfer_status
 from strew.discovery.announce.protocol import Announce, Holding
 from strew.telemetry.site_map import SiteLinks

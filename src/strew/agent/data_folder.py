@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from strew.agent.trusting import Trusting
+from strew.agent.trust.trusting import Trusting
 from strew.api.gate import Guard, host_rule
 from strew.errors import DatabaseAwayError, DiskError
 from strew.fleet import FleetKey
@@ -23,8 +23,8 @@ from strew.protocol.messages import PeerId
 from strew.security.audit import AuditLog
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
-from strew.store.posix import write_whole
-from strew.store.private import make_private_folder, remedy_for
+from strew.store.system.posix import write_whole
+from strew.store.system.private import make_private_folder, remedy_for
 from strew.tracker.clock import SteadyClock, follow_system
 from strew.tracker.followers import AWAY_FOR_S
 from strew.tracker.recording_files import RecordingFiles

@@ -22,44 +22,44 @@ from typing import Any
 from aiohttp import web
 from msgspec import structs
 
-from strew.agent.activating import Activator
-from strew.agent.agent import Agent
-from strew.agent.attempts import Attempts
-from strew.agent.cached import CachedTransfers
+from strew.agent.artifacts.attempts import Attempts
+from strew.agent.artifacts.cached import CachedTransfers
+from strew.agent.artifacts.feeding import Feeds
+from strew.agent.artifacts.fetches import Fetches
+from strew.agent.artifacts.repairs import Repairs
+from strew.agent.artifacts.retention import Retention
+from strew.agent.artifacts.streaming import Streams
+from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.versions import Versions
 from strew.agent.data_folder import asks_for_signatures, asks_for_token
 from strew.agent.driver import Driver
-from strew.agent.eviction import CertificateEviction, FleetKeyReplacement
-from strew.agent.feeding import Feeds
-from strew.agent.fetches import Fetches
-from strew.agent.following import Follower
-from strew.agent.gossip_events import GossipEvents
-from strew.agent.gossip_fleet import NodeGossip
-from strew.agent.gossiping import Gossiping, first_host, next_incarnation
-from strew.agent.hooks import Hooks
-from strew.agent.known_names import KnownNames
-from strew.agent.metrics import AgentMetrics, Readings, watch_event_loop
-from strew.agent.name_events import NameEvents
-from strew.agent.node_requests import NodeRequests
-from strew.agent.notices import Notices
-from strew.agent.places import FlatPlaces, Places, VersionPlaces
-from strew.agent.prefetching import Prefetches, patterns_of
-from strew.agent.publishing import GossipPublisher
-from strew.agent.repairs import Repairs
-from strew.agent.retention import Retention
-from strew.agent.saved_names import SavedNames
-from strew.agent.securing import Security
-from strew.agent.site_reporter import SiteReporter
-from strew.agent.stoppable import uninterrupted
-from strew.agent.storing import StoreThread
-from strew.agent.streaming import Streams
-from strew.agent.swarms import Swarms
-from strew.agent.telemetry_reporter import TelemetryReporter
-from strew.agent.tracing import tracing_of
-from strew.agent.trackers import Trackers
-from strew.agent.transfer import Transfer
-from strew.agent.transfer_requests import TransferRequests
-from strew.agent.trusting import Trusting, trusting_of
-from strew.agent.versions import Versions
+from strew.agent.fleet.gossip_events import GossipEvents
+from strew.agent.fleet.gossip_fleet import NodeGossip
+from strew.agent.fleet.gossiping import Gossiping, first_host, next_incarnation
+from strew.agent.fleet.known_names import KnownNames
+from strew.agent.fleet.publishing import GossipPublisher
+from strew.agent.fleet.saved_names import SavedNames
+from strew.agent.fleet.site_reporter import SiteReporter
+from strew.agent.fleet.trackers import Trackers
+from strew.agent.install.activating import Activator
+from strew.agent.install.following import Follower
+from strew.agent.install.hooks import Hooks
+from strew.agent.install.images import Prefetches, patterns_of
+from strew.agent.install.name_events import NameEvents
+from strew.agent.install.places import FlatPlaces, Places, VersionPlaces
+from strew.agent.links.links import Agent
+from strew.agent.links.storing import StoreThread
+from strew.agent.observe.metrics import AgentMetrics, Readings, watch_event_loop
+from strew.agent.observe.telemetry_reporter import TelemetryReporter
+from strew.agent.observe.tracing import tracing_of
+from strew.agent.requests.node import NodeRequests
+from strew.agent.requests.notices import Notices
+from strew.agent.requests.transfers import TransferRequests
+from strew.agent.threads import uninterrupted
+from strew.agent.trust.eviction import CertificateEviction, FleetKeyReplacement
+from strew.agent.trust.securing import Security
+from strew.agent.trust.trusting import Trusting, trusting_of
 from strew.api.client import Clients
 from strew.api.contents import Contents
 from strew.api.events import Feed

@@ -26,7 +26,7 @@ from strew.content.paths import printable
 from strew.discovery.announce.patterns import name_of
 from strew.errors import NotFoundError, PeerError
 from strew.protocol.publication import Publication, ReferenceText
-from strew.store import manifests
+from strew.store.index import manifests
 from strew.store.store import ChunkStore
 
 FILES_MAX: Final = 2000

@@ -30,7 +30,7 @@ REQUEST_BYTES_MAX = 64 << 10
 
 
 class LocalNode(Protocol):
-    """Implemented by strew.agent.node_requests."""
+    """Implemented by strew.agent.requests.node."""
 
     def snapshot(self) -> dict[str, Any]:
         """The present state, as strew.api.values.NodeSnapshot."""

@@ -55,7 +55,8 @@ _join_decoder = msgspec.json.Decoder(JoinRequest)
 
 
 class TokenHandlers:
-    """The handlers of a process that keeps tokens. `evict` is that of strew.agent.eviction."""
+    """The handlers of a process that keeps tokens. `evict` is that of
+    strew.agent.trust.eviction."""
 
     def __init__(
         self,

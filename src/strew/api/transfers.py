@@ -21,7 +21,7 @@ from strew.content.reference import Address
 from strew.discovery.announce.protocol import decoded
 from strew.errors import NotFoundError, UsageError
 from strew.protocol.publication import Publication
-from strew.store import manifests
+from strew.store.index import manifests
 from strew.telemetry.view import TransferSummary
 
 REQUEST_BYTES_MAX = 64 << 10

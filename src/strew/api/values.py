@@ -422,8 +422,9 @@ class FetchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class TransferReport(msgspec.Struct, frozen=True, kw_only=True):
-    """A transfer of another process. `stage` as strew.agent.transfer.Stage; `code` and `reason`
-    say why it is `paused` or `failed`; `fetched_bytes` is counted when all of it is there."""
+    """A transfer of another process. `stage` as strew.agent.artifacts.transfer.Stage; `code` and
+    `reason` say why it is `paused` or `failed`; `fetched_bytes` is counted when all of it is
+    there."""
 
     artifact: ArtifactId
     stage: str

@@ -2,7 +2,7 @@
 
 **Invariant: nothing heavy is imported here.** `strew --help` and `--version` need this module
 alone; cyclopts and the packages that a command uses are imported when it runs. Each command is a
-module cli.<name> with an `app` (cyclopts.App), whose functions take an `out: Output`.
+module cli.commands.<name> with an `app` (cyclopts.App), whose functions take an `out: Output`.
 
 Exit codes: 0 ok, 1 other, 2 usage, 3 not found, 4 integrity, 5 temporary, 6 denied, 7 disk,
 8 partial, 9 configuration, 10 deadline exceeded, 130 interrupted.
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple, TextIO
 from strew import __version__
 
 if TYPE_CHECKING:
-    from strew.cli.output import Output
+    from strew.cli.terminal.output import Output
 
 EXIT_OK = 0
 EXIT_OTHER = 1
@@ -34,8 +34,8 @@ class Command(NamedTuple):
 
     @property
     def module(self) -> str:
-        package = "strew_experiments" if self in EXPERIMENTS else "strew"
-        return f"{package}.cli.{self.name}"
+        package = "strew_experiments.cli" if self in EXPERIMENTS else "strew.cli.commands"
+        return f"{package}.{self.name}"
 
 
 EXPERIMENTS = (
@@ -270,7 +270,7 @@ def _folder_is_gone() -> bool:
 
 def _early_output(tokens: Sequence[str]) -> "Output":
     """The output before arguments are parsed, so that usage errors respect --json, too."""
-    from strew.cli.output import Output
+    from strew.cli.terminal.output import Output
 
     flags = _flags(tokens)
     return Output(json=_wants_json(tokens), quiet="--quiet" in flags or "-q" in flags)

@@ -6,10 +6,10 @@ import signal
 from pathlib import Path
 from typing import Any
 
+from strew.agent.artifacts.transfer import Transfer
 from strew.agent.process import Process
-from strew.agent.transfer import Transfer
-from strew.cli.output import Output
-from strew.cli.streams import write_in_background
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.streams import write_in_background
 from strew.errors import StrewError
 from strew.logs import Logger
 

@@ -54,7 +54,7 @@ def with_addresses(
 
 
 def _own_host(tracker: Address) -> str:
-    from strew.agent.gossiping import first_host  # takes long to import
+    from strew.agent.fleet.gossiping import first_host  # takes long to import
 
     every = "::" if ":" in tracker.host else "0.0.0.0"
     return first_host(Address(every, tracker.port), ())

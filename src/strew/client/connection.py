@@ -30,8 +30,8 @@ from strew.settings.settings import Settings
 from strew.transfer.paths import small_socket
 
 if TYPE_CHECKING:
-    from strew.agent.securing import Security
-    from strew.agent.trusting import Trusting
+    from strew.agent.trust.securing import Security
+    from strew.agent.trust.trusting import Trusting
     from strew.api.connection import Tls
 
 
@@ -154,7 +154,7 @@ def _tls(settings: Settings) -> Tls | None:
 def _security(settings: Settings) -> Security | None:
     if settings.profile == "lab" and not (settings.tls_ca or settings.tls_cert or settings.tls_key):
         return None
-    from strew.agent.securing import Security
+    from strew.agent.trust.securing import Security
 
     return Security.from_settings(settings)
 
@@ -202,7 +202,7 @@ def listen_towards(*addresses: Address) -> Address:
 @contextmanager
 def open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
     """The trusted publishers of a command, with minimum versions kept in the data folder if any."""
-    from strew.agent.trusting import open_trusting, trusting_of
+    from strew.agent.trust.trusting import open_trusting, trusting_of
 
     if settings.data is None:
         yield trusting_of(settings, key)
@@ -214,7 +214,7 @@ def open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
 def display_trust(settings: Settings, key: FleetKey) -> Trusting:
     """The trusted publishers of a command that only displays signatures. In profile strict, there
     need be none."""
-    from strew.agent.trusting import trusting_of
+    from strew.agent.trust.trusting import trusting_of
 
     return trusting_of(msgspec.structs.replace(settings, profile="lab"), key)
 

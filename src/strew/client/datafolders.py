@@ -18,7 +18,7 @@ from strew.errors import UsageError
 from strew.protocol import addresses
 from strew.settings.config import default_data_folder
 from strew.settings.settings import Settings
-from strew.store.posix import write_whole
+from strew.store.system.posix import write_whole
 
 ADDRESSES_FILE = "addresses"
 ADDRESSES_BYTES_MAX = 8192

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from strew.agent.stoppable import uninterrupted
+from strew.agent.threads import uninterrupted
 from strew.client.connection import connected, listen_towards
 from strew.client.datafolders import is_local
 from strew.client.download_folder import download_folder, place_for, turn_at
@@ -28,8 +28,8 @@ from strew.fleet import FleetKey
 from strew.settings.settings import Settings
 
 if TYPE_CHECKING:
+    from strew.agent.artifacts.transfer import Transfer
     from strew.agent.process import Process
-    from strew.agent.transfer import Transfer
     from strew.store.disk import DiskStore
 
 POLL_S = 0.1
@@ -84,7 +84,7 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
     UnavailableError if no peer is found, IntegrityError if peers only send corrupt chunks,
     DiskError."""
     from strew.agent.process import open_process
-    from strew.agent.trusting import trust_nobody
+    from strew.agent.trust.trusting import trust_nobody
     from strew.store.disk import DiskStore
 
     place = place_for(job.settings, job.target, job.manifest.id)
@@ -147,7 +147,7 @@ async def _close(store: DiskStore, job: Job, transfer: Transfer | None) -> None:
 def _fetch(
     agent: Process, job: Job, manifest: Manifest, converts: Transfer | None = None
 ) -> Transfer:
-    from strew.agent.transfer import GivenPath
+    from strew.agent.artifacts.transfer import GivenPath
 
     sources, only_sources = job.sources, bool(job.sources)
     if job.model is not None and not sources:

@@ -21,8 +21,8 @@ from strew.client.temp_folder import temporary_folder
 from strew.content.digest import ArtifactId
 from strew.errors import DiskError, StrewError
 from strew.settings.settings import Settings
-from strew.store.hidden import cut
-from strew.store.private import make_private_folder
+from strew.store.system.private import make_private_folder
+from strew.store.target.hidden import cut
 
 _NAME_CHARS_MAX, _NAME_BYTES_MAX = 40, 120
 """Length of the target's name in the name of its folder; a digest makes that unique."""
@@ -77,8 +77,8 @@ def download_folder(
 
 def _clear(folder: Path) -> None:
     """Delete the stores of downloads that nobody resumed, with what they left beside the target."""
-    from strew.store.deletion import ABANDONED_S
     from strew.store.disk import DiskStore
+    from strew.store.target.deletion import ABANDONED_S
 
     for place in folder.iterdir():
         with contextlib.suppress(OSError, StrewError):

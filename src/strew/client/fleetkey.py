@@ -32,8 +32,8 @@ from strew.errors import ConfigurationError, DiskError, StrewError
 from strew.fleet import SECRET_BYTES, FleetKey
 from strew.settings.config import CREDENTIALS, Source, config_folder, load
 from strew.settings.settings import Settings
-from strew.store.posix import write_whole
-from strew.store.textfile import decode_text
+from strew.store.system.posix import write_whole
+from strew.store.system.textfile import decode_text
 
 KEY_FILE = "fleet.key"
 """Key file in the data folder of a process that created its key or got it for a join token."""

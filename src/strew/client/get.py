@@ -38,7 +38,7 @@ from strew.errors import (
     UsageError,
 )
 from strew.settings.settings import Settings
-from strew.store.textfile import expanded
+from strew.store.system.textfile import expanded
 
 STANDARD_OUTPUT = "-"
 

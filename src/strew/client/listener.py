@@ -1,12 +1,13 @@
-"""What a push, a download or a wait reports while it runs. Commands print it (strew.cli.output);
-the Python API logs it, and calls the program's function for progress."""
+"""What a push, a download or a wait reports while it runs. Commands print it
+(strew.cli.terminal.output); the Python API logs it, and calls the program's function for
+progress."""
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 
-from strew.agent.stoppable import Step, stoppable
+from strew.agent.threads import Step, stoppable
 from strew.errors import StrewError
 
 if TYPE_CHECKING:

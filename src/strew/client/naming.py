@@ -46,7 +46,7 @@ def own_signatory(settings: Settings) -> Signatory | None:
     """The key of --sign-with; None if the process at --at signs."""
     if settings.sign_with is None:
         return None
-    from strew.agent.trusting import signatory_of
+    from strew.agent.trust.trusting import signatory_of
     from strew.security.key_files import read_signing_key
 
     publisher = read_signing_key(settings.sign_with)
@@ -165,7 +165,7 @@ async def withdraw(
             raise
         return present  # a tracker that died had withdrawn it
     except UsageError:
-        from strew.agent.trusting import signatory_of
+        from strew.agent.trust.trusting import signatory_of
 
         member = signatory_of(settings, fleet_key(settings, *settings.at), None)
         if not member.keys:

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from strew.agent.stoppable import stoppable
+from strew.agent.threads import stoppable
 from strew.api.client import NodeClient
 from strew.client.connection import Deadline, connected
 from strew.client.images import name_for, withdraw_outdated
@@ -38,8 +38,8 @@ from strew.security.trust.signing import Signatory
 from strew.settings.quantity import format_size
 from strew.settings.setting import parse_zone
 from strew.settings.settings import Settings
-from strew.store.scanning import PLAIN, Kept
-from strew.store.textfile import expanded
+from strew.store.ingest.scanning import PLAIN, Kept
+from strew.store.system.textfile import expanded
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -245,7 +245,7 @@ async def _ingested(
 
 
 def times_of(text: str) -> bool | int:
-    """What `--times` says, see strew.store.scanning.Kept. UsageError."""
+    """What `--times` says, see strew.store.ingest.scanning.Kept. UsageError."""
     word = text.strip().lower()
     if word in ("keep", ""):
         return word == "keep"

@@ -21,7 +21,7 @@ from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError, q
 SCHEMES = ("https://", "http://", "s3://", "hf://")
 
 HOLD_EVERY_S = 15.0
-"""Well within strew.mirrors.imports.UNWANTED_S."""
+"""Well within strew.mirrors.imports.imports.UNWANTED_S."""
 
 
 def is_address(text: str) -> bool:

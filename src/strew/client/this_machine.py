@@ -22,10 +22,10 @@ from strew.content.reference import LOCALHOST, NODE_PORT, Address
 from strew.errors import StrewError
 from strew.fleet import FleetKey, same_text
 from strew.settings.settings import Settings
-from strew.store.folders import folder_of
-from strew.store.mark import Mark
-from strew.store.posix import write_whole
-from strew.store.private import make_private_folder
+from strew.store.system.folders import folder_of
+from strew.store.system.posix import write_whole
+from strew.store.system.private import make_private_folder
+from strew.store.target.mark import Mark
 
 NODES_MAX = 8
 """Processes that are asked; only machines for tests have more than two."""

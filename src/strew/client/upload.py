@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from strew.agent.stoppable import uninterrupted
+from strew.agent.threads import uninterrupted
 from strew.api.client import NodeClient
 from strew.api.values import CheckReport, CheckRequest, ProbeRequest, TransferReport
 from strew.client import waiting
@@ -43,7 +43,7 @@ from strew.errors import (
 from strew.limits.backoff import Backoff
 from strew.protocol.messages import Dial
 from strew.settings.settings import Settings
-from strew.store.scanning import PLAIN, Kept
+from strew.store.ingest.scanning import PLAIN, Kept
 from strew.transfer.paths import is_own_address
 
 if TYPE_CHECKING:
@@ -154,7 +154,7 @@ async def upload(
     await notice.before_sending(manifest.id)
     with without_collection():
         from strew.agent.process import open_process
-        from strew.agent.trusting import trust_nobody
+        from strew.agent.trust.trusting import trust_nobody
 
     settings = msgspec.structs.replace(settings, listen=listen_towards(client.address), follow=())
     key = fleet_key(settings, *settings.at)

@@ -14,7 +14,7 @@ about a file than its mode. Format 2 has everything that Linux has, and reads it
 A provisional manifest describes content that is still being read from its source. Its version is
 0x80 plus the format, the public key of the reader follows, and the map has no lengths and digests:
 all chunks but the last are as long as the average of its parameters. Each is sent with a seal
-(strew.store.seals). It cannot be published or installed.
+(strew.store.chunks.seals). It cannot be published or installed.
 
 Memory: the raw bytes are kept once and digests are read out of them; beside them stand 12 bytes a
 chunk (lengths and offsets) and, in format 1, 8 bytes a file and the entries.

@@ -20,8 +20,8 @@ from strew.library.options import Options, StrPath, settings_of
 from strew.library.results import Activated, Fetched, Pushed, Status, result_of
 from strew.protocol.prefetches import is_image_address
 from strew.settings.quantity import parse_duration
-from strew.store.scanning import Kept
-from strew.store.textfile import expanded
+from strew.store.ingest.scanning import Kept
+from strew.store.system.textfile import expanded
 
 
 def _absolute(path: str) -> str:

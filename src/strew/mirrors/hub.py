@@ -23,7 +23,7 @@ from strew.api.problem import Refusal, refusal_of_error
 from strew.api.responses import json_response
 from strew.errors import DeniedError, NotFoundError, PeerError, StrewError, UsageError
 from strew.fleet import bearer_of
-from strew.mirrors.sending import refusal_of, response_to
+from strew.mirrors.serving.sending import refusal_of, response_to
 from strew.mirrors.sources.repositories import KINDS, Caller, Repositories, Repository, Snapshot
 from strew.mirrors.sources.web import ERROR_CODE, ERROR_MESSAGE, REPO_COMMIT, Location
 

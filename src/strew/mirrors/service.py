@@ -25,19 +25,19 @@ from strew.errors import (
     UnavailableError,
     UsageError,
 )
-from strew.mirrors.contents import Contents
-from strew.mirrors.coordinator import answer_node
-from strew.mirrors.held_files import HeldFiles
+from strew.mirrors.compat.peers import ReleasedLeases, copy_request_in, send_copy
+from strew.mirrors.coordination.coordinator import answer_node
+from strew.mirrors.coordination.leases import Leases
+from strew.mirrors.engine.contents import Contents
+from strew.mirrors.engine.external import AtLocation
 from strew.mirrors.hub import Hub, reasons_for_clients
-from strew.mirrors.images import Images
-from strew.mirrors.imports import ImportHandlers, Imports
-from strew.mirrors.leases import Leases
-from strew.mirrors.outside import AtLocation
-from strew.mirrors.prefetch import Prefetcher
-from strew.mirrors.registry import Registry
-from strew.mirrors.released import ReleasedLeases, copy_request_in, send_copy
-from strew.mirrors.resumes import Resumes
-from strew.mirrors.sending import Sender, read_all, refusal_of
+from strew.mirrors.imports.imports import ImportHandlers, Imports
+from strew.mirrors.imports.stored_files import HeldFiles
+from strew.mirrors.oci.images import Images
+from strew.mirrors.oci.prefetch import Prefetcher
+from strew.mirrors.oci.registry import Registry
+from strew.mirrors.serving.resumes import Resumes
+from strew.mirrors.serving.sending import Sender, read_all, refusal_of
 from strew.mirrors.sources.addresses import Sources
 from strew.mirrors.sources.repositories import PAGE_BYTES_MAX, Page
 from strew.mirrors.sources.upstream import url_from

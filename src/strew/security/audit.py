@@ -19,7 +19,7 @@ from typing import Literal
 import msgspec
 
 from strew.logs import Logger
-from strew.store.private import keep_private, make_private_folder
+from strew.store.system.private import keep_private, make_private_folder
 
 AUDIT_FILE = "audit.log"
 

@@ -8,9 +8,9 @@ from strew.errors import ConfigurationError, DiskError, UsageError, quoted
 from strew.logs import Logger
 from strew.security.certificates.files import private_bytes
 from strew.security.trust.keys import KEY_BYTES, PREFIX, PublicKey, SigningKey
-from strew.store.linking import link_or_copy
-from strew.store.private import make_private
-from strew.store.textfile import decode_text, expanded
+from strew.store.system.linking import link_or_copy
+from strew.store.system.private import make_private
+from strew.store.system.textfile import decode_text, expanded
 
 PUBLISHER_FILE = "publisher.key"
 """File name of the publisher key in the data folder of `strew serve`."""

@@ -21,8 +21,8 @@ from strew.errors import ConfigurationError, DiskError
 from strew.protocol.publication import Signature, Signatures
 from strew.security.trust.keys import KeyId
 from strew.security.trust.policy import Floor
-from strew.store.posix import full_disk_error
-from strew.store.private import keep_database_private, make_private_folder
+from strew.store.system.posix import full_disk_error
+from strew.store.system.private import keep_database_private, make_private_folder
 
 SIGNED_FILE = "signed.sqlite"
 SCHEMA_VERSION = 1

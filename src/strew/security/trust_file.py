@@ -17,9 +17,9 @@ from strew.errors import ConfigurationError, DiskError, UsageError, quoted
 from strew.protocol.publication import KeyIdText
 from strew.security.trust.keys import KeyId, PublicKey
 from strew.security.trust.policy import EVERY_NAME, Anchor
-from strew.store.posix import write_whole
-from strew.store.private import keep_private, make_private_folder, remedy_for
-from strew.store.textfile import decode_text
+from strew.store.system.posix import write_whole
+from strew.store.system.private import keep_private, make_private_folder, remedy_for
+from strew.store.system.textfile import decode_text
 
 TRUST_FILE = "trust.json"
 LOCK_FILE = "trust.lock"

@@ -28,8 +28,8 @@ from strew.security.access.tokens import (
     id_of,
     is_token,
 )
-from strew.store.posix import write_whole
-from strew.store.private import make_private_folder
+from strew.store.system.posix import write_whole
+from strew.store.system.private import make_private_folder
 
 TOKENS_FILE = "tokens.json"
 ADMIN_FILE = "admin.token"

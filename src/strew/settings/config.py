@@ -24,7 +24,7 @@ from strew.settings.keys import ANY_KEYS, KEYS, RATE_BOTH, SETTINGS
 from strew.settings.secret import read_database, read_fleet_key, read_secret, read_small, read_token
 from strew.settings.setting import Setting, parse_listen, variable_for
 from strew.settings.settings import NODE_PORT, TRACKER_PORT, Settings
-from strew.store.textfile import decode_text, expanded
+from strew.store.system.textfile import decode_text, expanded
 
 CONFIG_FILE_MAX_BYTES = 1 << 20
 """A configuration file has a few hundred bytes; a larger one is probably the wrong file."""

@@ -13,7 +13,7 @@ from typing import Final
 from strew.errors import ConfigurationError, UsageError
 from strew.security.access.tokens import is_token, parse_token
 from strew.settings.setting import parse_database
-from strew.store.textfile import decode_text, expanded
+from strew.store.system.textfile import decode_text, expanded
 
 SECRET_FILE_MAX_BYTES: Final = 4096
 """64 digits, a newline and perhaps a comment; a larger one is probably the wrong file."""

@@ -19,7 +19,7 @@ from strew.content.reference import NODE_PORT, Address, parse_address
 from strew.errors import UsageError, may_be_key, quoted
 from strew.protocol.releases import LabelText
 from strew.settings.quantity import UNLIMITED, exact_size, parse_size
-from strew.store.textfile import expanded
+from strew.store.system.textfile import expanded
 
 ZONE_MAX_CHARS = 64
 

@@ -23,33 +23,29 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, InUseError, NotFoundError, StrewError, UsageError
-from strew.store import (
-    hidden,
-    installing,
-    parts,
-    recovery,
-    repair,
-    reserve,
-    retention,
-    shape,
-    swap,
-    temporary,
-    user_files,
-)
-from strew.store.borrowing import Repayment
-from strew.store.cache import Cache, promote
-from strew.store.catalogue import Catalogue
-from strew.store.changes import Changes
-from strew.store.conversion import Conversion, converting
-from strew.store.copy import LocalCopy, OldVersion
-from strew.store.earlier_names import rename_earlier
-from strew.store.folders import folder_of, kind_at, remove
-from strew.store.ingest import read_manifest
-from strew.store.intake import Intake
-from strew.store.mark import Mark
-from strew.store.placement import Placement
-from strew.store.posix import as_disk_errors, disk_error, free_bytes_at
-from strew.store.private import (
+from strew.store.cache.cache import Cache, promote
+from strew.store.chunks.copy import LocalCopy, OldVersion
+from strew.store.chunks.intake import Intake
+from strew.store.chunks.placement import Placement
+from strew.store.chunks.provisional import ProvisionalCopy
+from strew.store.chunks.reader import FileReader
+from strew.store.chunks.seals import Sealer
+from strew.store.chunks.states import STATES, CopyState
+from strew.store.compat.earlier_names import rename_earlier
+from strew.store.index import collection as retention
+from strew.store.index.catalogue import Catalogue
+from strew.store.ingest.ingest import read_manifest
+from strew.store.ingest.scanning import PLAIN, Kept, Source, scan
+from strew.store.install import installing, recovery
+from strew.store.ranges import Ranges
+from strew.store.reuse.borrowing import Repayment
+from strew.store.reuse.conversion import Conversion, converting
+from strew.store.reuse.copying import reuse
+from strew.store.store import ChunkWriter, Kind, ProgressCallback, StoredArtifact
+from strew.store.system import reserve, temporary
+from strew.store.system.folders import folder_of, kind_at, remove
+from strew.store.system.posix import as_disk_errors, disk_error, free_bytes_at
+from strew.store.system.private import (
     LOCK_FILE,
     hand_back,
     keep_private,
@@ -57,15 +53,10 @@ from strew.store.private import (
     remedy_for,
     shut_out_others,
 )
-from strew.store.provisional import ProvisionalCopy
-from strew.store.ranges import Ranges
-from strew.store.reader import FileReader
-from strew.store.reuse import reuse
-from strew.store.scanning import PLAIN, Kept, Source, scan
-from strew.store.seals import Sealer
-from strew.store.sharing import Sharing
-from strew.store.states import STATES, CopyState
-from strew.store.store import ChunkWriter, Kind, ProgressCallback, StoredArtifact
+from strew.store.target import hidden, parts, repair, shape, swap, user_files
+from strew.store.target.changes import Changes
+from strew.store.target.mark import Mark
+from strew.store.target.sharing import Sharing
 
 
 class DiskStore:

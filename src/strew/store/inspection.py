@@ -12,15 +12,16 @@ import msgspec
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
-from strew.store import retention, shape
-from strew.store.comparing import compare
-from strew.store.index import STATE_FILE, Row, cache_usage_of, rows_of
-from strew.store.loans import Loans
-from strew.store.manifests import ManifestFiles
-from strew.store.placement import Placement
-from strew.store.pool import FilePool
-from strew.store.private import LOCK_FILE
+from strew.store.chunks.comparing import compare
+from strew.store.chunks.loans import Loans
+from strew.store.chunks.placement import Placement
+from strew.store.index import collection as retention
+from strew.store.index.database import STATE_FILE, Row, cache_usage_of, rows_of
+from strew.store.index.manifests import ManifestFiles
 from strew.store.store import CacheUsage, ProgressCallback
+from strew.store.system.pool import FilePool
+from strew.store.system.private import LOCK_FILE
+from strew.store.target import shape
 
 _BUSY_TIMEOUT_S = 5.0
 """The node writes for milliseconds, and readers do not block it (WAL)."""

@@ -6,11 +6,11 @@ import threading
 from strew.content.digest import ArtifactId, digest_of
 from strew.errors import InputChangedError, NotFoundError, UsageError
 from strew.limits.bounded import BoundedMap
-from strew.store.catalogue import Catalogue
-from strew.store.conversion import Converted
-from strew.store.copy import LocalCopy, lost_chunk
-from strew.store.posix import as_disk_errors
-from strew.store.states import CopyState
+from strew.store.chunks.copy import LocalCopy, lost_chunk
+from strew.store.chunks.states import CopyState
+from strew.store.index.catalogue import Catalogue
+from strew.store.reuse.conversion import Converted
+from strew.store.system.posix import as_disk_errors
 
 CONVERTED_MAX = 4096
 """Provisional artifacts that are remembered after their conversion. Lower: a slow program fails if

@@ -17,9 +17,9 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 
 if TYPE_CHECKING:
-    from strew.store.cache import Cache
-    from strew.store.intake import Intake
-    from strew.store.seals import Sealer
+    from strew.store.cache.cache import Cache
+    from strew.store.chunks.intake import Intake
+    from strew.store.chunks.seals import Sealer
 
 State = Literal["partial", "complete"]
 
@@ -175,7 +175,7 @@ class ChunkStore(Protocol):
         the work. Returns the number of bytes; 0 for a provisional artifact.
 
         `borrows`: nobody is going to open the artifact by its path, so the store may copy chunks
-        after `finish` (strew.store.borrowing)."""
+        after `finish` (strew.store.reuse.borrowing)."""
 
     def put(self, artifact: ArtifactId, index: int, data: bytes | bytearray | memoryview) -> bool:
         """Verify and write a chunk. False if the store already had it.

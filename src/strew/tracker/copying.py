@@ -19,9 +19,9 @@ from strew.security.key_files import PUBLISHER_FILE
 from strew.security.trust_file import TRUST_FILE
 from strew.security.vault import TOKENS_FILE
 from strew.settings.config import FLEET_KEY_FILE
-from strew.store.posix import write_whole
-from strew.store.private import make_private_folder
-from strew.store.textfile import decode_text
+from strew.store.system.posix import write_whole
+from strew.store.system.private import make_private_folder
+from strew.store.system.textfile import decode_text
 from strew.telemetry.recording import Recording
 from strew.tracker.recording_files import RecordingFiles
 from strew.tracker.sqlite import SqliteState

@@ -64,8 +64,8 @@ MS_PER_S: Final = 1000.0
 
 
 class GossipView(Protocol):
-    """What the node of a process knows: strew.agent.gossip_fleet. Lists are empty while it takes no
-    part in gossip."""
+    """What the node of a process knows: strew.agent.fleet.gossip_fleet. Lists are empty while it
+    takes no part in gossip."""
 
     @property
     def index(self) -> NameIndex:

@@ -25,7 +25,7 @@ from strew.discovery.announce.protocol import MachineFacts
 from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member
 from strew.protocol.messages import PeerId
-from strew.store.saved import SavedFile
+from strew.store.system.saved import SavedFile
 
 FILE: Final = "followers"
 

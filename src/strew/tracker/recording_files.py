@@ -15,8 +15,8 @@ from typing import Final
 import msgspec
 
 from strew.errors import DiskError, NotFoundError, ProtocolError
-from strew.store.posix import write_whole
-from strew.store.private import make_private_folder
+from strew.store.system.posix import write_whole
+from strew.store.system.private import make_private_folder
 from strew.telemetry.recording import (
     RECORDING_BYTES_MAX,
     Recording,

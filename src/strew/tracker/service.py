@@ -128,7 +128,7 @@ _encoder = msgspec.json.Encoder()
 
 
 class NameKeys(Protocol):
-    """The keys that names are signed and checked with: strew.agent.trusting."""
+    """The keys that names are signed and checked with: strew.agent.trust.trusting."""
 
     @property
     def signatory(self) -> Signatory:

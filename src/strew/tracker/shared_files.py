@@ -21,8 +21,8 @@ from strew.logs import Logger
 from strew.security.access.tokens import Record, Tokens
 from strew.security.audit import AuditLog
 from strew.security.vault import FORMAT_VERSION, TOKENS_FILE, Saved, Vault
-from strew.store.posix import write_whole
-from strew.store.private import make_private_folder
+from strew.store.system.posix import write_whole
+from strew.store.system.private import make_private_folder
 from strew.telemetry.recording import MACHINES_MAX, Recording, decode_recording, encode_recording
 from strew.tracker.database import RUNNING, Cursor, Database, notify
 from strew.tracker.recording_files import ALL_BYTES_MAX, FILES_MAX, RecordingFiles, Summary

@@ -16,8 +16,8 @@ from strew.discovery.announce.records import ArtifactFacts
 from strew.errors import ConfigurationError, DiskError
 from strew.logs import Logger
 from strew.protocol.publication import Publication, is_withdrawn
-from strew.store.posix import full_disk_error
-from strew.store.private import keep_database_private
+from strew.store.system.posix import full_disk_error
+from strew.store.system.private import keep_database_private
 from strew.tracker.state import MemoryState, Placed
 
 _log = Logger(__name__)

@@ -1,5 +1,5 @@
 """Options of TCP that `socket` has only if the headers had them when Python was built. That of
-conda-forge lacks one of them. See also `strew.store.linux`."""
+conda-forge lacks one of them. See also `strew.store.system.linux`."""
 
 import socket
 

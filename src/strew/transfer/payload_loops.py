@@ -20,7 +20,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from strew.store.cores import available_cores
+from strew.store.system.cores import available_cores
 from strew.transfer.limits import Buckets
 from strew.transfer.receiving import BUFFERS_MAX, BufferPool
 

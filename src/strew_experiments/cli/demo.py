@@ -8,9 +8,9 @@ import msgspec
 from cyclopts import Parameter
 
 from strew.cli.call import command_app
-from strew.cli.flags import Text, flag, read_flag
-from strew.cli.output import Output
+from strew.cli.inputs.flags import Text, flag, read_flag
 from strew.cli.signals import interruptible, stop_signal
+from strew.cli.terminal.output import Output
 from strew.client.listener import Transfer
 from strew.client.text import counted
 from strew.errors import UsageError

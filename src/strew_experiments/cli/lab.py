@@ -8,11 +8,11 @@ from typing import Annotated
 import msgspec
 from cyclopts import Parameter
 
-from strew.cli import report_text
 from strew.cli.call import command_app
-from strew.cli.flags import Text, flag, read_flag
-from strew.cli.output import Output
+from strew.cli.inputs.flags import Text, flag, read_flag
 from strew.cli.signals import interruptible
+from strew.cli.terminal.output import Output
+from strew.cli.views import report as report_text
 from strew.errors import UnavailableError, UsageError
 from strew.settings.keys import RATE_BOTH
 from strew.settings.quantity import (

@@ -5,8 +5,8 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Protocol
 
-from strew.cli.output import Output
-from strew.cli.tables import table
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.tables import table
 from strew.errors import IntegrityError, UsageError
 
 ALL = "all"

@@ -13,11 +13,11 @@ from typing import Annotated
 import msgspec
 from cyclopts import Parameter
 
-from strew.cli import report_text
 from strew.cli.call import command_app
-from strew.cli.flags import ClientFlags, Text, configuration, flag, read_flag
-from strew.cli.output import Output
-from strew.cli.screen import TERMINAL_INTERVAL_S
+from strew.cli.inputs.flags import ClientFlags, Text, configuration, flag, read_flag
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.screen import TERMINAL_INTERVAL_S
+from strew.cli.views import report as report_text
 from strew.client.connection import connected, resolve
 from strew.client.listener import Transfer
 from strew.content.reference import parse_reference

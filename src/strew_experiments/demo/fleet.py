@@ -15,7 +15,7 @@ from typing import TypeVar
 import aiohttp
 from aiohttp import hdrs
 
-from strew.agent.stoppable import Step, stoppable
+from strew.agent.threads import Step, stoppable
 from strew.api.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from strew.agent.stoppable import Step, stoppable, unstopped
+from strew.agent.threads import Step, stoppable, unstopped
 from strew.errors import DiskError, UsageError
 from strew.settings.quantity import MIB, exact_size, format_size
 

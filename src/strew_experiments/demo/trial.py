@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from strew.agent.stoppable import Step, stoppable
+from strew.agent.threads import Step, stoppable
 from strew.api.values import NodeSnapshot
 from strew.errors import UnavailableError, UsageError
 from strew.settings.quantity import GIB, MIB

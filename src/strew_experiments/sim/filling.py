@@ -31,7 +31,8 @@ NOTICE = bytes(400)
 
 TAKEOVER_S = 0.05
 """From the end of a reader's process until another machine reads on. The wait for the lease
-(strew.mirrors.leases.SUSPECT_S) is not simulated; `strew lab --kill reader` includes it."""
+(strew.mirrors.coordination.leases.SUSPECT_S) is not simulated; `strew lab --kill reader` includes
+it."""
 
 
 class FillingFleet(SimFleet):

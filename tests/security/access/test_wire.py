@@ -7,7 +7,7 @@ from typing import get_args
 
 import pytest
 
-from strew.agent.gossiping import kinds
+from strew.agent.fleet.gossiping import kinds
 from strew.discovery.dht import krpc
 from strew.discovery.gossip import protocol
 from strew.errors import ProtocolError

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from strew.errors import ConfigurationError, DiskError, InputChangedError, InUseError
-from strew.store.posix import disk_error, sync_folder
+from strew.store.system.posix import disk_error, sync_folder
 
 FILE_BYTES_MAX = 1 << 20
 """Such a file has a few kilobytes."""

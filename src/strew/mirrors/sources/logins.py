@@ -18,7 +18,7 @@ import msgspec
 from strew.content.image import DOCKER_HUB, Repository, parse_registry
 from strew.errors import ConfigurationError, UsageError
 from strew.settings.config import CREDENTIALS
-from strew.store.textfile import decode_text
+from strew.store.system.textfile import decode_text
 
 HELPER_WITHIN_S = 5.0
 

@@ -59,7 +59,7 @@ A token that is not shared is kept for both."""
 REMEMBERED_MAX = 10_000
 
 Once = Callable[[str, Callable[[], Awaitable[tuple[str, float]]]], Awaitable[str]]
-"""See strew.mirrors.coordinator.Coordinator.once."""
+"""See strew.mirrors.coordination.coordinator.Coordinator.once."""
 
 _PARAMETER = re.compile(r'([\w-]+)\s*=\s*(?:"([^"]*)"|([^\s,]*))', re.ASCII)
 _BEARER = re.compile(r"(?:^|,)\s*bearer\s", re.IGNORECASE)

@@ -8,7 +8,7 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 from urllib.parse import quote
 
-from strew.agent.stoppable import stoppable
+from strew.agent.threads import stoppable
 from strew.content.reference import Address
 from strew.fleet import SECRET_BYTES, FleetKey
 from strew.settings.settings import TRACKER_PORT

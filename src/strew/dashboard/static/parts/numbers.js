@@ -1,5 +1,5 @@
 // The numbers of a transfer: what they are called and how they are shown, on every page. The terminal
-// has the same in strew/cli/transfer_text.py.
+// has the same in strew/cli/views/transfer.py.
 import * as format from "./format.js";
 
 // An update whose data was nearly all there has no more to say than "0.00".

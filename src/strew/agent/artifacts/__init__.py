@@ -1,0 +1,1 @@
+"""The artifacts of this process: downloads, uploads, swarms, and what is kept on the disk."""

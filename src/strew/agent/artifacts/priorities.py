@@ -1,0 +1,107 @@
+"""Which artifacts were pushed in the background.
+
+The process that takes a push sets the artifact's `Priority`. A node passes a new one on over all
+its links, and repeats it before each `Join`, so that it reaches machines that come later. It is not
+part of the signed name, which earlier releases could then not verify. Members keep what they know
+in a file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping
+from pathlib import Path
+
+from strew.agent.driver import Driver
+from strew.content.digest import ArtifactId
+from strew.limits.bounded import BoundedMap
+from strew.protocol.messages import PeerId, swarm_key_of
+from strew.protocol.pacing import Priority
+from strew.store.system.saved import SavedFile
+from strew.transfer.peer import PeerLink
+
+PRIORITIES_FILE = "priorities.json"
+
+PRIORITIES_MAX = 4096
+"""The artifacts that were last pushed in the background. Older ones are sent as any other."""
+
+
+class Priorities:
+    """`links` are the open ones, live. `background` is kept filled with the keys of the background
+    swarms. Without a `folder` nothing is saved."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        links: Mapping[PeerId, PeerLink],
+        background: set[int],
+        folder: Path | None,
+    ) -> None:
+        self._driver = driver
+        self._links = links
+        self._background = background
+        self._known: BoundedMap[int, Priority] = BoundedMap(PRIORITIES_MAX)
+        self._file = SavedFile(folder and folder / PRIORITIES_FILE, list[Priority])
+        self._saving = asyncio.Lock()
+        self._is_saved = True
+
+    async def load(self) -> None:
+        """Read the file, before the node joins any swarm."""
+        for priority in await asyncio.to_thread(self._file.load) or ():
+            self._keep(priority)
+
+    async def set(self, artifact: ArtifactId, *, is_background: bool) -> None:
+        """An artifact is pushed. A later push of it replaces this."""
+        swarm = swarm_key_of(artifact)
+        known = self._known.get(swarm, Priority(swarm, False))
+        if known.is_background != is_background:
+            version = max(time.time_ns() // 1_000_000, known.version + 1)
+            self._spread(Priority(swarm, is_background, version), None)
+            await self._save()
+
+    def on_message(self, link: PeerLink, priority: Priority) -> None:
+        """A peer passes a priority on. One that is out of date is answered with the newer one."""
+        known = self._known.get(priority.swarm)
+        if known is not None and _rank(known) > _rank(priority):
+            link.send(known)
+        elif known != priority:
+            was_saved = self._is_saved
+            self._spread(priority, link)
+            if was_saved:
+                self._driver.spawn(self._save())
+
+    def before_join(self, link: PeerLink, swarm: int) -> None:
+        """This node is about to tell a peer that it takes part in a swarm."""
+        if swarm in self._known:
+            link.send(self._known[swarm])
+
+    def _spread(self, priority: Priority, source: PeerLink | None) -> None:
+        self._keep(priority)
+        self._is_saved = False
+        for link in self._links.values():
+            if link is not source:
+                link.send(priority)
+
+    def _keep(self, priority: Priority) -> None:
+        known = self._known.get(priority.swarm)
+        if known is not None and _rank(known) > _rank(priority):
+            return
+        oldest = next(iter(self._known), priority.swarm)
+        self._known[priority.swarm] = priority
+        if oldest not in self._known:
+            self._background.discard(oldest)
+        if priority.is_background:
+            self._background.add(priority.swarm)
+        else:
+            self._background.discard(priority.swarm)
+
+    async def _save(self) -> None:
+        async with self._saving:
+            if not self._is_saved:
+                self._is_saved = True
+                await asyncio.to_thread(self._file.save, list(self._known.values()))
+
+
+def _rank(priority: Priority) -> tuple[int, bool]:
+    return priority.version, priority.is_background

@@ -1,0 +1,213 @@
+"""Finds the versions of each NAME that the settings `keep` and `keep_for` no longer keep.
+
+All tags of a NAME count together: `app:1.0`, `app:1.1`, and what `app:latest` named before. The
+artifacts that moved tags named earlier are recorded in a file in the data folder, with the versions
+that were in use successfully. Whatever the settings are, these versions are kept:
+
+    the newest
+    each that is active on some machine
+    the last one whose command succeeded, or that was installed where no command is set
+
+A version that is published again counts as newest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import Counter
+from collections.abc import Collection
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from strew.agent.artifacts.safe_clock import SavedClock
+from strew.api.turns import Pace
+from strew.content.digest import ArtifactId
+from strew.discovery.announce.patterns import name_of
+from strew.protocol.name_index import NameIndex
+from strew.protocol.publication import ArtifactText, Publication, is_withdrawn, named_s
+from strew.protocol.releases import is_active_name
+from strew.settings.settings import Settings
+from strew.store.system.saved import SavedFile
+
+VERSIONS_FILE = "versions.json"
+
+JUDGE_EVERY_S: Final = 25.0
+"""How often `keep_for` is applied to all names. Lower: more work for each name; higher: versions
+are deleted later."""
+
+
+class Version(msgspec.Struct, frozen=True, array_like=True, order=True, omit_defaults=True):
+    """One artifact that a NAME named; the greater one was published later. `is_good`: it was in use
+    successfully."""
+
+    version: int
+    published_s: float
+    artifact: ArtifactText
+    is_good: bool = False
+
+
+class _Verdict(NamedTuple):
+    """On the versions of one NAME."""
+
+    kept: set[ArtifactId]
+    old: set[ArtifactId]
+
+
+class Versions:
+    """`update` finds out what is kept; the other methods answer from its last result."""
+
+    @classmethod
+    def from_settings(cls, settings: Settings) -> Versions | None:
+        """None if the settings keep all versions."""
+        if settings.keep is None and settings.keep_for_s is None:
+            return None
+        return cls(settings.data_folder, settings.keep, settings.keep_for_s)
+
+    def __init__(self, folder: Path, keep: int | None, keep_for_s: float | None) -> None:
+        self._file = SavedFile(folder / VERSIONS_FILE, dict[str, list[Version]])
+        self._keep = max(1, keep or 0)
+        self._keep_for_s = keep_for_s or 0.0
+        self._by_name = self._file.load() or {}
+        """What was here at the last `remember`."""
+        times = [version.published_s for versions in self._by_name.values() for version in versions]
+        self._clock = SavedClock(folder, known_s=max(times, default=math.inf))
+        self._good: dict[str, set[str]] = {}
+        """By NAME, the versions that were in use successfully."""
+        for name, versions in self._by_name.items():
+            self._good[name] = {version.artifact for version in versions if version.is_good}
+        self._updating = asyncio.Lock()
+        self._revision: int | None = None
+        """The revision of the names at the last `update`."""
+        self._judged_s = 0.0
+        """When all names were judged last."""
+        self._due: set[str] = set()
+        """NAMEs to judge."""
+        self._verdicts: dict[str, _Verdict] = {}
+        self._kept: Counter[ArtifactId] = Counter()
+        self._old: Counter[ArtifactId] = Counter()
+        """In how many NAMEs an artifact is either."""
+
+    def is_surplus(self, artifact: str) -> bool:
+        """Whether no setting keeps an artifact, under any NAME it has."""
+        return artifact in self._old and artifact not in self._kept
+
+    def surplus(self) -> set[ArtifactId]:
+        """All these artifacts."""
+        return self._old.keys() - self._kept.keys()
+
+    def known(self) -> set[ArtifactId]:
+        """All recorded artifacts."""
+        return {version.artifact for versions in self._by_name.values() for version in versions}
+
+    def succeeded(self, name: str, artifact: str) -> None:
+        """A version of a NAME is in use somewhere, and its command succeeded if there is one."""
+        good = self._good.setdefault(name, set())
+        if artifact not in good:
+            good.add(artifact)
+            self._due.add(name)
+
+    # --- which are kept --------------------------------------------------------------------------
+
+    async def update(self, names: NameIndex) -> None:
+        """Judge the versions of the NAMEs that have changed; from time to time, of all."""
+        async with self._updating:
+            now_s = self._clock()
+            changed = names.changed_since(self._revision) if self._revision is not None else None
+            self._revision = names.revision
+            if self._keep_for_s and abs(now_s - self._judged_s) >= JUDGE_EVERY_S:
+                changed = None
+            due = self._due
+            if changed is None:
+                self._judged_s = now_s
+                changed = [record.reference for record in names.records()]
+                due |= self._by_name.keys() | self._verdicts.keys()
+            due.update(map(name_of, changed))
+            pace = Pace()
+            while due:
+                name = due.pop()
+                self._judge(name, names.of_name(name), now_s)
+                await pace.step()
+
+    def _judge(self, name: str, records: Collection[Publication], now_s: float) -> None:
+        """Find out which versions of a NAME are kept. `records` are those of all its tags."""
+        kept = {
+            record.artifact
+            for record in records
+            if not is_withdrawn(record) and is_active_name(record.reference)
+        }
+        versions = self._versions_named(name, records)
+        kept.update([version.artifact for version in versions if version.is_good][:1])
+        newer_s = math.inf
+        for place, version in enumerate(versions):
+            is_young = self._keep_for_s > 0.0 and now_s - newer_s < self._keep_for_s
+            if place < self._keep or is_young:
+                kept.add(version.artifact)
+            newer_s = named_s(version.published_s, version.version, now_s)
+        verdict = _Verdict(kept, {version.artifact for version in versions} - kept)
+        before = self._verdicts.pop(name, _Verdict(set(), set()))
+        if versions:
+            self._verdicts[name] = verdict
+        for counts, added, removed in (
+            (self._kept, verdict.kept, before.kept),
+            (self._old, verdict.old, before.old),
+        ):
+            for artifact in added - removed:
+                counts[artifact] += 1
+            for artifact in removed - added:
+                counts[artifact] -= 1
+                if not counts[artifact]:
+                    del counts[artifact]
+
+    def _versions_named(self, name: str, records: Collection[Publication]) -> list[Version]:
+        """Recorded and present versions of a NAME: each artifact once, the newest first."""
+        found = {version.artifact: version for version in self._by_name.get(name, ())}
+        good = self._good.get(name, set())
+        for record in records:
+            if is_withdrawn(record):
+                found.pop(record.artifact, None)
+        for record in records:
+            known = found.get(record.artifact)
+            if not is_withdrawn(record) and (known is None or known.version < record.version):
+                found[record.artifact] = Version(
+                    record.version, record.published_s, record.artifact
+                )
+        versions = [
+            msgspec.structs.replace(version, is_good=version.artifact in good)
+            for version in found.values()
+        ]
+        return sorted(versions, reverse=True)
+
+    # --- the record ------------------------------------------------------------------------------
+
+    async def remember(self, names: NameIndex, stored: Collection[str]) -> None:
+        """Record the versions that are on this machine."""
+        due = {
+            name_of(record.reference)
+            for artifact in stored
+            for record in names.of_artifact(artifact)
+        }
+        known: dict[str, list[Version]] = {}
+        pace = Pace()
+        for name in due | self._by_name.keys():
+            versions = [
+                version
+                for version in self._versions_named(name, names.of_name(name))
+                if version.artifact in stored
+            ]
+            if versions:
+                known[name] = versions
+            await pace.step()
+        if known != self._by_name:
+            self._by_name = known
+            await asyncio.to_thread(self._save, known)
+        elif self._clock.is_due():
+            await asyncio.to_thread(self._clock.save)
+
+    def _save(self, known: dict[str, list[Version]]) -> None:
+        """A disk error is only logged: then a version whose tag has moved may be deleted too
+        early."""
+        self._clock.save()
+        self._file.save(known)

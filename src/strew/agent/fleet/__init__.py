@@ -1,0 +1,1 @@
+"""How this process takes part in its fleet: trackers, gossip, and the names that they spread."""

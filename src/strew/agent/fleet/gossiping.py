@@ -1,0 +1,282 @@
+"""Carries the messages of gossip and of the DHT: datagrams over UDP, exchanges over HTTP."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import re
+import socket
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from strew.agent.driver import Driver
+from strew.agent.fleet.udp_check import UdpCheck
+from strew.agent.observe.metrics import AgentMetrics
+from strew.api.client import Clients
+from strew.content.reference import Address
+from strew.discovery.dht import krpc
+from strew.discovery.gossip import protocol
+from strew.discovery.gossip.exchange import (
+    AnswerExchange,
+    Exchange,
+    ExchangeAnswered,
+    ExchangeFailed,
+    ExchangeRequested,
+)
+from strew.errors import ProtocolError, StrewError, UnavailableError
+from strew.fleet import FleetKey
+from strew.limits.backoff import Backoff
+from strew.logs import Logger
+from strew.node import Moved, SeedResolved
+from strew.protocol.addresses import is_loopback
+from strew.protocol.messages import Datagram, DatagramReceived, SendDatagram
+from strew.security.access.wire import in_datagram
+from strew.security.certificates.identity import require_certified
+from strew.store.system.saved import SavedFile
+from strew.transfer.datagram import DatagramPort, Kind, Label
+from strew.transfer.listening import ALL_V4, ALL_V6
+from strew.transfer.port import Port
+
+INCARNATION_FILE = "incarnation"
+
+ALL_INTERFACES = (ALL_V4, ALL_V6)
+
+OUTSIDE = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
+"""Addresses for documentation (RFC 5737, RFC 3849), which are reached by the default route."""
+
+LOCAL_ADDRESSES = Path("/proc/self/net/fib_trie")
+_LOCAL = re.compile(r"([\d.]+)\n\s+/32 host LOCAL")
+
+ADDRESS_EVERY_S = 2.0
+"""How often the address of this machine is checked, by the routing table only."""
+
+RESOLVE_RETRY = Backoff(1.0, 30.0)
+"""Pauses while the name of a seed cannot be resolved. Lower: more queries to the name server;
+higher: a node without a tracker joins later."""
+
+ANSWER_WITHIN_S = 5.0
+"""Timeout of the node for answering an exchange; it answers at once unless it is leaving."""
+
+DECODED_AT_ONCE_BYTES = 64 << 10
+"""Exchange messages up to this size are decoded on the event loop, in 5 ms."""
+
+M = TypeVar("M", bound=Datagram)
+
+_log = Logger(__name__)
+
+
+def kinds(*, dht_open: bool) -> Sequence[Kind[protocol.Message] | Kind[krpc.Krpc]]:
+    """The datagrams of this node; strew.security.access.wire says which of them must be sealed."""
+    gossip: Kind[protocol.Message] = Kind(
+        Label.GOSSIP,
+        protocol.Message.__args__,
+        protocol.encode,
+        partial(_decode_datagram, protocol.decode, sealed=True),
+    )
+    label = Label.PLAIN if dht_open else Label.DHT
+    read = partial(_decode_datagram, krpc.decode, sealed=not dht_open)
+    return (gossip, Kind(label, krpc.MESSAGES, krpc.encode, read))
+
+
+def _decode_datagram(decode: Callable[[bytes], M], data: bytes, *, sealed: bool) -> M:
+    """Decode a datagram. ProtocolError, also if it should be sealed and is not."""
+    message = decode(data)
+    if not in_datagram(message, sealed=sealed):
+        raise ProtocolError(f"{type(message).__name__} is not accepted unsealed")
+    return message
+
+
+class Gossiping:
+    """The UDP port and the exchanges of one node. A process without it knows other nodes from
+    trackers only."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        key: FleetKey,
+        clients: Clients,
+        metrics: AgentMetrics,
+        seeds: Sequence[Address],
+        *,
+        dht_open: bool,
+    ) -> None:
+        self._driver = driver
+        self._clients = clients
+        self._metrics = metrics
+        self._seeds = seeds
+        self.port = DatagramPort(key, kinds(dht_open=dht_open), self._on_datagram, driver.now)
+        self._udp_check = UdpCheck()
+        self._tokens = itertools.count()
+        self._responses: dict[int, asyncio.Future[bytes]] = {}
+        """For the exchanges that the node is to answer, by token."""
+
+    async def addresses(self) -> tuple[tuple[str, int], ...]:
+        """The seeds as IP literals; names that cannot be resolved now are left out."""
+        loop = asyncio.get_running_loop()
+        found: list[tuple[str, int]] = []
+        for host, port in self._seeds:
+            with contextlib.suppress(OSError):
+                for *_, address in await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+                    found.append((str(address[0]), port))
+                    break
+        return tuple(found)
+
+    async def resolve_late(self, known: Sequence[tuple[str, int]]) -> None:
+        """Tell the node of the seeds that `addresses` left out at the start, when it gave `known`.
+        Returns once all are resolved."""
+        attempts = 0
+        while len(known) < len(self._seeds):
+            attempts += 1
+            await asyncio.sleep(RESOLVE_RETRY.pause_s(attempts))
+            known = await self.addresses()
+            for host, port in known:
+                self._driver.tell(SeedResolved(host, port))
+
+    async def watch_address(self, listen: Address, port: Port) -> None:
+        """Tell the node and its port when the address of this machine changes; runs until
+        cancelled."""
+        if listen.host not in ALL_INTERFACES:
+            return
+        seeds = await self.addresses()
+        known = own_host(listen, seeds)
+        while True:
+            await asyncio.sleep(ADDRESS_EVERY_S)
+            host = own_host(listen, seeds)
+            if host != known and not is_loopback(host):  # else the network is down
+                _log.info("the address of this machine has changed", before=known, now=host)
+                known = host
+                port.lose_dead_addresses()
+                self._driver.tell(Moved(host))
+
+    # --- actions ---------------------------------------------------------------------------------
+
+    def handlers(self) -> dict[type, Callable[[Any], None]]:
+        """What carries out each type of action."""
+        return {SendDatagram: self.send, Exchange: self.exchange, AnswerExchange: self.answer}
+
+    def send(self, action: SendDatagram) -> None:
+        self.port.send(action.host, action.port, action.message)
+
+    def exchange(self, action: Exchange) -> None:
+        self._driver.spawn(self._exchange(action))
+
+    async def _exchange(self, action: Exchange) -> None:
+        address = Address(action.host, action.port)
+        try:
+            body = await self._clients.at(address).exchange(protocol.encode(action.message))
+            answer = await _decode_exchange(body)
+        except StrewError as error:
+            _log.debug("exchange failed", node=str(address), reason=error.message)
+            self._driver.tell(ExchangeFailed(*address, error.message))
+        else:
+            self._note_exchange(answer)
+            self._driver.tell(ExchangeAnswered(*address, answer))
+
+    def answer(self, action: AnswerExchange) -> None:
+        response = self._responses.get(action.token)
+        if response is not None and not response.done():
+            response.set_result(protocol.encode(action.message))
+
+    # --- from outside ----------------------------------------------------------------------------
+
+    def _on_datagram(self, event: DatagramReceived) -> None:
+        self._udp_check.on_datagram()
+        if not isinstance(event.message, krpc.Krpc):
+            kind = type(event.message).__name__.lower()
+            self._metrics.gossip_messages.labels(kind).inc()
+        self._driver.tell(event)
+
+    async def respond(self, body: bytes, transport: asyncio.BaseTransport | None) -> bytes:
+        """Answer an exchange that another node sent over HTTP. ProtocolError; DeniedError if the
+        certificate is not the sender's; UnavailableError if there are too many, or this node is
+        leaving."""
+        message = await _decode_exchange(body)
+        require_certified(transport, message.sender.id)
+        self._note_exchange(message)
+        if len(self._responses) >= protocol.EXCHANGES_MAX:
+            raise UnavailableError("too many exchanges at once; try again")
+        token = next(self._tokens)
+        response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self._responses[token] = response
+        try:
+            self._driver.tell(ExchangeRequested(token, message))
+            async with asyncio.timeout(ANSWER_WITHIN_S):
+                return await response
+        except TimeoutError:
+            raise UnavailableError("this node has left the fleet") from None
+        finally:
+            del self._responses[token]
+
+    # --- blocked UDP -----------------------------------------------------------------------------
+
+    def _note_exchange(self, message: protocol.ExchangeMessage) -> None:
+        """Count an exchange with another member by its first message or the response to that. An
+        evicted node gets `Entries` instead, and no datagrams. A seed may be this node itself."""
+        node = self._driver.node
+        if isinstance(message, protocol.Entries) or node is None or message.sender.id == node.me:
+            return
+        due_s = self._udp_check.on_exchange(self._driver.now())
+        if due_s is not None:
+            self._driver.spawn(self._warn_if_silent(due_s, message.sender))
+
+    async def _warn_if_silent(self, due_s: float, partner: protocol.Member) -> None:
+        await asyncio.sleep(due_s - self._driver.now())
+        if self._udp_check.take_warning(due_s):
+            port, address = self.port.port, Address(partner.host, partner.port)
+            _log.warning(
+                "no UDP datagrams arrive, though members answer over TCP: "
+                "without a tracker, names arrive late or never",
+                port=port,
+                remedy=f"open UDP port {port} and that of the other members both ways; to check "
+                f"it, stop this node and run 'strew doctor --join {address}'",
+            )
+
+
+async def _decode_exchange(body: bytes) -> protocol.ExchangeMessage:
+    """Decode an exchange message; a large one in a thread. ProtocolError."""
+    if len(body) <= DECODED_AT_ONCE_BYTES:
+        return protocol.decode_exchange(body)
+    return await asyncio.to_thread(protocol.decode_exchange, body)
+
+
+def own_host(listen: Address, seeds: Sequence[tuple[str, int]]) -> str:
+    """The address at which others reach this machine. If it listens on all interfaces, that of the
+    interface towards the fleet: connecting a datagram socket looks up the route and sends
+    nothing."""
+    if listen.host not in ALL_INTERFACES:
+        return listen.host
+    takes_both = listen.host == ALL_V6
+    outside = [host for host, _ in seeds if not is_loopback(host)]
+    outside += [OUTSIDE[socket.AF_INET6]] if takes_both else []
+    for towards in (*outside, OUTSIDE[socket.AF_INET]):
+        family = socket.AF_INET6 if ":" in towards else socket.AF_INET
+        if family == socket.AF_INET6 and not takes_both:
+            continue
+        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((towards, 9))
+            return str(probe.getsockname()[0])
+    return "127.0.0.1"
+
+
+def first_host(listen: Address, seeds: Sequence[tuple[str, int]]) -> str:
+    """The address at which others reach this machine, at the start of a process. Without seeds and
+    without a default route it is the first address of this machine that is not loopback."""
+    host = own_host(listen, seeds)
+    if listen.host not in ALL_INTERFACES or not is_loopback(host):
+        return host
+    with contextlib.suppress(OSError):
+        own = _LOCAL.findall(LOCAL_ADDRESSES.read_text("ascii"))
+        return next((address for address in own if not is_loopback(address)), host)
+    return host
+
+
+def next_incarnation(folder: Path, now_unix_s: float) -> int:
+    """A number higher than at any earlier start of this node: the time in milliseconds, or more if
+    the clock was ahead then. Members ignore messages with a lower one than they know."""
+    file = SavedFile(folder / INCARNATION_FILE, int)
+    number = max(int(now_unix_s * 1000), (file.load() or 0) + 1)
+    file.save(number)
+    return number

@@ -1,0 +1,157 @@
+"""Names that are given and withdrawn at a node, which tells the fleet by gossip."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping
+
+import msgspec
+
+from strew.agent.artifacts.retention import Retention
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.driver import Driver
+from strew.agent.fleet.saved_names import SavedNames
+from strew.agent.trust.trusting import Trusting
+from strew.api.names import OnChange
+from strew.api.problem import refusal_of_decision, untrusted_record
+from strew.api.values import ArtifactReport, PublishRequest
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.discovery.announce.naming import (
+    draft_of,
+    misfit,
+    newest_version,
+    next_version,
+    out_of_turn,
+    withdrawal_of,
+)
+from strew.discovery.announce.records import ArtifactFacts
+from strew.errors import DeniedError, UnavailableError
+from strew.node import PublishedHere
+from strew.protocol.messages import swarm_key_of
+from strew.protocol.publication import Publication, is_withdrawn
+from strew.tracker.fleet import FleetView
+
+
+class GossipPublisher:
+    """strew.api.names.Publisher of a node. `manifests` are those of open swarms and
+    `transfers` those of the agent, live; `saved_names` is None in a process that keeps none."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        fleet: FleetView,
+        trusting: Trusting,
+        manifests: Mapping[int, Manifest],
+        transfers: Mapping[ArtifactId, Transfer],
+        saved_names: SavedNames | None,
+        retention: Retention,
+    ) -> None:
+        self._driver = driver
+        self._fleet = fleet
+        self._trusting = trusting
+        self._manifests = manifests
+        self._transfers = transfers
+        self._saved_names = saved_names
+        self._retention = retention
+
+    async def put_manifest(self, artifact: ArtifactId, raw: bytes) -> tuple[ArtifactReport, bool]:
+        """As Publisher.put_manifest. The manifest came with the upload of the artifact; any other
+        is refused."""
+        return self._fleet.artifact(artifact), False
+
+    async def publish(
+        self, reference: str, request: PublishRequest, on_change: OnChange
+    ) -> Publication:
+        """As Publisher.publish, for an artifact of which this node has all chunks."""
+        record = request.record
+        if record is not None and is_withdrawn(record):
+            withdrawn = self._spread_record(record, None)
+            return await self._save_withdrawal(withdrawn, on_change)
+        manifest = self._complete_manifest(ArtifactId(request.artifact))
+        if request.draft:
+            return self._draft(reference, manifest, time.time())
+        signatures = request.manifest_signatures
+        # first: if the push fails, no machine must have heard of the name
+        await asyncio.to_thread(self._trusting.witness, manifest.id, manifest.raw, signatures)
+        if record is not None:
+            published = self._spread_record(record, manifest)
+        else:
+            published = self.give_name(reference, manifest, request.upload_s or 0.0)
+        on_change(published)
+        await self._retention.named_here(published)
+        if self._saved_names is not None:
+            await asyncio.to_thread(self._saved_names.save)
+        return published
+
+    async def withdraw(
+        self, reference: str, on_change: OnChange | None = None, *, draft: bool = False
+    ) -> Publication:
+        known = self._fleet.index.get(reference) if draft else None
+        known = known or self._fleet.resolve(reference)
+        withdrawn = withdrawal_of(known, newest_version(self._fleet.index), time.time())
+        if draft:
+            return withdrawn
+        signed = self._spread_signed(self._trusting.signatory.sign_withdrawal(withdrawn))
+        return await self._save_withdrawal(signed, on_change)
+
+    async def _save_withdrawal(
+        self, withdrawn: Publication, on_change: OnChange | None
+    ) -> Publication:
+        if on_change is not None:
+            on_change(withdrawn)
+        if self._saved_names is not None:
+            await asyncio.to_thread(self._saved_names.save)
+        return withdrawn
+
+    def _complete_manifest(self, artifact: ArtifactId) -> Manifest:
+        manifest = self._manifests.get(swarm_key_of(artifact))
+        part = self._driver.participation(swarm_key_of(artifact))
+        transfer = self._transfers.get(artifact)
+        is_unflushed = transfer is not None and (transfer.is_filling or transfer.is_quiet)
+        is_whole = part is not None and part.listed and part.swarm.have.complete
+        if manifest is None or is_unflushed or not is_whole:
+            raise UnavailableError(f"{artifact} is not here yet", hint="push it to this node first")
+        return manifest
+
+    def _draft(self, reference: str, manifest: Manifest, now_s: float) -> Publication:
+        version = next_version(newest_version(self._fleet.index), now_s)
+        return draft_of(reference, ArtifactFacts.from_manifest(manifest, now_s), version, now_s)
+
+    def give_name(self, reference: str, manifest: Manifest, upload_s: float = 0.0) -> Publication:
+        """Sign and spread a record. A name that is published again gets a new one: nodes then run a
+        failed command again, and keep this version as the newest. For `upload_s` see
+        PublishRequest."""
+        signatory, now_s = self._trusting.signatory, time.time()
+        draft = self._draft(reference, manifest, now_s)
+        dated = msgspec.structs.replace(draft, published_s=now_s - upload_s)
+        return self._spread_signed(signatory.sign(dated, now_s))
+
+    def _spread_record(self, record: Publication, manifest: Manifest | None) -> Publication:
+        """Spread a record that was signed elsewhere. `manifest` is None for a withdrawn name."""
+        if not self._trusting.admits(record):
+            raise untrusted_record(record.reference)
+        names = self._fleet.index
+        if names.get(record.reference) == record:
+            return record
+        refused = (
+            misfit(record, ArtifactFacts.from_manifest(manifest, 0.0))
+            if manifest is not None
+            else None
+        )
+        refused = refused or out_of_turn(record, newest_version(names), time.time())
+        if refused is not None:
+            raise refusal_of_decision(refused)
+        self._driver.tell(PublishedHere(record))
+        return record
+
+    def _spread_signed(self, publication: Publication) -> Publication:
+        """Spread a record that this node signed, if it trusts its own signature."""
+        if not self._trusting.admits(publication):
+            raise DeniedError(
+                f"this node does not trust its own signature of {publication.reference}",
+                hint="use --sign-with and the key of a publisher it trusts",
+            )
+        self._driver.tell(PublishedHere(publication))
+        return publication

@@ -1,0 +1,66 @@
+"""Saves the names that gossip knows to a file, and loads them when the process starts.
+
+Without a tracker names exist in the members' memory only, and would be lost if all members
+restarted at once. A name that is published here is saved before the publisher gets its answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from pathlib import Path
+
+from strew.agent.driver import Driver
+from strew.agent.trust.trusting import Trusting
+from strew.api.turns import Pace
+from strew.discovery.gossip.names import NAMES_MAX
+from strew.discovery.gossip.protocol import Named
+from strew.node import Remembered
+from strew.store.system.saved import SavedFile
+
+NAMES_FILE = "names.json"
+
+SAVE_EVERY_S = 5.0
+"""How often new names are saved. Lower: more writes while much is published; higher: more is lost
+if all members are killed at once."""
+
+
+class SavedNames:
+    """The file is in `folder`."""
+
+    def __init__(self, driver: Driver, trusting: Trusting, folder: Path) -> None:
+        self._driver = driver
+        self._trusting = trusting
+        self._file = SavedFile(folder / NAMES_FILE, list[Named])
+        self._saved: list[Named] = []
+        self._is_loaded = False
+        """Whether the node knows all names of the file. Before that, it would lose some."""
+        self._saving = threading.Lock()
+
+    async def load(self) -> None:
+        """Tell the node the saved names."""
+        self._saved = (await asyncio.to_thread(self._file.load) or [])[:NAMES_MAX]
+        pace = Pace()
+        for named in self._saved:
+            publication = self._trusting.adopt(named.publication)
+            self._driver.tell(Remembered(publication, named.holders))
+            await pace.step()
+        self._is_loaded = True
+
+    async def keep(self) -> None:
+        """Save new names every SAVE_EVERY_S, until cancelled."""
+        while True:
+            await asyncio.sleep(SAVE_EVERY_S)
+            await asyncio.to_thread(self.save)
+
+    def save(self) -> None:
+        """Replace the file, if there is anything new. A disk error is only logged."""
+        with self._saving:
+            if self._is_loaded:
+                self._save()
+
+    def _save(self) -> None:
+        node = self._driver.node
+        names = node.gossip.names() if node is not None and node.gossip is not None else []
+        if names != self._saved and self._file.save(names):
+            self._saved = names

@@ -1,0 +1,60 @@
+"""Keeps a copy of every named artifact at a tracker that has others beside it.
+
+So what was pushed to one tracker is still there when it dies, even if no node follows the name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from strew.agent.artifacts.fetches import Fetches
+from strew.agent.artifacts.retention import Retention
+from strew.agent.fleet.known_names import KnownNames, run_checks
+from strew.store.store import ChunkStore
+
+CHECK_EVERY_S: Final = 1.0
+"""How often new names are looked for. Higher: what was just pushed is on one tracker for longer."""
+
+RETRY_EVERY: Final = 30
+"""Each so many checks, copies that failed are tried again."""
+
+AT_ONCE: Final = 4
+"""Copies fetched at one time; more share the same links."""
+
+
+class TrackerCopies:
+    """`run` is to be spawned in the process of a tracker."""
+
+    def __init__(
+        self, names: KnownNames, store: ChunkStore, fetches: Fetches, retention: Retention
+    ) -> None:
+        self._names = names
+        self._store = store
+        self._fetches = fetches
+        self._retention = retention
+        self._seen = -1
+        self._checks = 0
+        self._is_behind = False
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        await run_checks(self.check, asyncio.Event(), CHECK_EVERY_S)
+
+    async def check(self) -> None:
+        """Fetch what has a name and is not here."""
+        self._checks += 1
+        version = self._names.last_version()
+        if version == self._seen and not self._is_behind and self._checks % RETRY_EVERY:
+            return
+        self._seen = version
+        named = {record.artifact for record in self._names.present()}
+        stored = await asyncio.to_thread(self._store.artifacts)
+        complete = {entry.artifact for entry in stored if entry.state == "complete"}
+        wanted = named - complete - await self._retention.surplus()
+        running = self._fetches.running
+        room = AT_ONCE - len(wanted & running.keys())
+        waiting = sorted(wanted - running.keys())
+        for artifact in waiting[: max(0, room)]:
+            self._fetches.fetch(artifact)
+        self._is_behind = len(waiting) > room

@@ -1,0 +1,444 @@
+"""Talks to trackers: announces, the stream of publications, certificates, manifests."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+from collections.abc import Callable
+from functools import partial
+
+import msgspec
+
+from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.driver import Driver
+from strew.agent.fleet.saved_names import NAMES_FILE
+from strew.agent.fleet.site_reporter import SiteReporter
+from strew.agent.install.hooks import REPORT_WITHIN_S
+from strew.agent.links.manifests import LinkManifests
+from strew.agent.observe.this_machine import ThisMachine
+from strew.api.arriving import Arriving
+from strew.api.client import Clients, NodeClient
+from strew.api.connection import FeedEvent
+from strew.api.events import Opened
+from strew.api.values import PublicationEvent
+from strew.content.reference import Address
+from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
+from strew.discovery.announce.patterns import follows
+from strew.discovery.announce.protocol import decoded
+from strew.discovery.announce.redirects import REFERRED_WITHIN_S
+from strew.errors import (
+    DeniedError,
+    NotFoundError,
+    ProtocolError,
+    StrewError,
+    UnavailableError,
+)
+from strew.limits.backoff import Backoff
+from strew.logs import Logger
+from strew.node import Published, PublishedHere
+from strew.protocol.addresses import is_loopback
+from strew.protocol.messages import PeerId, swarm_key_of
+from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.releases import is_active_name, is_pointer
+from strew.settings.settings import Settings
+from strew.store.system.posix import write_whole
+from strew.transfer.listening import ALL_V4, ALL_V6
+from strew.transfer.port import Port
+
+STREAM_RETRY = Backoff(0.5, 15.0)
+"""Waits before the stream of a tracker that went away is opened again, doubled each time."""
+
+STREAM_FAILURES_MAX = 5
+"""Failures in a row after which other trackers are asked for names. Later pauses are the
+longest."""
+
+MOVE_WITHIN_S = 5.0
+"""When the stream of a tracker breaks and there are others, a node announces within this time, so
+that it finds the next one. Lower: all nodes of a tracker that died come to the others at once;
+higher: no tracker knows them for longer."""
+
+LAST_WITHIN_S = 1.0
+"""Timeout of the last announce of a node that stops; without it, its lease expires."""
+
+IN_FLIGHT_WITHIN_S = LAST_WITHIN_S / 2
+"""How long the last announce waits for one in flight, which would renew the lease if it arrived
+later."""
+
+MANIFEST_ROUNDS = 20
+MANIFEST_RETRY_S = 0.5
+"""How often a manifest that no machine has is requested: the publisher may still be joining."""
+
+MANIFEST_PEERS_MAX = 3
+"""Peers asked for a manifest in each round."""
+
+LARGE_FLEET = 32
+"""With more known peers than this, they are asked for a manifest before the tracker."""
+
+JOINED_FILE = "joined"
+"""An empty file in the data folder of a node that was let into its fleet."""
+
+_NEW_KEY = (
+    "if the fleet key was replaced, install the new one, or set join-token to a new token "
+    "('strew token new --role join'); then restart"
+)
+
+DENIAL_LOG_INTERVAL_S = 60.0
+"""Minimum time between two warnings that a tracker denies access."""
+
+PREVIOUS_WITHIN_S = 2.0
+"""Longest wait before an announce because of the name of the version before. That of the active
+version comes next, and one announce is enough for both."""
+
+_log = Logger(__name__)
+_event_decoder = msgspec.json.Decoder(PublicationEvent)
+_opened_decoder = msgspec.json.Decoder(Opened)
+
+
+class Trackers:
+    """All configured trackers.
+
+    With `announces` false this node asks them but does not announce itself. `keeps_state` says that
+    the data folder outlives the process, `is_tracker` that this process is a tracker itself.
+    `on_published` is called for each publication that a tracker tells of, `on_date` with the unix
+    time in each of its responses.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        driver: Driver,
+        clients: Clients,
+        port: Port,
+        swarms: Swarms,
+        site: SiteReporter,
+        link_manifests: LinkManifests,
+        addresses: tuple[tuple[str, int], ...],
+        *,
+        announces: bool,
+        keeps_state: bool,
+        is_tracker: bool,
+        on_published: Callable[[Publication], None],
+        on_date: Callable[[float], None],
+    ) -> None:
+        self._settings = settings
+        self._machine = ThisMachine(settings)
+        self._driver = driver
+        self._connections = clients
+        self._port = port
+        self._swarms = swarms
+        self._site = site
+        self._link_manifests = link_manifests
+        self._keeps_state = keeps_state
+        self._is_tracker = is_tracker
+        self._on_published = on_published
+        self._on_date = on_date
+        self.addresses = tuple(Address(*address) for address in addresses)
+        """The configured trackers, and the one in this process."""
+        self._announces = announces
+        self._own: Address | None = None
+        self._clients: dict[str, NodeClient] = {}
+        self._announcing: dict[str, asyncio.Task[None]] = {}
+        """The latest announce to each tracker."""
+        self._streams: dict[str, asyncio.Task[None]] = {}
+        self._stream_ids: dict[str, str] = {}
+        """The ids of the open streams, by tracker."""
+        self.streams_opened = 0
+        """Counts up when a tracker is reached, also again after its restart."""
+        self._groups: dict[str, str] = {}
+        """The group that each tracker named last (strew.api.events.Opened), if its stream opens."""
+        self._denied_by: set[str] = set()
+        self._admitted = False
+        self.answering: str | None = None
+        """The tracker that answered the last announce; None before any has."""
+        self.refused: asyncio.Future[DeniedError] = asyncio.get_running_loop().create_future()
+        """Set when all trackers refuse the fleet key, and none ever let this machine in: waiting
+        does not mend that."""
+        self._denial_logged_s = -DENIAL_LOG_INTERVAL_S
+
+    def add(self, address: tuple[str, int]) -> None:
+        """The tracker in this very process, known once its port is open; before `start`."""
+        host = {ALL_V4: "127.0.0.1", ALL_V6: "::1"}.get(address[0], address[0])
+        self._own = Address(host, address[1])
+        self.addresses = (self._own, *self.addresses)
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The trackers to announce to, as HOST:PORT."""
+        return tuple(str(address) for address in self.addresses) if self._announces else ()
+
+    def client(self, name: str) -> NodeClient:
+        """The client of one tracker."""
+        client = self._clients.get(name)
+        if client is None:
+            address = next(a for a in self.addresses if str(a) == name)
+            client = self._connections.at(address, named=address != self._own)
+            self._clients[name] = client
+        return client
+
+    def start(self) -> None:
+        """Listen to every tracker."""
+        self._choose_streams()
+        if self.names:
+            self._driver.keep("site reports", self._site.keep)
+
+    def _choose_streams(self) -> None:
+        """Of trackers that tell of the same names, listen only to the one that answers. If it dies,
+        its nodes do not all come to each of the others."""
+        answering = self.answering or ""
+        group = self._groups.get(answering, "")
+        for name in self.names:
+            is_needed = name == answering or not group or self._groups.get(name) != group
+            if is_needed and name not in self._streams:
+                self._streams[name] = self._driver.keep("events", partial(self._listen, name))
+            elif not is_needed and name in self._streams:
+                self._streams.pop(name).cancel()
+
+    async def stop(self) -> None:
+        """Wait until the trackers know that this node leaves."""
+        if self._announcing:
+            await asyncio.wait(self._announcing.values(), timeout=LAST_WITHIN_S)
+
+    # --- announces -------------------------------------------------------------------------------
+
+    def announce(self, action: SendAnnounce) -> None:
+        earlier = self._announcing.get(action.tracker)
+        self._announcing[action.tracker] = self._driver.spawn(self._announce(action, earlier))
+
+    async def _announce(self, action: SendAnnounce, earlier: asyncio.Task[None] | None) -> None:
+        if action.announce.leaving and earlier is not None:
+            await asyncio.wait({earlier}, timeout=IN_FLIGHT_WITHIN_S)
+        announce = msgspec.structs.replace(
+            self._site.added_to(action.announce),
+            machine=self._machine.facts(),
+            stream=self._stream_ids.get(action.tracker, ""),
+        )
+        try:
+            handout = await self.client(action.tracker).announce(announce)
+        except StrewError as error:
+            # NotFoundError is normal: an address of --join may be a node without a tracker
+            log = _log.debug if isinstance(error, NotFoundError) else _log.info
+            log("announce failed", tracker=action.tracker, reason=error.message)
+            self._driver.tell(AnnounceFailed(action.tracker, error.message))
+            if isinstance(error, DeniedError):
+                await self._on_denied(action.tracker, error)
+        except Exception as error:  # a bug: else the node would wait for the answer for ever
+            self._driver.tell(AnnounceFailed(action.tracker, repr(error)))
+            raise
+        else:
+            if not self._admitted:
+                self._admitted = True
+                self._driver.spawn(self._remember_joined())
+            self.answering = action.tracker
+            self._choose_streams()
+            self._on_date(handout.date_s)
+            self._site.interval_s = handout.interval_s
+            self._driver.tell(AnnounceAnswered(action.tracker, handout))
+
+    async def _on_denied(self, tracker: str, error: DeniedError) -> None:
+        """Go on announcing: an old lease expires, a fleet may get its key back. A key that all
+        trackers refuse at the first join is a mistake, which ends the process."""
+        self._warn_of_denial(tracker, error)
+        if self._admitted or self.refused.done():
+            return
+        try:
+            await self.client(tracker).names()
+        except DeniedError:
+            self._denied_by.add(tracker)
+        except StrewError:
+            return
+        else:
+            return  # the key is right, and only this machine is denied
+        joined = await asyncio.to_thread(self._joined_before)
+        if self._denied_by.issuperset(self.names) and not (joined or self.refused.done()):
+            self.refused.set_result(error)
+
+    def _warn_of_denial(self, tracker: str, error: DeniedError) -> None:
+        """Log a denial with its remedy, unless one was logged recently."""
+        now = self._driver.now()
+        if now - self._denial_logged_s < DENIAL_LOG_INTERVAL_S:
+            return
+        self._denial_logged_s = now
+        remedy = error.hint if self._settings.profile == "strict" else _NEW_KEY
+        _log.warning(
+            "access denied, trying again", tracker=tracker, reason=error.message, remedy=remedy
+        )
+
+    def _joined_before(self) -> bool:
+        """Whether this node was let into a fleet before it was restarted."""
+        folder = self._settings.data_folder
+        return any((folder / name).exists() for name in (JOINED_FILE, NAMES_FILE))
+
+    async def _remember_joined(self) -> None:
+        if self._keeps_state:
+            with contextlib.suppress(OSError):  # without it, a later denial may end the process
+                path = self._settings.data_folder / JOINED_FILE
+                await asyncio.to_thread(write_whole, path, b"", durable=False)
+
+    async def _listen(self, name: str) -> None:
+        """Follow the event stream of a tracker; runs until cancelled."""
+        failures, rng = 0, random.Random()
+        last_id = ""
+        while True:
+            has_received = False
+            failures += 1
+            try:
+                client = self.client(name)
+                stream = client.events(kinds=("publication",), last_event_id=last_id)
+                async with contextlib.aclosing(stream) as events:
+                    async for event in events:
+                        if event.kind == "open":
+                            self._on_stream_open(name, event)
+                        self._on_event(event)
+                        last_id = event.id or last_id
+                        has_received = True
+            except NotFoundError:
+                # a node without a tracker; one may be started in its place
+                failures = max(failures, STREAM_FAILURES_MAX + 1)
+            except StrewError as error:
+                _log.info("event stream ended", tracker=name, reason=error.message)
+                if isinstance(error, DeniedError):  # the only sign of it, if --join names a node
+                    self._warn_of_denial(name, error)
+                if has_received and len(self.names) > 1:
+                    self._driver.tell(Nudge(MOVE_WITHIN_S))
+                if has_received and not isinstance(error, ProtocolError):
+                    failures = 1
+            finally:
+                self._stream_ids.pop(name, None)
+            if failures == STREAM_FAILURES_MAX:
+                # The next announce shows whether it is dead, or only takes announces. In the second
+                # case it has no group any more, and the streams of the others are opened.
+                self._groups.pop(name, None)
+                self._driver.tell(Nudge(MOVE_WITHIN_S))  # without a stream it is soon forgotten
+            await asyncio.sleep(STREAM_RETRY.pause_s(failures, rng))
+
+    def _on_stream_open(self, name: str, event: FeedEvent) -> None:
+        opened = decoded(event.data, _opened_decoder, f"first event of tracker {name}")
+        self._stream_ids[name] = opened.stream
+        self.streams_opened += 1
+        self._groups[name] = opened.group
+        self._choose_streams()
+
+    def _on_event(self, event: FeedEvent) -> None:
+        """The stream was opened (again), or something was published: the node may have to
+        announce."""
+        if event.kind == "open":
+            self._driver.tell(Nudge())
+        elif event.kind == "publication":
+            try:
+                news = decoded(event.data, _event_decoder, "event of a tracker")
+            except ProtocolError as error:  # an older tracker's may have an odd name
+                _log.debug("publication ignored", reason=error.message)
+                return
+            published = news.publication
+            self._on_published(published)
+            is_here = self._swarms.is_held(published.artifact)
+            if is_here or (is_withdrawn(published) and self._is_tracker):
+                self._driver.tell(PublishedHere(published))
+                spread_s = news.spread_s
+                if is_pointer(published.reference):  # first all machines activate it
+                    is_active = is_active_name(published.reference)
+                    spread_s = max(spread_s, REPORT_WITHIN_S if is_active else PREVIOUS_WITHIN_S)
+                self._driver.tell(Nudge(spread_s))
+            elif follows(self._settings.follow, published.reference):
+                self._driver.tell(Published(published, news.spread_s))
+
+    # --- certificates ----------------------------------------------------------------------------
+
+    async def certificate(self, request: bytes) -> bytes:
+        """A new certificate from the first tracker that issues one; else the last StrewError."""
+        last_error: StrewError = NotFoundError(
+            "no known tracker issues certificates",
+            hint="issue it by hand: strew key issue NAME --ca DIR",
+        )
+        for name in self.names:
+            try:
+                return await self.client(name).certificate(request)
+            except StrewError as error:
+                last_error = error
+        raise last_error
+
+    # --- manifests -------------------------------------------------------------------------------
+
+    async def manifest(self, transfer: Transfer) -> bytes:
+        """The exact bytes of a transfer's manifest, from the first machine that has it.
+
+        The last error after MANIFEST_ROUNDS; DeniedError at once if all deny.
+        """
+        last_error: StrewError = UnavailableError(
+            f"no known tracker or peer has the manifest of {transfer.artifact}",
+            hint="name one with --at or --join",
+        )
+        transfer.arriving, from_inviter = Arriving(), self._link_manifests.from_inviter
+        for attempt in range(MANIFEST_ROUNDS):
+            holders = self.holders(transfer)
+            denials = 0
+            for client in holders:
+                only_hidden = attempt > 0 or client is not holders[0]
+                if raw := await from_inviter(transfer.artifact, only_hidden=only_hidden):
+                    return raw
+                try:
+                    return await self._manifest_from(client, transfer)
+                except DeniedError as error:
+                    last_error = error
+                    denials += 1
+                except StrewError as error:
+                    last_error = error  # try the others
+            if holders and denials == len(holders):
+                break
+            if attempt and not (self.addresses or transfer.sources or transfer.peers):
+                break
+            await asyncio.sleep(MANIFEST_RETRY_S)
+        raise last_error
+
+    async def _manifest_from(self, client: NodeClient, transfer: Transfer) -> bytes:
+        """The manifest from `client`, or from the peer that it redirects to if that one answers."""
+        artifact, arriving = transfer.artifact, transfer.arriving
+        hidden = is_loopback(self._settings.listen.host) and not is_loopback(client.address.host)
+        if transfer.is_cached:
+            return await client.held_manifest(artifact, arriving=arriving)
+        if hidden or transfer.only_sources:
+            return await client.manifest(artifact, arriving)
+        response = await client.seek_manifest(artifact, self._port.port, arriving)
+        if isinstance(response, bytes):
+            return response
+        try:
+            other = self._connections.at(response)
+            return await other.held_manifest(artifact, REFERRED_WITHIN_S, arriving)
+        except StrewError as error:
+            _log.debug("peer did not return the manifest", peer=str(response), reason=error.message)
+        return await client.manifest(artifact, arriving)
+
+    @property
+    def fleet_size(self) -> int:
+        """How many nodes gossip knows; 0 without gossip."""
+        node = self._driver.node
+        return node.gossip.living if node is not None and node.gossip is not None else 0
+
+    def holders(self, transfer: Transfer) -> list[NodeClient]:
+        """The sources of the transfer, the trackers and some peers, in the order to ask them."""
+        node = self._driver.node
+        assert node is not None
+        if transfer.is_cached:
+            return self._named_holders(transfer, node.me)
+        trackers = [self.client(str(address)) for address in self.addresses]
+        first = (*transfer.sources, *((transfer.holder,) if transfer.holder else ()))
+        sources: list[NodeClient] = [self._connections.at(Address(*a)) for a in first]
+        if transfer.only_sources:
+            return sources
+        known = node.book.known.get(swarm_key_of(transfer.artifact), {})
+        peers = [Address(p.host, p.port) for p in known.values() if not p.failures]
+        chosen = random.sample(peers, min(MANIFEST_PEERS_MAX, len(peers)))
+        clients = [self._connections.at(address) for address in chosen]
+        if len(peers) > LARGE_FLEET:
+            return [*sources, *clients, *trackers]
+        return [*sources, *trackers, *clients]
+
+    def _named_holders(self, transfer: Transfer, me: PeerId) -> list[NodeClient]:
+        """Some of the peers of a swarm that no tracker knows, complete ones first, and the one that
+        was named first: the reader."""
+        peers = [peer for peer in transfer.peers if peer.id != me]
+        mixed = sorted(random.sample(peers, len(peers)), key=lambda peer: not peer.complete)
+        chosen = dict.fromkeys((*mixed[:MANIFEST_PEERS_MAX], *peers[:1]))
+        return [self._connections.at(Address(peer.host, peer.port)) for peer in chosen]

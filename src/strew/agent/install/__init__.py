@@ -1,0 +1,1 @@
+"""Acts on followed names: installs and activates their versions, and runs the hook."""

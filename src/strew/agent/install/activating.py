@@ -1,0 +1,214 @@
+"""Keeps the links INTO/NAME/current on the version that published names say is active.
+
+The link is replaced by one rename, whatever the size of the version. A version that is still being
+downloaded is activated once it is complete; until then the one before stays active.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from collections.abc import Mapping
+from pathlib import Path
+
+from strew.agent.driver import Driver
+from strew.agent.install.hooks import Hooks
+from strew.agent.install.places import CURRENT_LINK, release_folder
+from strew.agent.trust.trusting import Trusting
+from strew.content.digest import ArtifactId
+from strew.content.reference import Name, parse_name
+from strew.discovery.announce.patterns import name_of
+from strew.errors import DiskError, NotFoundError, StrewError
+from strew.logs import Logger
+from strew.protocol.messages import PeerId
+from strew.protocol.name_index import NameIndex, rank
+from strew.protocol.publication import Publication
+from strew.protocol.releases import (
+    active_versions,
+    applies,
+    is_active_name,
+    number_of,
+    version_in,
+)
+from strew.store.store import ChunkStore
+from strew.store.system.folders import OPEN_FOLDER
+from strew.store.system.posix import disk_error, sync_folder
+
+_log = Logger(__name__)
+
+
+class Activator:
+    """One for each node with the layout `releases`."""
+
+    def __init__(
+        self,
+        into: Path,
+        peer: PeerId,
+        driver: Driver,
+        store: ChunkStore,
+        trusting: Trusting,
+        hooks: Hooks,
+    ) -> None:
+        self._into = into
+        self._wave, self._number = hooks.deployment.wave, number_of(peer)
+        self._driver = driver
+        self._store = store
+        self._trusting = trusting
+        self._hooks = hooks
+        self._names: NameIndex | None = None
+        self._revision: int | None = None
+        """The revision of the names at the last `update`."""
+        self._active: dict[str, Publication] = {}
+        """By NAME, the record that decides."""
+        self._done: dict[str, Publication] = {}
+        """By NAME, the record whose version is linked and reported."""
+        self._versions: dict[str, Name] = {}
+        """The reported names of these versions."""
+        self._linked: dict[str, ArtifactId] = {}
+        self._refused: dict[str, str] = {}
+        """By NAME, why its version cannot be activated, as it was logged."""
+        self._locks: dict[str, asyncio.Lock] = {}
+
+    def on_name(self, record: Publication, names: NameIndex) -> None:
+        """A name came that says what is active: do it at once. `names` has all names."""
+        self._names = names
+        if not applies(record.reference, self._wave, self._number):
+            return
+        name = name_of(record.reference)
+        known = self._active.get(name)
+        if known is None or rank(known) < rank(record):
+            self._active[name] = record
+            if self._linked.get(name) == record.artifact:
+                self._hooks.pushed(name, record)
+            self._driver.spawn(self._activate(name))
+
+    async def update(self, names: NameIndex, *, with_links: bool) -> None:
+        """Compare the links of the NAMEs that have changed with the names; with `with_links`, find
+        links that were deleted or changed, too."""
+        changed = names.changed_since(self._revision) if self._revision is not None else None
+        self._names, self._revision = names, names.revision
+        if changed is None:
+            self._active = active_versions(names.records(), self._wave, self._number)
+        else:
+            for name in {name_of(record) for record in changed if is_active_name(record)}:
+                found = active_versions(names.of_name(name), self._wave, self._number)
+                self._active.pop(name, None)
+                self._active |= found
+        renamed = (
+            self._done.keys() & {*map(name_of, changed)} if changed is not None else self._done
+        )
+        for name in list(renamed):
+            if self._version(name, self._done[name]) != self._versions[name]:
+                del self._done[name]  # to report its new name
+        due = [name for name, record in self._active.items() if self._done.get(name) != record]
+        if with_links:
+            due += await asyncio.to_thread(self._moved, self._done.copy())
+        for name in due:
+            await self._activate(name)
+
+    def _moved(self, done: Mapping[str, Publication]) -> list[str]:
+        """The NAMEs whose link was deleted or changed. To be called in a thread."""
+        return [
+            name
+            for name, activation in done.items()
+            if not self._look(name, activation.artifact)[1]
+        ]
+
+    def is_linked(self, artifact: ArtifactId, path: Path) -> bool:
+        """Whether an installed version is active, also before the names are known again."""
+        if artifact in self._linked.values():
+            return True
+        folder = release_folder(path, self._into)
+        if folder is None:
+            return False
+        return os.path.realpath(folder.parent.with_name(CURRENT_LINK)) == str(folder)
+
+    async def _activate(self, name: str) -> None:
+        """Point the link of a NAME to what is active, if that is complete here.
+
+        The link comes before the minimum version is on disk, which would delay it by a flush: all
+        machines are to switch at the same moment."""
+        async with self._locks.setdefault(name, asyncio.Lock()):
+            record = self._active.get(name)
+            if record is None:
+                return
+            artifact, now_s = record.artifact, time.time()
+            try:
+                path, is_linked = await asyncio.to_thread(self._look, name, artifact)
+                if path is None:
+                    return
+                if not is_linked:
+                    refusal = self._trusting.trust.refusal(record)
+                    if refusal is None and self._trusting.expiry(record, now_s) is None:
+                        await asyncio.to_thread(self._link, name, path)
+                    if not await self._trusting.begin([record], now_s):
+                        return  # this has logged why
+                    await asyncio.to_thread(self._flush, name)
+                    _log.info("activated", reference=record.reference, artifact=artifact)
+                self._linked[name] = artifact
+                self._refused.pop(name, None)
+            except StrewError as error:
+                if self._refused.get(name) != str(error):  # it is tried again every few seconds
+                    _log.warning("cannot activate", reference=record.reference, reason=str(error))
+                self._refused[name] = str(error)
+                self._hooks.refused(name, self._version(name, record), record, str(error))
+                return
+            self._done[name] = record
+            version = self._versions[name] = self._version(name, record)
+            self._hooks.installed(name, version, record, path, urgent=True)
+
+    def _version(self, name: str, record: Publication) -> Name:
+        """The name of the version that a record says is active."""
+        named = self._names.of_artifact(record.artifact) if self._names is not None else ()
+        return parse_name((version_in(name, named) or record).reference)
+
+    def _look(self, name: str, artifact: ArtifactId) -> tuple[Path | None, bool]:
+        """Where a version is installed, None while it is not, and whether the link of a NAME leads
+        to it."""
+        try:
+            path = self._store.path_of(artifact)
+        except NotFoundError:
+            return None, False
+        if path is None or release_folder(path, self._into) is None or not path.exists():
+            return None, False
+        link, target = self._link_to(name, path)
+        try:
+            return path, os.readlink(link) == target
+        except OSError:
+            return path, False
+
+    def _link_to(self, name: str, path: Path) -> tuple[Path, str]:
+        """The link of a NAME, and what it contains for this version."""
+        folder = release_folder(path, self._into)
+        assert folder is not None
+        link = Path(os.path.realpath(self._into), name, CURRENT_LINK)
+        return link, os.path.relpath(folder, link.parent)
+
+    def _link(self, name: str, path: Path) -> None:
+        """Replace the link of a NAME. DiskError."""
+        link, target = self._link_to(name, path)
+        try:
+            if link.exists() and not link.is_symlink():
+                raise DiskError(
+                    f"{str(link)!r} is not a link", hint="move it away: strew makes a link there"
+                )
+            link.parent.mkdir(parents=True, exist_ok=True)
+            new = link.with_name(f".{CURRENT_LINK}.new")
+            new.unlink(missing_ok=True)
+            new.symlink_to(target)
+            new.replace(link)
+        except OSError as error:
+            raise disk_error(error, "link", link) from None
+
+    def _flush(self, name: str) -> None:
+        """Wait until the link of a NAME is on disk. DiskError."""
+        folder = Path(os.path.realpath(self._into), name)
+        try:
+            folder_fd = os.open(folder, OPEN_FOLDER)
+            try:
+                sync_folder(folder_fd)
+            finally:
+                os.close(folder_fd)
+        except OSError as error:
+            raise disk_error(error, "flush", folder) from None

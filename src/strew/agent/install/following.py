@@ -1,0 +1,497 @@
+"""Keeps the folder of a node that follows names up to date.
+
+What belongs in the folder (strew.agent.install.wanted) depends on the known names only, not on the
+order in which they came or what the process did before a restart. `check` compares names and folder
+after each change, for the places that changed, and every few seconds for all: it downloads what is
+missing, deleted files included, cancels downloads of replaced versions, and reports to the fleet
+why an artifact is not in the folder. A place is looked at again until it has what belongs there and
+that was reported, whatever became of earlier downloads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import heapq
+import math
+import time
+from collections.abc import Collection
+from pathlib import Path
+
+from strew.agent.artifacts.fetches import Fetches
+from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.transfer import Followed, Transfer
+from strew.agent.artifacts.versions import Versions
+from strew.agent.driver import Driver
+from strew.agent.fleet.known_names import KnownNames, run_checks
+from strew.agent.install.activating import Activator
+from strew.agent.install.early_downloads import EarlyDownloads
+from strew.agent.install.hooks import Hooks
+from strew.agent.install.places import Places
+from strew.agent.install.wanted import Earlier, Wanted
+from strew.agent.trust.trusting import Trusting
+from strew.content.digest import ArtifactId
+from strew.content.paths import display_name
+from strew.content.reference import parse_name
+from strew.discovery.announce.patterns import follows, name_of
+from strew.errors import DiskError, IntegrityError, StrewError
+from strew.limits.backoff import Backoff
+from strew.limits.bounded import BoundedMap
+from strew.logs import Logger
+from strew.node import Obtain
+from strew.protocol.messages import StateChanged
+from strew.protocol.name_index import NameIndex, rank
+from strew.protocol.publication import Publication
+from strew.protocol.releases import is_pointer, version_in
+from strew.store.store import ChunkStore, StoredArtifact
+
+CHECK_EVERY_S = 3.0
+"""Interval of checks for deleted files and links. Lower: they are restored sooner, but each check
+calls `lstat` on all files."""
+
+ALL_EVERY_S = 60.0
+"""How often all places are compared with the store's index although nothing has changed."""
+
+BEGUN_MAX, BEGUN_FOR_S = 32, 5.0
+"""At most so many downloads run that began within this time, so that those that are stuck hold up
+no others. Higher: a new machine with a thousand small files to get spends its time on timers and
+samples of all of them."""
+
+START_WITHIN_S = 20.0
+"""The node spreads the starts of a large fleet over time (`Obtain`). A download starts at the
+latest this long after its name was known."""
+
+RETRY = Backoff(5.0, 300.0)
+"""Wait after a failed download, doubled each time."""
+
+HINTS_MAX = 1024
+REFUSED_MAX = 64
+"""Most entries kept of either kind; the oldest are dropped."""
+
+_log = Logger(__name__)
+
+
+class Follower:
+    """See the module. `run` checks regularly."""
+
+    def __init__(
+        self,
+        patterns: tuple[str, ...],
+        places: Places,
+        activator: Activator | None,
+        hooks: Hooks,
+        driver: Driver,
+        store: ChunkStore,
+        swarms: Swarms,
+        fetches: Fetches,
+        names: KnownNames,
+        trusting: Trusting,
+        versions: Versions | None,
+    ) -> None:
+        """Follows the names that match `patterns`. `activator` is None if `places` has one version
+        of each file."""
+        self._patterns = patterns
+        self._places = places
+        self._activator = activator
+        self._hooks = hooks
+        self._driver = driver
+        self._store = store
+        self._swarms = swarms
+        self._fetches = fetches
+        self._names = names
+        self._trusting = trusting
+        self._versions = versions
+        self.early = EarlyDownloads(patterns, places, driver, fetches, names, trusting)
+        if versions is not None:
+            hooks.on_success = versions.succeeded
+        self._due = asyncio.Event()
+        self._checking = asyncio.Lock()
+        self._wanted = Wanted(places)
+        self._open: set[str] = set()
+        """Places that may lack what belongs there, or of which that was not reported."""
+        self._all_s = -math.inf
+        """When all places were looked at last."""
+        self._files_s = -math.inf
+        """When it was looked for deleted files last."""
+        self._hints: BoundedMap[ArtifactId, Obtain] = BoundedMap(HINTS_MAX)
+        """Downloads that the node has started, with hints where to get the manifest."""
+        self._since_s: dict[ArtifactId, float] = {}
+        """When the other names became known."""
+        self._failures: dict[ArtifactId, int] = {}
+        self._refused: BoundedMap[str, Publication] = BoundedMap(REFUSED_MAX)
+        """By reference, the newest publication that was not trusted."""
+        self._untrusted: set[ArtifactId] = set()
+        """Artifacts that are not here because none of their names is trusted."""
+        self._reported: dict[ArtifactId, tuple[str, str]] = {}
+        """State and reason, as reported to the fleet, of artifacts that are not downloaded."""
+        self._damaged: set[ArtifactId] = set()
+        """Artifacts in the folder that lost chunks by a disk fault."""
+        self._has_earlier = False
+        """Whether it was read what an earlier process put in place."""
+
+    # --- events ----------------------------------------------------------------------------------
+
+    def on_name(self, obtain: Obtain) -> None:
+        """The node starts the download of an artifact under a followed name."""
+        record = obtain.publication
+        self._names.add(record)
+        if self._activator is None:
+            if not is_pointer(record.reference):
+                self._hooks.pushed(record.name, record)
+        elif is_pointer(record.reference):
+            self._activator.on_name(record, self._names.index())
+            if record.artifact in self._swarms:
+                return  # it is here
+        self._failures.pop(record.artifact, None)
+        self._hints[record.artifact] = obtain
+        if self._is_only_stored(record.artifact):  # else it would seem to be in place
+            self._driver.tell(StateChanged(record.artifact, "fetching"))
+        self.names_changed()
+
+    def refused(self, publication: Publication) -> None:
+        """A publication came that is not trusted."""
+        reference = publication.reference
+        known = self._refused.get(reference)
+        if known is not None and rank(known) >= rank(publication):
+            return
+        if publication.name and follows(self._patterns, reference):
+            self._refused[reference] = publication
+            self.names_changed()
+
+    def trust_changed(self) -> None:
+        """The trusted keys have changed. Files in place stay, and may be replaced by any version;
+        downloads by names that are no longer trusted are cancelled."""
+        self._has_earlier = True
+        self._wanted.set_earlier({})
+        admits = self._trusting.admits
+        self._names.keep_trusted(admits)
+        self.early.trust_changed()
+        self._hints.retain(lambda obtain: admits(obtain.publication))
+        self.names_changed()
+
+    def names_changed(self) -> None:
+        """Check soon; changes that come together are handled by one check."""
+        self._due.set()
+
+    def damaged(self, artifact: ArtifactId) -> None:
+        """An artifact in the folder lost chunks: download them again, if it still belongs there."""
+        self._damaged.add(artifact)
+        self._open |= self._wanted.places_of((artifact,))
+        self._due.set()
+
+    async def on_fetch_request(self, artifact: ArtifactId) -> Transfer | None:
+        """Download an artifact now, on request. None if it has no name that is followed and
+        trusted."""
+        self._since_s[artifact] = -math.inf
+        self._all_s = -math.inf  # it may have lost its files just now
+        await self.check()
+        if not self.wants(artifact):
+            self._since_s.pop(artifact, None)
+            return None
+        return self._fetches.transfers.get(artifact)
+
+    def installed(self, publication: Publication, path: Path) -> bool:
+        """An artifact was put into the folder. Whether its state is reported from here."""
+        if self._activator is not None:
+            self._due.set()  # it may have to be activated
+            return False
+        named = self._names.index().of_artifact(publication.artifact)
+        version = version_in(name_of(publication.reference), named) or publication
+        pushed = [
+            record
+            for record in named
+            if not is_pointer(record.reference) and follows(self._patterns, record.reference)
+        ]
+        return self._hooks.installed(
+            *(publication.name, parse_name(version.reference), publication, path),
+            pushed=pushed[-1] if pushed else publication,
+        )
+
+    def keeps(self, stored: StoredArtifact) -> bool:
+        """Whether a surplus artifact stays in the folder for now: a newer version will take its
+        place, or it is active."""
+        if self._activator is not None:
+            return stored.path is not None and self._activator.is_linked(
+                stored.artifact, stored.path
+            )
+        newest = self._wanted.by_place.get(stored.name)
+        return newest is not None and newest.artifact != stored.artifact
+
+    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
+        """See Places.is_overtaken."""
+        return self._places.is_overtaken(stored, names)
+
+    def wants(self, artifact: ArtifactId) -> bool:
+        """Whether an artifact belongs in the folder."""
+        return artifact in self._wanted
+
+    # --- checks ----------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Check regularly, until cancelled."""
+        await run_checks(self.check, self._due, CHECK_EVERY_S)
+
+    async def check(self) -> None:
+        """Compare names and folder once."""
+        async with self._checking:
+            if not self._has_earlier:
+                earlier = await asyncio.to_thread(self._earlier)
+                if not self._has_earlier:  # else the trusted keys have changed
+                    self._has_earlier = True
+                    self._wanted.set_earlier(earlier)
+            await self._read_names()
+            now = self._driver.now()
+            if now - self._all_s >= ALL_EVERY_S:
+                self._all_s, self._files_s = now, -math.inf
+                self._open.update(self._wanted.by_place)
+            with_files = now - self._files_s >= CHECK_EVERY_S
+            lost: set[ArtifactId] = set()
+            if with_files:
+                self._files_s = now
+                lost.update(await asyncio.to_thread(self._store.lost_places))
+                self._open |= self._wanted.places_of(lost)
+            missing = await self._look(lost)
+            if self._activator is not None:
+                await self._activator.update(self._names.index(), with_links=with_files)
+            else:
+                self._hooks.keep_only(self._wanted.by_place.keys())
+            due = [publication for publication in missing if self._is_due(publication, now)]
+            if due := self._next_to_begin(due, now):
+                await self._begin(due)
+
+    async def _read_names(self) -> None:
+        """Find out what belongs in the folder now, and cancel downloads of anything else."""
+        names = self._names.index()
+        surplus: Collection[str] = ()
+        if self._versions is not None:
+            await self._versions.update(names)
+            surplus = self._versions.surplus()
+        moved = await self._wanted.update(names, surplus)
+        self._open |= moved
+        self._cancel_replaced()
+        self._report_refused(names)
+
+    def _under_way(self) -> dict[ArtifactId, Transfer]:
+        """The running transfers, except early ones: these are still to be taken over."""
+        running = self._fetches.running.items()
+        return {artifact: transfer for artifact, transfer in running if not transfer.is_early}
+
+    async def _look(self, lost: Collection[ArtifactId]) -> list[Publication]:
+        """What is missing at the open places; `lost` artifacts were deleted there. The others of
+        these places are reported, and closed."""
+        by_place, running = self._wanted.by_place, self._under_way()
+        self._open &= by_place.keys()
+        idle = {
+            place: publication
+            for place in self._open
+            if (publication := by_place[place]).artifact not in running
+        }
+        is_settled = not self._fetches.is_cancelling
+        placed = await asyncio.to_thread(
+            self._placed, {publication.artifact for publication in idle.values()}
+        )
+        missing = []
+        for place, publication in idle.items():
+            if publication.artifact in lost:
+                self._lost(publication)
+            elif publication.artifact in self._damaged:
+                self._since_s[publication.artifact] = -math.inf
+            elif publication.artifact in placed and await self._report_placed(publication):
+                if is_settled:
+                    self._open.discard(place)
+                continue
+            missing.append(publication)
+        self._forget_reported({publication.artifact for publication in missing})
+        return missing
+
+    def _earlier(self) -> dict[str, Earlier]:
+        """What was put in place before a restart, by file name. To be called in a thread."""
+        if self._trusting.records is None or self._activator is not None:
+            return {}
+        placed = {
+            stored.artifact: display_name(stored.path.name)
+            for stored in self._store.artifacts()
+            if stored.state == "complete"
+            and stored.path is not None
+            and self._places.has(stored.path)
+        }
+        earlier: dict[str, Earlier] = {}
+        for floor in self._trusting.records.floors():
+            name = placed.get(floor.artifact)
+            if name is not None and floor.key not in self._trusting.trust.revoked:
+                found = Earlier(floor.version, floor.reference)
+                earlier[name] = max(earlier.get(name, found), found)
+        return earlier
+
+    def _cancel_replaced(self) -> None:
+        """Cancel downloads whose name was withdrawn, is no longer trusted, or names something else.
+        A download that was requested from certain sources only, or for the cache, is restarted once
+        a followed name needs it: these sources could hold it up."""
+        for artifact, transfer in self._fetches.running.items():
+            is_wanted = artifact in self._wanted
+            needs_peers = transfer.is_cached and not self._swarms.is_held(artifact)
+            is_held_up = (transfer.only_sources or needs_peers) and is_wanted
+            is_overtaken = transfer.reference and not is_wanted
+            is_ours = not (transfer.becomes_origin or transfer.is_placed)
+            if is_ours and (is_held_up or is_overtaken):
+                _log.info("download cancelled", reference=transfer.reference, artifact=artifact)
+                self._fetches.abandon(artifact)
+                transfer.finished.add_done_callback(lambda _: self._due.set())  # it may come back
+
+    def _placed(self, artifacts: Collection[ArtifactId]) -> set[ArtifactId]:
+        """The artifacts that the store's index has in the folder. To be called in a thread."""
+        placed = set()
+        for artifact in artifacts:
+            with contextlib.suppress(StrewError):
+                path = self._store.path_of(artifact)
+                if path is not None and self._places.has(path):
+                    placed.add(artifact)
+        return placed
+
+    async def _report_placed(self, publication: Publication) -> bool:
+        """Report an artifact that is in place, unless its download has done so. False if its
+        manifest is lost: then it has to be downloaded."""
+        artifact = publication.artifact
+        transfer = self._fetches.transfers.get(artifact)
+        if transfer is not None and transfer.outcome == "done":
+            if transfer.version < publication.version:  # it got another name since
+                transfer.version = publication.version
+                path = transfer.finished.result()
+                if path is not None and self._activator is None:
+                    self.installed(publication, path)
+            return True
+        # it was there before this process started, or its download was cancelled at the last moment
+        try:
+            manifest = await asyncio.to_thread(self._store.manifest, artifact)
+            path = self._store.path_of(artifact)
+        except StrewError:
+            path = None
+        if path is None:
+            self._since_s[artifact] = -math.inf
+            return False
+        if artifact not in self._swarms:
+            self._swarms.seed(manifest, origin=False)
+        self._fetches.found(publication, manifest, path)
+        return True
+
+    def _lost(self, publication: Publication) -> None:
+        """The files of an artifact were deleted: leave its swarm and download it again at once."""
+        artifact = publication.artifact
+        self._since_s[artifact] = -math.inf
+        if artifact in self._swarms:
+            self._swarms.close(artifact)
+            _log.warning("files were deleted, downloading them again", name=publication.name)
+
+    def _is_due(self, publication: Publication, now: float) -> bool:
+        """Whether to start the download now."""
+        artifact = publication.artifact
+        transfer = self._fetches.transfers.get(artifact)
+        if transfer is not None and not transfer.finished.done():
+            return transfer.is_early  # else it was started meanwhile
+        if transfer is not None and transfer.outcome == "failed" and transfer.ended_s is not None:
+            return now - transfer.ended_s >= RETRY.pause_s(self._failures.get(artifact, 0) + 1)
+        if transfer is not None:
+            return True  # it was here, or on its way, and its name came back
+        since_s = self._since_s.setdefault(artifact, now)
+        is_here = artifact in self._swarms
+        return is_here or artifact in self._hints or now - since_s >= START_WITHIN_S
+
+    def _next_to_begin(self, due: list[Publication], now: float) -> list[Publication]:
+        """As many as may begin now, the newest if not all. The end of a download causes a check."""
+        running = (transfer for transfer in self._under_way().values() if not transfer.is_quiet)
+        room = BEGUN_MAX - sum(now - transfer.started_s < BEGUN_FOR_S for transfer in running)
+        return due if len(due) <= room else heapq.nlargest(room, due, key=rank)
+
+    async def _permitted(self, publications: list[Publication]) -> list[Followed]:
+        """The permission to write to the folder, for each name that is followed, trusted, and not
+        older than the recorded minimum version. DiskError."""
+        good = await self._trusting.begin(publications, time.time())
+        followed = [record for record in good if follows(self._patterns, record.reference)]
+        under_way = self._under_way().keys()
+        return await asyncio.to_thread(self._places.targets, followed, under_way)
+
+    async def _begin(self, publications: list[Publication]) -> None:
+        """Start the downloads that are permitted, and report why the others are not."""
+        try:
+            places = await self._permitted(publications)
+        except DiskError as error:
+            for publication in publications:
+                self._report(publication, "paused", str(error))
+            return
+        good = {place.publication.artifact for place in places}
+        for place in places:
+            artifact = place.publication.artifact
+            known = self._fetches.find(artifact)
+            if self.wants(artifact) and (known is None or known.is_early):  # it may be news
+                self._fetch(place)
+        for publication in publications:
+            if publication.artifact not in good:
+                self._report(publication, "failed", self._refusal_of(publication))
+
+    def _fetch(self, place: Followed) -> None:
+        publication = place.publication
+        artifact = publication.artifact
+        earlier = self._fetches.transfers.get(artifact)
+        if earlier is not None and earlier.outcome == "failed":
+            self._failures[artifact] = self._failures.get(artifact, 0) + 1
+        self._since_s.pop(artifact, None)
+        self._reported.pop(artifact, None)
+        self._damaged.discard(artifact)
+        hint = self._hints.get(artifact)
+        _log.info("fetching", reference=publication.reference, artifact=artifact)
+        transfer = self._fetches.fetch(
+            artifact,
+            place,
+            manifest=hint.manifest if hint is not None else b"",
+            holder=hint.holder if hint is not None else None,
+            converts=self.early.make_way(place),
+        )
+        transfer.finished.add_done_callback(lambda _: self._due.set())
+
+    # --- reports ---------------------------------------------------------------------------------
+
+    def _refusal_of(self, publication: Publication) -> str:
+        """Why a name is refused; empty if it is not."""
+        try:
+            self._trusting.require(publication, time.time())
+        except (IntegrityError, DiskError) as error:
+            return str(error)
+        return ""
+
+    def _report_refused(self, names: NameIndex) -> None:
+        """Report the names that this machine does not trust, until it does or they are replaced."""
+        self._untrusted.clear()
+        for reference, publication in self._refused.items():
+            known = names.get(reference)
+            overtaken = known is not None and rank(known) >= rank(publication)
+            reason = "" if overtaken else self._refusal_of(publication)
+            if reason:
+                self._untrusted.add(publication.artifact)
+                self._report(publication, "failed", reason)
+
+    def _is_only_stored(self, artifact: ArtifactId) -> bool:
+        """Whether this node has all of an artifact because it was pushed or fetched to its store,
+        and not by a followed name. What was in the folder before such a push is still there."""
+        transfer = self._fetches.transfers.get(artifact)
+        is_done = transfer is not None and transfer.outcome == "done" and not transfer.reference
+        return is_done and artifact in self._swarms and not self._placed((artifact,))
+
+    def _report(self, publication: Publication, state: str, reason: str) -> None:
+        """Report to the fleet and the log, once."""
+        if self._reported.get(publication.artifact) == (state, reason):
+            return
+        artifact = publication.artifact
+        is_open = artifact in self._swarms and artifact not in self._swarms.unlisted
+        if is_open and not self._is_only_stored(artifact):
+            return  # it is here under another name, or is reported when its early download ends
+        self._reported[publication.artifact] = (state, reason)
+        _log.warning("not downloaded", reference=publication.reference, state=state, reason=reason)
+        count = publication.chunk_count
+        self._driver.tell(StateChanged(publication.artifact, state, reason, 0, count))
+
+    def _forget_reported(self, missing: set[ArtifactId]) -> None:
+        """Withdraw reports of artifacts that are no longer missing."""
+        for artifact in self._reported.keys() - missing - self._untrusted:
+            del self._reported[artifact]
+            if artifact not in self._swarms:
+                self._swarms.close(artifact)

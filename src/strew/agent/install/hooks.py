@@ -1,0 +1,390 @@
+"""Runs the command of this node's settings after a new version of a followed name was installed.
+
+What is run comes from the settings alone, never from the network. Each place, the file or NAME that
+versions replace, is in one of these states:
+
+    state     entered when                                   left when
+    waiting   a version is in place whose command has not    no other command of this NAME runs:
+              ended                                          running
+    running   its turn has come                              the command ends: done or failed; the
+                                                             process is stopped: waiting
+    done      the command succeeded                          another version is in place: waiting
+    failed    it returned another code than 0, was ended     the same version is pushed or activated
+              by a signal or the timeout, or cannot be run   again, or another one is in place:
+                                                             waiting
+
+The last command that ended is saved for each place. So a restart continues in the same state, and a
+command that was running then runs again; if the version before is back by then, its command runs.
+Nothing else runs a failed command again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import signal
+import tempfile
+from collections.abc import Callable, Collection
+from pathlib import Path
+from typing import IO, NamedTuple
+
+import msgspec
+
+from strew.agent.driver import Driver
+from strew.agent.observe.metrics import AgentMetrics
+from strew.content.digest import ArtifactId
+from strew.content.reference import Name
+from strew.discovery.announce.protocol import spread_of
+from strew.logs import Logger
+from strew.node.participation import REASON_CHARS_MAX
+from strew.protocol.messages import StateChanged
+from strew.protocol.publication import ArtifactText, Publication
+from strew.protocol.releases import (
+    RELEASES_MAX,
+    Deployment,
+    DeploymentChanged,
+    Release,
+    ReleaseState,
+)
+from strew.settings.command import SHELL, Command, command_for
+from strew.settings.settings import Settings
+from strew.store.system.saved import SavedFile
+
+HOOKS_FILE = "hooks.json"
+
+OUTPUT_BYTES_MAX = 16 << 10
+"""The end of the output that is written to the log."""
+
+LINE_CHARS_MAX = 160
+"""Longest last line that is reported to the fleet."""
+
+REPORT_WITHIN_S = 0.2
+"""Longest wait before an activation is reported, in a small fleet. Lower: these reports keep
+machines busy that have not switched yet; higher: 'strew activate' ends later."""
+
+STOP_WITHIN_S = 5.0
+"""Time between SIGTERM and SIGKILL for a command that takes too long."""
+
+STOP_CHECK_S = 0.05
+
+_log = Logger(__name__)
+
+
+class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The last command that ended at a place. `problem` is empty if it succeeded, `line` is the
+    last of its output. `version` and `published_s` are those of the record for which it ran; 0 if
+    an earlier release saved this. `is_outdated`: the command of another version has begun since."""
+
+    artifact: ArtifactText
+    problem: str = ""
+    line: str = ""
+    version: int = 0
+    published_s: float = 0.0
+    is_outdated: bool = False
+
+    def is_over(self, record: Publication) -> bool:
+        """Whether no command has to run for this record: it succeeded for the artifact, or failed
+        and nobody has pushed or activated that again since. A tracker that only renews signatures
+        keeps the time of publication."""
+        if self.artifact != record.artifact or self.is_outdated:
+            return False
+        is_again = record.version > self.version and record.published_s != self.published_s
+        return not (self.problem and self.version and is_again)
+
+
+class Installed(NamedTuple):
+    """A version in its place. `name` is that of the version, `record` the newest that puts it
+    there, `pushed` the one for which the command runs."""
+
+    name: Name
+    record: Publication
+    path: Path
+    pushed: Publication
+
+    @property
+    def artifact(self) -> ArtifactId:
+        return self.record.artifact
+
+
+class Hooks:
+    """At most one command runs for each NAME. What is installed and how its command ended is
+    reported to the fleet, also without commands. `notes` are the store's messages about an
+    installed artifact."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        driver: Driver,
+        metrics: AgentMetrics,
+        notes: Callable[[ArtifactId], tuple[str, ...]],
+    ) -> None:
+        self._commands: tuple[Command, ...] = settings.run
+        self._timeout_s = settings.run_timeout_s
+        path = settings.data / HOOKS_FILE if settings.data is not None else None
+        self._file = SavedFile(path, dict[str, Ended])
+        self._driver = driver
+        self._metrics = metrics
+        self._notes = notes
+        self.on_success: Callable[[str, ArtifactId], None] = lambda name, artifact: None
+        """Called with NAME and version when a command succeeded, or none is set."""
+        self.deployment = Deployment(layout=settings.layout, labels=settings.label)
+        self._releases: dict[str, Release] = {}
+        """By place, the last one last."""
+        self._installed: dict[str, Installed] = {}
+        """What each place has."""
+        self._due: dict[str, Installed] = {}
+        """By place, what is installed and whose command has not ended."""
+        self._running: set[str] = set()
+        self._turns: dict[str, asyncio.Lock] = {}
+        """By NAME: it may have several places."""
+        self._reports_soon = False
+        self._ended: dict[str, Ended] = {}
+        if self._commands:
+            self._ended = self._file.load() or {}
+        metrics.commands_failed.set_function(self._count_failed)
+
+    def installed(
+        self,
+        place: str,
+        name: Name,
+        record: Publication,
+        path: Path,
+        *,
+        pushed: Publication | None = None,
+        urgent: bool = False,
+    ) -> bool:
+        """A version is in place: run the command for it, unless one has ended for it already.
+        `pushed`: see Installed; by default it is `record`.
+
+        Returns whether this reports the state of the artifact to the fleet. If not, `urgent` says
+        whether to report at once that it is installed."""
+        installed = self._installed[place] = Installed(name, record, path, pushed or record)
+        if not command_for(self._commands, str(name)):
+            self.on_success(name.name, installed.artifact)
+            self._report(place, installed, "done", urgent=urgent)
+            return False
+        due, ended = self._due.get(place), self._ended.get(place)
+        if due is not None and due.artifact == installed.artifact:
+            self._due[place] = installed
+            return True
+        if due is None and ended is not None and ended.is_over(installed.pushed):
+            if not ended.version:
+                self._ended[place] = _for_record(ended, installed.pushed)
+            state: ReleaseState = "failed" if ended.problem else "done"
+            self._report(place, installed, state, _failure_text(ended), urgent=urgent)
+            if ended.problem:
+                self._tell(record, "failed", _failure_text(ended))
+            else:
+                self.on_success(name.name, installed.artifact)
+            return bool(ended.problem)
+        if ended is not None and ended.problem and ended.artifact != installed.artifact:
+            self._driver.tell(StateChanged(ended.artifact, "seeding"))  # it is not here any more
+        self._due[place] = installed
+        self._report(place, installed, "running")
+        self._tell(record, "fetching", "its command runs")
+        if place not in self._running:
+            self._running.add(place)
+            self._driver.spawn(self._run(place))
+        return True
+
+    def pushed(self, place: str, record: Publication) -> None:
+        """A name was published. If its version is in place already and its command has failed, the
+        command runs again."""
+        installed = self._installed.get(place)
+        if (
+            installed is not None
+            and installed.artifact == record.artifact
+            and installed.pushed.version < record.version
+        ):
+            newest = max(installed.record, record, key=lambda candidate: candidate.version)
+            self.installed(place, installed.name, newest, installed.path, pushed=record)
+
+    def refused(self, place: str, name: Name, record: Publication, reason: str) -> None:
+        """A version cannot be put into its place."""
+        self._report(place, Installed(name, record, Path(), record), "failed", reason, urgent=True)
+
+    async def _run(self, place: str) -> None:
+        """Run the command for what is at a place, and again if that was replaced, or pushed again
+        after a failure, meanwhile."""
+        try:
+            while (waiting := self._due.get(place)) is not None:
+                async with self._turns.setdefault(waiting.name.name, asyncio.Lock()):
+                    due = self._due.get(place)
+                    if due is None:
+                        break  # its name was withdrawn meanwhile
+                    ended = await self._execute(place, due)
+                self._ended[place] = ended
+                await asyncio.to_thread(self._file.save, self._ended)
+                self._metrics.command_ended("failed" if ended.problem else "done")
+                now = self._due.get(place)
+                if now is not None and ended.is_over(now.pushed):
+                    del self._due[place]
+                    self._finish(place, now, ended)
+        finally:
+            self._running.discard(place)
+
+    def keep_only(self, places: Collection[str]) -> None:
+        """Forget what was installed at other places, and is not any more."""
+        for place in self._releases.keys() - places:
+            del self._releases[place]
+            self._installed.pop(place, None)
+            self._ended.pop(place, None)
+            self._due.pop(place, None)
+
+    def _count_failed(self) -> int:
+        """For how many places the last command failed."""
+        return sum(bool(ended.problem) for ended in self._ended.values())
+
+    def _finish(self, place: str, installed: Installed, ended: Ended) -> None:
+        """Report the result of a command."""
+        if ended.problem:
+            self._report(place, installed, "failed", _failure_text(ended))
+            self._tell(installed.record, "failed", _failure_text(ended))
+            return
+        self.on_success(installed.name.name, installed.artifact)
+        self._report(place, installed, "done", ended.line)
+        notes = (*self._notes(installed.artifact), ended.line)
+        self._tell(installed.record, "seeding", "; ".join(filter(None, notes)))
+
+    def _tell(self, record: Publication, state: str, reason: str) -> None:
+        count = record.chunk_count
+        self._driver.tell(StateChanged(record.artifact, state, reason, count, count))
+
+    def _report(
+        self,
+        place: str,
+        installed: Installed,
+        state: ReleaseState,
+        line: str = "",
+        *,
+        urgent: bool = False,
+    ) -> None:
+        """Report what is installed at a place, with the next report if it is not `urgent`."""
+        release = Release(
+            name=installed.name.name,
+            tag=installed.name.tag,
+            artifact=installed.artifact,
+            version=installed.record.version,
+            state=state,
+            line=line[:REASON_CHARS_MAX],
+        )
+        if self._releases.get(place) == release:
+            return
+        self._releases.pop(place, None)
+        self._releases[place] = release
+        last = tuple(self._releases.values())[-RELEASES_MAX:]
+        self.deployment = msgspec.structs.replace(self.deployment, releases=last)
+        self._driver.tell(DeploymentChanged(self.deployment))
+        if urgent and not self._reports_soon:
+            self._reports_soon = True
+            self._driver.spawn(self._report_soon())
+
+    async def _report_soon(self) -> None:
+        """Report after a random time: the whole fleet activates a version at once."""
+        gossip = self._driver.node.gossip if self._driver.node is not None else None
+        spread_s = spread_of(gossip.living if gossip is not None else 0)
+        await asyncio.sleep(random.uniform(0.0, max(REPORT_WITHIN_S, spread_s)))
+        self._reports_soon = False
+        self._driver.tell(DeploymentChanged(self.deployment, urgent=True))
+
+    async def _execute(self, place: str, installed: Installed) -> Ended:
+        """Run one command to its end, or end it after the timeout. When this is cancelled, the
+        command is ended too."""
+        command = command_for(self._commands, str(installed.name))
+        before = self._ended.get(place)
+        if before is not None and before.artifact != installed.artifact:
+            self._ended[place] = msgspec.structs.replace(before, is_outdated=True)
+            await asyncio.to_thread(self._file.save, self._ended)
+        environ = os.environ | {
+            "STREW_NAME": installed.name.name,
+            "STREW_TAG": installed.name.tag,
+            "STREW_PATH": str(installed.path),
+            "STREW_ARTIFACT": installed.artifact,
+            "STREW_PREVIOUS": before.artifact if before is not None else "",
+        }
+        fields = {"reference": str(installed.name), "command": command}
+        _log.info("command started", **fields)
+        lines: list[str] = []
+        try:
+            # a file, because a program that it leaves running would die of a closed pipe
+            with tempfile.TemporaryFile("a+b") as output:
+                process = await asyncio.create_subprocess_exec(
+                    *(SHELL, "-c", command),
+                    stdin=asyncio.subprocess.DEVNULL,
+                    stdout=output,
+                    stderr=output,
+                    env=environ,
+                    start_new_session=True,
+                )
+                problem = await self._wait(process)
+                lines = await asyncio.to_thread(_last_lines, output)
+        except OSError as error:
+            problem = f"cannot run: {error.strerror}"
+        for line in lines:
+            _log.info("output", **fields, line=line)
+        line = lines[-1][:LINE_CHARS_MAX] if lines else ""
+        ended = _for_record(Ended(installed.artifact, problem, line), installed.pushed)
+        if problem:
+            _log.warning("command failed", **fields, reason=problem)
+        else:
+            _log.info("command ended", **fields)
+        return ended
+
+    async def _wait(self, process: asyncio.subprocess.Process) -> str:
+        """Wait for a command. Returns its problem, if it has one."""
+        try:
+            async with asyncio.timeout(self._timeout_s):
+                code = await process.wait()
+        except TimeoutError:
+            _signal(process, signal.SIGTERM)
+            try:
+                async with asyncio.timeout(STOP_WITHIN_S):
+                    await process.wait()
+                    while _signal(process, 0):  # what the shell started may outlive it
+                        await asyncio.sleep(STOP_CHECK_S)
+            except TimeoutError:
+                _signal(process, signal.SIGKILL)
+            return f"took longer than {self._timeout_s:g} s"
+        finally:
+            if process.returncode is None:
+                _signal(process, signal.SIGKILL)
+        if code < 0:
+            return f"was ended by {_signal_name(-code)}"
+        return f"exited with code {code}" if code else ""
+
+
+def _for_record(ended: Ended, record: Publication) -> Ended:
+    return msgspec.structs.replace(ended, version=record.version, published_s=record.published_s)
+
+
+def _failure_text(ended: Ended) -> str:
+    """The result of a command in one line."""
+    if not ended.problem:
+        return ended.line
+    return f"its command {ended.problem}" + (f": {ended.line}" if ended.line else "")
+
+
+def _signal(process: asyncio.subprocess.Process, number: int) -> bool:
+    """Send a signal to a command and all that it started. False if none of them is left, or only
+    processes of other users, as after sudo."""
+    try:
+        os.killpg(process.pid, number)
+    except (ProcessLookupError, PermissionError):
+        return False
+    return True
+
+
+def _signal_name(number: int) -> str:
+    try:
+        return signal.Signals(number).name
+    except ValueError:  # real-time signals have none
+        return f"signal {number}"
+
+
+def _last_lines(output: IO[bytes]) -> list[str]:
+    """The end of what a command printed, without empty lines."""
+    fd = output.fileno()  # whose position belongs to the command, and to what it left running
+    start = max(0, os.fstat(fd).st_size - OUTPUT_BYTES_MAX)
+    text = os.pread(fd, OUTPUT_BYTES_MAX, start).decode(errors="replace")
+    return [line.rstrip() for line in text.splitlines() if line.strip()]

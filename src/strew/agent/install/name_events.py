@@ -1,0 +1,95 @@
+"""Passes on what the node learns about names: to the trusted keys, and to the downloads that follow
+names."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+from strew.agent.artifacts.cached import CachedTransfers
+from strew.agent.artifacts.retention import Retention
+from strew.agent.driver import Driver
+from strew.agent.install.following import Follower
+from strew.agent.trust.securing import Security
+from strew.agent.trust.trusting import Trusting
+from strew.errors import DiskError
+from strew.logs import Logger
+from strew.node import Obtain, TrustChanged, Withdrawn
+from strew.protocol.messages import Declined, Invited, Voided
+from strew.protocol.publication import Publication
+
+_log = Logger(__name__)
+
+
+class NameEvents:
+    """`follower` is None in a process that follows no names, `security` in profile lab."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        trusting: Trusting,
+        retention: Retention,
+        cached: CachedTransfers,
+        follower: Follower | None,
+        security: Security | None,
+    ) -> None:
+        self._driver = driver
+        self._trusting = trusting
+        self._retention = retention
+        self._cached = cached
+        self._follower = follower
+        self._security = security
+
+    def handlers(self) -> dict[type, Callable[[Any], None]]:
+        """What carries out each type of action."""
+        return {
+            Obtain: self._obtain,
+            Withdrawn: self._withdrawn,
+            Invited: self._invited,
+            Voided: self._voided,
+        }
+
+    def _obtain(self, action: Obtain) -> None:
+        if self._follower is not None:
+            self._follower.on_name(action)
+
+    def _invited(self, action: Invited) -> None:
+        if not action.listed:
+            self._driver.spawn(self._cached.on_invited(action))
+        elif self._follower is not None:
+            self._driver.spawn(self._follower.early.on_invited(action))
+        else:
+            self._driver.tell(Declined(action.artifact))
+
+    def _voided(self, action: Voided) -> None:
+        if self._follower is not None:
+            self._follower.early.on_voided(action.artifact)
+
+    def _withdrawn(self, action: Withdrawn) -> None:
+        if self._security is not None:
+            self._security.on_withdrawal(action.publication)
+        self._driver.spawn(self._forget(action.publication))
+
+    async def _forget(self, publication: Publication) -> None:
+        """Delete what a withdrawn name named, once its minimum version is recorded."""
+        try:
+            await self._trusting.begin([publication], time.time())
+        except DiskError as error:
+            _log.warning("cannot save that a name was withdrawn", reason=str(error))
+        self._retention.named(publication)
+        if self._follower is not None:
+            self._follower.names_changed()
+
+    def admits(self, publication: Publication) -> bool:
+        """Whether a publication is trusted; if not, the follower reports that."""
+        is_trusted = self._trusting.admits(publication)
+        if not is_trusted and self._follower is not None:
+            self._follower.refused(publication)
+        return is_trusted
+
+    def trust_changed(self) -> None:
+        """The trusted keys have changed."""
+        self._driver.tell(TrustChanged())
+        if self._follower is not None:
+            self._follower.trust_changed()

@@ -1,0 +1,234 @@
+"""Where a node installs the artifacts of followed names.
+
+flat      INTO/FILE                     one for each file name, the newest version
+releases  INTO/NAME/releases/TAG/...    all versions side by side; INTO/NAME/current is a link
+                                        to the active one (strew.agent.install.activating)
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Collection, Iterable
+from itertools import chain
+from pathlib import Path
+from typing import Protocol
+
+from strew.agent.artifacts.transfer import Followed
+from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
+from strew.discovery.announce.patterns import follows
+from strew.errors import NotFoundError
+from strew.protocol.name_index import NameIndex
+from strew.protocol.publication import Publication
+from strew.protocol.releases import CURRENT, is_pointer, is_previous
+from strew.store.store import ChunkStore, StoredArtifact
+
+RELEASES = "releases"
+CURRENT_LINK = "current"
+
+DIGEST_CHARS = 8
+"""Added to the folder of a version whose tag named another artifact before."""
+
+
+class Places(Protocol):
+    """One layout of the folder."""
+
+    def place_of(self, record: Publication) -> str:
+        """The place of what a name names."""
+
+    def names_at(self, place: str, names: NameIndex) -> Iterable[Publication]:
+        """The followed names of what may be at a place, the one that counts first."""
+
+    def has(self, path: Path) -> bool:
+        """Whether an installed artifact is where it belongs."""
+
+    def targets(
+        self, publications: Collection[Publication], under_way: Collection[str]
+    ) -> list[Followed]:
+        """Where to install what trusted names name. `under_way` are artifacts that are being
+        fetched. To be called in a thread."""
+
+    def upcoming(self, notice: Publication) -> Followed:
+        """Where `targets` will most likely install what a notice names. The place is not reserved.
+        To be called in a thread."""
+
+    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
+        """Whether another artifact has the name under which this one was installed beside it."""
+
+
+class FlatPlaces:
+    """Each version replaces the one before with the same file name, which is its place."""
+
+    def __init__(self, into: Path, patterns: tuple[str, ...]) -> None:
+        self._into = into
+        self._patterns = patterns
+
+    def place_of(self, record: Publication) -> str:
+        return record.name
+
+    def names_at(self, place: str, names: NameIndex) -> Iterable[Publication]:
+        """The last published one counts. `previous` is published with each activation, just before
+        `current`, and only says where to go back to: it counts if there is no other."""
+        found = names.of_file(place)
+        last = [record for record in found if is_previous(record.reference)]
+        first = (record for record in reversed(found) if not is_previous(record.reference))
+        return _followed(self._patterns, chain(first, reversed(last)))
+
+    def has(self, path: Path) -> bool:
+        return str(path.parent) == os.path.realpath(self._into)
+
+    def targets(
+        self, publications: Collection[Publication], under_way: Collection[str]
+    ) -> list[Followed]:
+        return [Followed(self._into, publication) for publication in publications]
+
+    def upcoming(self, notice: Publication) -> Followed:
+        return Followed(self._into, notice)
+
+    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
+        return False  # it is replaced in its place
+
+
+class VersionPlaces:
+    """Versions stay beside each other until retention deletes them. The place is the artifact."""
+
+    def __init__(self, into: Path, patterns: tuple[str, ...], store: ChunkStore) -> None:
+        self._into = into
+        self._patterns = patterns
+        self._store = store
+        self._folders: dict[Path, ArtifactId] | None = None
+        """What is or was installed in each folder. None until the store was asked."""
+        self._begun: dict[tuple[ArtifactId, Path], Path] = {}
+        """The folder of an artifact, by it and the folder of all its versions."""
+        self._under_way: Collection[str] = ()
+        """Artifacts that are being fetched by name. Other incomplete ones hold no folder."""
+
+    def place_of(self, record: Publication) -> str:
+        return record.artifact
+
+    def names_at(self, place: str, names: NameIndex) -> Iterable[Publication]:
+        """The first name that it got as a version counts."""
+        found = names.of_artifact(place)
+        return _followed(
+            self._patterns, sorted(found, key=lambda record: is_pointer(record.reference))
+        )
+
+    def has(self, path: Path) -> bool:
+        return release_folder(path, self._into) is not None
+
+    def targets(
+        self, publications: Collection[Publication], under_way: Collection[str]
+    ) -> list[Followed]:
+        """The folder is named by the tag. If another version has that folder, because the tag was
+        moved, it keeps it."""
+        root = Path(os.path.realpath(self._into))
+        if self._folders is None:
+            self._folders = {}
+            for stored in self._store.artifacts():
+                if stored.kind == "installed" and stored.path is not None:
+                    folder = _release_below(root, stored.path)
+                    if folder is not None:
+                        self._take(folder, stored.artifact)
+        self._under_way = {*under_way, *(publication.artifact for publication in publications)}
+        return [
+            Followed(self._folder_for(publication, root), publication, is_release=True)
+            for publication in publications
+        ]
+
+    def upcoming(self, notice: Publication) -> Followed:
+        name, _, tag = notice.reference.rpartition(":")
+        folder = Path(os.path.realpath(self._into), name, RELEASES, tag)
+        others = self._store.artifacts_below(folder.parent)
+        paths = [stored.path for stored in others if stored.path and stored.state == "complete"]
+        if any(folder in (path, path.parent) for path in paths):
+            folder = _with_digest(folder, notice.artifact)
+        return Followed(folder, notice, is_release=True)
+
+    def _folder_for(self, publication: Publication, root: Path) -> Path:
+        artifact = publication.artifact
+        digest = artifact.removeprefix(ARTIFACT_ID_PREFIX)
+        name, _, tag = publication.reference.rpartition(":")
+        if is_pointer(publication.reference):
+            tag = digest[:DIGEST_CHARS]
+        folder = root / name / RELEASES / tag
+        begun = self._begun.get((artifact, folder.parent))
+        if begun is not None and self._holder_of(begun) == artifact:
+            return begun
+        if self._holder_of(folder) not in (None, artifact):
+            folder = _with_digest(folder, artifact)
+        self._take(folder, artifact)
+        return folder
+
+    def _take(self, folder: Path, artifact: ArtifactId) -> None:
+        assert self._folders is not None
+        self._folders[folder] = artifact
+        self._begun[artifact, folder.parent] = folder
+
+    def _holder_of(self, folder: Path) -> ArtifactId | None:
+        """The artifact that is installed in a folder, or will be. Others are forgotten."""
+        assert self._folders is not None
+        artifact = self._folders.get(folder)
+        if artifact is None:
+            return None
+        try:
+            path = self._store.path_of(artifact)
+        except NotFoundError:
+            path = None
+        is_there = artifact in self._under_way if path is None else folder in (path, path.parent)
+        if is_there:
+            return artifact
+        del self._folders[folder]
+        self._begun.pop((artifact, folder.parent), None)
+        return None
+
+    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
+        folder = release_folder(stored.path, self._into) if stored.path is not None else None
+        if folder is None or stored.kind != "installed":
+            return False
+        name = folder.parent.parent.relative_to(os.path.realpath(self._into))
+        tag = folder.name
+        if stored.artifact.removeprefix(ARTIFACT_ID_PREFIX)[:DIGEST_CHARS] == tag:
+            tag = CURRENT  # it got here because it was active, or the one before
+        record = names.get(f"{name}:{tag}") or names.get(f"{name}:{tag[: -DIGEST_CHARS - 1]}")
+        return record is not None and record.artifact != stored.artifact
+
+
+def _with_digest(folder: Path, artifact: ArtifactId) -> Path:
+    """The folder for a version whose tag's folder is taken."""
+    digest = artifact.removeprefix(ARTIFACT_ID_PREFIX)
+    return folder.with_name(f"{folder.name}-{digest[:DIGEST_CHARS]}")
+
+
+def _followed(patterns: tuple[str, ...], names: Iterable[Publication]) -> Iterable[Publication]:
+    return (record for record in names if follows(patterns, record.reference))
+
+
+def release_folder(path: Path, into: Path) -> Path | None:
+    """The folder INTO/NAME/releases/TAG that an installed path is in; None if it is in none."""
+    return _release_below(Path(os.path.realpath(into)), path)
+
+
+def _release_below(root: Path, path: Path) -> Path | None:
+    """As `release_folder`, for a `root` without links."""
+    for folder in (path, path.parent):
+        if folder.parent.name == RELEASES and folder.parent.parent.is_relative_to(root):
+            return folder if folder.parent.parent != root else None
+    return None
+
+
+def remove_empty_folder(path: Path) -> None:
+    """Delete the folder of a version whose file was deleted."""
+    if path.parent.parent.name == RELEASES:
+        with contextlib.suppress(OSError):  # it has other files
+            path.parent.rmdir()
+
+
+def remove_unused_folders(path: Path) -> None:
+    """Delete the folders that were made for a version that never came to its `path`: its own, and
+    those of its NAME if it was the first."""
+    remove_empty_folder(path)
+    for releases in (path.parent, path.parent.parent):
+        if releases.name == RELEASES:
+            with contextlib.suppress(OSError):  # there are other versions
+                releases.rmdir()
+                releases.parent.rmdir()

@@ -1,0 +1,117 @@
+"""What belongs in the folder of a node that follows names, by place.
+
+It depends on the known names and the layout only. After a change, only the places are looked at
+that the changed names name, or named before.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+
+from strew.agent.install.places import Places
+from strew.api.turns import Pace
+from strew.protocol.name_index import NameIndex
+from strew.protocol.publication import Publication, is_withdrawn
+
+
+class Earlier(NamedTuple):
+    """The record by which something was put in place before a restart."""
+
+    version: int
+    reference: str
+
+
+class Wanted:
+    """`by_place` is valid after each `update`."""
+
+    def __init__(self, places: Places) -> None:
+        self._places = places
+        self.by_place: dict[str, Publication] = {}
+        self._by_artifact: dict[str, str] = {}
+        """The place of each artifact in `by_place`: there is one for each file name or artifact."""
+        self._named: dict[str, str] = {}
+        """The place of each name that is not withdrawn."""
+        self._revision: int | None = None
+        self._surplus: Collection[str] = frozenset()
+        self._earlier: dict[str, Earlier] = {}
+        """By place, until the name is known again. No older version may take its place."""
+        self._due: set[str] = set()
+        """Places to look at."""
+        self._moved: set[str] = set()
+        """Places where something else belongs since the last `update` that was not cancelled."""
+
+    def __contains__(self, artifact: object) -> bool:
+        return artifact in self._by_artifact
+
+    def places_of(self, artifacts: Iterable[str]) -> set[str]:
+        """Where these artifacts belong, if they do."""
+        return {self._by_artifact[artifact] for artifact in artifacts if artifact in self}
+
+    def set_earlier(self, earlier: Mapping[str, Earlier]) -> None:
+        """Replace what was put in place before a restart."""
+        self._due |= self._earlier.keys() | earlier.keys()
+        self._earlier = dict(earlier)
+
+    async def update(self, names: NameIndex, surplus: Collection[str]) -> set[str]:
+        """Take over changed names; `surplus` are artifacts that are not to be kept. Returns the
+        places where something else belongs now, or the same by another record."""
+        changed = names.changed_since(self._revision) if self._revision is not None else None
+        self._revision = names.revision
+        if changed is None:
+            changed = [*self._named, *(record.reference for record in names.records())]
+        due = self._due
+        for reference in changed:
+            record = names.get(reference)
+            before = self._named.pop(reference, None)
+            if before is not None:
+                due.add(before)
+            if record is not None and record.name and not is_withdrawn(record):
+                self._named[reference] = self._places.place_of(record)
+                due.add(self._named[reference])
+        if surplus != self._surplus:
+            for artifact in set(surplus) ^ set(self._surplus):
+                due.update(map(self._places.place_of, names.of_artifact(artifact)))
+            self._surplus = surplus
+        if self._earlier:
+            known = set(changed)
+            due.update(
+                place
+                for place, publication in self._earlier.items()
+                if publication.reference in known
+            )
+        pace = Pace()
+        while due:
+            place = due.pop()
+            record = self._at(place, names)
+            if record != self.by_place.get(place):
+                self._put(place, record)
+                self._moved.add(place)
+            await pace.step()
+        moved, self._moved = self._moved, set()
+        return moved
+
+    def _at(self, place: str, names: NameIndex) -> Publication | None:
+        """The record that says what belongs in a place."""
+        found = (
+            record
+            for record in self._places.names_at(place, names)
+            if record.artifact not in self._surplus
+        )
+        record = next(found, None)
+        earlier = self._earlier.get(place)
+        if earlier is not None:
+            known = names.get(earlier.reference)
+            if known is not None and known.version >= earlier.version:
+                del self._earlier[place]
+            elif record is not None and record.version < earlier.version:
+                return None  # a newer one is in place: its name is not known again yet
+        return record
+
+    def _put(self, place: str, record: Publication | None) -> None:
+        before = self.by_place.pop(place, None)
+        if before is not None and self._by_artifact.get(before.artifact) == place:
+            del self._by_artifact[before.artifact]
+        if record is not None:
+            self.by_place[place] = record
+            self._by_artifact[record.artifact] = place

@@ -1,0 +1,1 @@
+"""The connections to peers, and the chunks that travel on them."""

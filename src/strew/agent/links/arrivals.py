@@ -1,0 +1,352 @@
+"""Incoming chunks: from the slices of a data connection to the verified chunk in the store."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Any
+
+from strew.agent.driver import Driver
+from strew.agent.links.storing import SLOW_BESIDE_S, StoreThread, Work
+from strew.agent.observe.metrics import AgentMetrics
+from strew.agent.observe.sampling import Sampler
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.errors import DiskError, IntegrityError, NotFoundError, ProtocolError
+from strew.logs import Logger
+from strew.protocol.codec import ChunkHeader
+from strew.protocol.messages import (
+    ChunkAborted,
+    ChunkArriving,
+    ChunkCorrupt,
+    ChunkStored,
+    PeerId,
+    Role,
+)
+from strew.store.chunks.seals import UnknownReaderError
+from strew.store.store import ChunkStore, ChunkWriter
+from strew.telemetry.protocol import ChunkSource
+from strew.transfer.payload_loops import DataLoop
+from strew.transfer.peer import PeerLink
+from strew.transfer.receiving import SliceBuffer
+
+APART_BYTES_MIN = 256 << 10
+"""Slices from this size on are hashed and written in a second thread while their loop receives the
+next one, if a core is free for it. Lower: handing over costs more than it gains."""
+
+CHUNK_LOCKS = 64
+"""Two threads may receive the same chunk. They store it one after the other: else the second could
+still be writing when the artifact is installed. Lower: other chunks wait for each other."""
+
+_log = Logger(__name__)
+
+
+class Arrival:
+    """A chunk that is being received on a link. `writer` is set once a first of several slices
+    is written."""
+
+    __slots__ = (
+        "artifact",
+        "done_bytes",
+        "index",
+        "is_claimed",
+        "is_unwanted",
+        "store_s",
+        "swarm",
+        "writer",
+    )
+
+    def __init__(self, artifact: ArtifactId, swarm: int, index: int) -> None:
+        self.artifact = artifact
+        self.swarm = swarm
+        self.index = index
+        self.done_bytes = 0
+        self.store_s = 0.0
+        """Time that the store worked for it and that was not reported to the sampler yet."""
+        self.writer: ChunkWriter | None = None
+        self.is_claimed = False
+        """Whether it is in `Claimed`."""
+        self.is_unwanted = False
+        """Set by the main loop: the node does not want it after all."""
+
+
+class Claimed:
+    """Chunks that payload loops are receiving, until the node knows how each ended. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._links: dict[tuple[int, int], int] = {}
+
+    def take(self, swarm: int, index: int, *, again: bool) -> bool:
+        """Claim a chunk for one link; False if another one has it, unless `again`."""
+        with self._lock:
+            links = self._links.get((swarm, index), 0)
+            if links and not again:
+                return False
+            self._links[swarm, index] = links + 1
+            return True
+
+    def give_back(self, swarm: int, index: int) -> None:
+        with self._lock:
+            links = self._links.pop((swarm, index)) - 1
+            if links:
+                self._links[swarm, index] = links
+
+
+class Arrivals:
+    """A link receives one chunk of a swarm at a time; the node is told how each ended.
+
+    A chunk is received, verified and written on the event loop of its connection. The node decides
+    on the main loop whether it wants the chunk. A connection on another loop does not wait for the
+    answer: it takes what is neither here nor claimed by another link, and drops the chunk if the
+    node says so later.
+
+    `manifests` are those of open swarms, live. `on_disk_error` is called when the store cannot
+    write a chunk, `on_stored` when the node knows of a new one, `on_unknown_seal` for one
+    of a reader that was not accepted.
+    """
+
+    def __init__(
+        self,
+        driver: Driver,
+        store: ChunkStore,
+        thread: StoreThread,
+        manifests: Mapping[int, Manifest],
+        sampler: Sampler,
+        metrics: AgentMetrics,
+        on_disk_error: Callable[[ArtifactId, DiskError], None],
+        on_stored: Callable[[ArtifactId], None] = lambda artifact: None,
+        on_unknown_seal: Callable[[ArtifactId], None] = lambda artifact: None,
+    ) -> None:
+        """`thread` is that of the main loop."""
+        self._driver = driver
+        self._store = store
+        self._thread = thread
+        self._threads: dict[DataLoop, StoreThread] = {}
+        self._manifests = manifests
+        self._sampler = sampler
+        self._on_unknown_seal = on_unknown_seal
+        self._metrics = metrics
+        self._on_disk_error = on_disk_error
+        self._on_stored = on_stored
+        self._by_link: dict[PeerLink, dict[int, Arrival]] = {}
+        """By link and swarm. Each entry is changed on the loop of its link only."""
+        self._claimed = Claimed()
+        self._chunk_locks = [threading.Lock() for _ in range(CHUNK_LOCKS)]
+
+    def stop(self) -> None:
+        """Finish what is queued for the disk, after the payload loops have ended."""
+        for thread in self._threads.values():
+            thread.stop()
+
+    # --- main loop -------------------------------------------------------------------------------
+
+    def give_up(self, link: PeerLink) -> bool:
+        """A link is gone: drop its unfinished chunks without telling the node. Whether there were
+        any."""
+        is_unfinished = link in self._by_link
+        link.data_loop.run(self._drop_all, link)
+        return is_unfinished
+
+    def _began(self, link: PeerLink, arrival: Arrival, event: ChunkArriving) -> None:
+        """A payload loop has met the header of a chunk, and takes the chunk if it is claimed."""
+        if link.closed:
+            return
+        is_wanted = self._driver.wants(event)
+        if not is_wanted:
+            arrival.is_unwanted = True
+        elif not arrival.is_claimed:
+            self._driver.tell(ChunkAborted(event.peer, event.swarm, event.index))
+
+    def _release(self, arrival: Arrival) -> None:
+        if arrival.is_claimed:
+            arrival.is_claimed = False
+            self._claimed.give_back(arrival.swarm, arrival.index)
+
+    # --- the link's loop -------------------------------------------------------------------------
+
+    def begins(self, link: PeerLink, header: ChunkHeader) -> bool:
+        """Whether a chunk is wanted. ProtocolError if there is no such chunk."""
+        manifest = self._manifests.get(header.swarm)
+        index = header.chunk
+        if manifest is None or self._driver.node is None:
+            return False  # the swarm was closed meanwhile
+        if index >= manifest.chunk_count:
+            raise ProtocolError(f"chunk {index} of {manifest.chunk_count}")
+        if header.total != manifest.wire_length(index):
+            raise ProtocolError(
+                f"chunk of {header.total} bytes, expected {manifest.wire_length(index)}"
+            )
+        if link.is_far:
+            count = self._sampler.entered.on_chunk
+            link.data_loop.run_on_main(count, link, manifest.id, link.received_bytes)
+        event = ChunkArriving(link.peer, header.swarm, index, header.role)
+        self._drop(link, header.swarm)
+        arrival = Arrival(manifest.id, header.swarm, index)
+        if link.data_loop.is_main:
+            self._keep(link, arrival)  # `wants` may close the link
+            is_wanted = self._driver.wants(event)
+        else:
+            part = self._driver.participation(header.swarm)
+            arrival.is_claimed = is_wanted = (
+                part is not None
+                and index not in part.swarm.have
+                and self._claimed.take(header.swarm, index, again=header.role == Role.SERVED)
+            )
+            link.data_loop.run_on_main(self._began, link, arrival, event)
+            if is_wanted:
+                self._keep(link, arrival)
+        if not is_wanted:
+            self._forget(link, header.swarm)
+        return is_wanted
+
+    def _keep(self, link: PeerLink, arrival: Arrival) -> None:
+        self._by_link.setdefault(link, {})[arrival.swarm] = arrival
+
+    def _find(self, link: PeerLink, swarm: int) -> Arrival | None:
+        return self._by_link.get(link, {}).get(swarm)
+
+    def _forget(self, link: PeerLink, swarm: int) -> Arrival | None:
+        arrivals = self._by_link.get(link, {})
+        arrival = arrivals.pop(swarm, None)
+        if not arrivals:
+            self._by_link.pop(link, None)
+        return arrival
+
+    def _drop_all(self, link: PeerLink) -> None:
+        for swarm in list(self._by_link.get(link, ())):
+            self._drop(link, swarm)
+
+    def _drop(self, link: PeerLink, swarm: int) -> Arrival | None:
+        """End the unfinished chunk of a swarm on a link."""
+        arrival = self._forget(link, swarm)
+        if arrival is not None:
+            if arrival.writer is not None:
+                self._thread_of(link).submit(arrival.writer.abort, lambda result, error: None)
+            link.data_loop.run_on_main(self._release, arrival)
+        return arrival
+
+    def _thread_of(self, link: PeerLink) -> StoreThread:
+        """What writes for the loop of a link."""
+        if link.data_loop.is_main:
+            return self._thread
+        thread = self._threads.get(link.data_loop)
+        if thread is None:
+            thread = StoreThread(asyncio.get_running_loop(), SLOW_BESIDE_S)
+            self._threads[link.data_loop] = thread
+        return thread
+
+    def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None:
+        arrival = self._find(link, header.swarm)
+        if arrival is None or arrival.index != header.chunk or arrival.done_bytes != header.offset:
+            buffer.release()
+            return
+        if arrival.is_unwanted:
+            buffer.release()
+            self._drop(link, header.swarm)
+            return
+        arrival.done_bytes += header.slice_bytes
+        data = buffer.view[: header.slice_bytes]
+        last = arrival.done_bytes == header.total
+        if last:
+            self._forget(link, header.swarm)
+        work: Work = partial(self._store_slice, arrival, data, last, header.total)
+        done = partial(self._written, link, arrival, buffer, last, header.total)
+        apart = header.slice_bytes >= APART_BYTES_MIN and link.data_loop.has_spare_core
+        self._thread_of(link).submit(work, done, apart=apart)
+
+    def broken(self, link: PeerLink, header: ChunkHeader) -> None:
+        arrival = self._drop(link, header.swarm)
+        if arrival is not None:
+            link.data_loop.run_on_main(self._aborted, link.peer, arrival)
+
+    def _store_slice(
+        self, arrival: Arrival, data: memoryview, last: bool, total_bytes: int
+    ) -> None:
+        """In the store's thread: a chunk, or a slice of one, timed."""
+        began_s = time.perf_counter()
+        try:
+            with self._chunk_locks[arrival.index % CHUNK_LOCKS]:
+                if len(data) == total_bytes:
+                    self._store.put(arrival.artifact, arrival.index, data)
+                else:
+                    self._write_slice(arrival, data, last)
+        finally:
+            arrival.store_s += time.perf_counter() - began_s
+
+    def _write_slice(self, arrival: Arrival, data: memoryview, last: bool) -> None:
+        """One slice of a chunk that has several."""
+        if arrival.writer is None:
+            arrival.writer = self._store.open_writer(arrival.artifact, arrival.index)
+        arrival.writer.write(data)
+        if last:
+            arrival.writer.commit()
+
+    def _written(
+        self,
+        link: PeerLink,
+        arrival: Arrival,
+        buffer: SliceBuffer,
+        last: bool,
+        total_bytes: int,
+        result: Any,
+        error: BaseException | None,
+    ) -> None:
+        """The store has written a slice, or failed to."""
+        buffer.release()
+        spent_s, arrival.store_s = arrival.store_s, 0.0
+        if error is not None and self._find(link, arrival.swarm) is arrival:
+            self._forget(link, arrival.swarm)  # its other slices are discarded
+        if last or error is not None:
+            link.data_loop.run_on_main(self._ended, link.peer, arrival, total_bytes, spent_s, error)
+        else:
+            link.data_loop.run_on_main(self._sampler.add_work_time, arrival.artifact, spent_s)
+
+    # --- main loop: the end of a chunk -----------------------------------------------------------
+
+    def _ended(
+        self,
+        peer: PeerId,
+        arrival: Arrival,
+        total_bytes: int,
+        spent_s: float,
+        error: BaseException | None,
+    ) -> None:
+        """A chunk is stored, or was refused."""
+        self._sampler.add_work_time(arrival.artifact, spent_s)
+        if error is None:
+            self._count(arrival, peer, total_bytes)
+            self._driver.tell(ChunkStored(peer, arrival.swarm, arrival.index))
+            self._on_stored(arrival.artifact)
+        elif isinstance(error, IntegrityError):
+            self._metrics.verify_failures.inc()
+            self._sampler.bad_chunk(arrival.artifact)
+            _log.warning("chunk refused", peer=peer, index=arrival.index, reason=str(error))
+            self._driver.tell(ChunkCorrupt(peer, arrival.swarm, arrival.index))
+        else:
+            self._aborted(peer, arrival)
+            if isinstance(error, DiskError):
+                self._on_disk_error(arrival.artifact, error)
+            elif isinstance(error, UnknownReaderError):
+                self._on_unknown_seal(arrival.artifact)
+            elif not isinstance(error, NotFoundError):  # the artifact was deleted meanwhile
+                _log.error("chunk not stored", artifact=arrival.artifact, reason=str(error))
+        self._release(arrival)
+
+    def _aborted(self, peer: PeerId, arrival: Arrival) -> None:
+        if not arrival.is_unwanted:
+            self._driver.tell(ChunkAborted(peer, arrival.swarm, arrival.index))
+
+    def _count(self, arrival: Arrival, peer: PeerId, total_bytes: int) -> None:
+        """Count a stored chunk by its source; the sampler leaves duplicates out."""
+        part = self._driver.participation(arrival.swarm)
+        neighbour = part.swarm.neighbours.get(peer) if part is not None else None
+        source = ChunkSource.FAR
+        if neighbour is not None and (neighbour.publishes or neighbour.near):
+            source = ChunkSource.ORIGIN if neighbour.publishes else ChunkSource.NEAR
+        self._metrics.chunk_received(source, total_bytes)
+        if part is None or arrival.index not in part.swarm.have:
+            self._sampler.chunk_received(arrival.artifact, arrival.index, source, total_bytes)

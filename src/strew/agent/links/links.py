@@ -1,0 +1,297 @@
+"""Carries out what the node (strew.node) decides about links and chunks, and tells it what happens
+on them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from strew.agent.artifacts.priorities import Priorities
+from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.driver import Driver
+from strew.agent.links.arrivals import Arrivals
+from strew.agent.links.manifests import LinkManifests
+from strew.agent.links.storing import StoreThread
+from strew.agent.observe.metrics import AgentMetrics
+from strew.agent.observe.sampling import Sampler
+from strew.agent.trust.securing import Security
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.errors import DiskError, NotFoundError, StrewError
+from strew.fleet import FleetKey
+from strew.logs import Logger
+from strew.node.sites import NEAR_S
+from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
+from strew.protocol.hidden import ManifestPart, ManifestWanted
+from strew.protocol.messages import (
+    Banned,
+    CancelSend,
+    ChunkNotSent,
+    ChunkRotten,
+    ChunkSent,
+    Completed,
+    Dial,
+    DialDone,
+    DialFailed,
+    Disconnect,
+    DistanceChanged,
+    Join,
+    LinkLost,
+    LinkUp,
+    MessageReceived,
+    PeerFault,
+    Recheck,
+    Role,
+    RoundTripFell,
+    Send,
+    SendChunk,
+    Wire,
+)
+from strew.protocol.pacing import PACING_MESSAGES, Priority
+from strew.store.store import ChunkStore
+from strew.transfer.limits import Buckets
+from strew.transfer.pacing import Pacer
+from strew.transfer.payload_loops import Threads
+from strew.transfer.peer import PeerLink
+from strew.transfer.port import Identity, Port
+from strew.transfer.receiving import SliceBuffer
+
+_log = Logger(__name__)
+
+
+class Agent:
+    """The owner of the port's links. `repair` downloads the damaged chunks of an artifact again;
+    `disk_failed` pauses its transfer. The priorities of artifacts are saved in `saves_in`."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        key: FleetKey,
+        driver: Driver,
+        store: ChunkStore,
+        storing: StoreThread,
+        swarms: Swarms,
+        transfers: Mapping[ArtifactId, Transfer],
+        metrics: AgentMetrics,
+        buckets: Buckets,
+        security: Security | None,
+        *,
+        payload_threads: Threads,
+        pacer: Pacer,
+        saves_in: Path | None,
+        repair: Callable[[Manifest], None],
+        disk_failed: Callable[[ArtifactId, DiskError], None],
+    ) -> None:
+        self._driver = driver
+        self._store = store
+        self._storing = storing
+        self._swarms = swarms
+        self._transfers = transfers
+        self._metrics = metrics
+        self._repair = repair
+        self.port = Port(identity, key, self, buckets, security, payload_threads)
+        self._pacer = pacer
+        self.link_manifests = LinkManifests(driver, self.port.links, swarms.manifests)
+        self.priorities = Priorities(driver, self.port.links, pacer.background, saves_in)
+        self.sampler = Sampler(identity.node, driver, self.port, buckets, store, transfers)
+        self._arrivals = Arrivals(
+            driver,
+            store,
+            storing,
+            swarms.manifests,
+            self.sampler,
+            metrics,
+            disk_failed,
+            self._on_stored,
+            self._on_unknown_seal,
+        )
+
+    def handlers(self) -> dict[type, Callable[[Any], None]]:
+        """What carries out each type of action."""
+        return {
+            Send: self._send,
+            SendChunk: self._send_chunk,
+            CancelSend: self._cancel_send,
+            Dial: self._dial,
+            Disconnect: self._disconnect,
+            DistanceChanged: self._set_distance,
+            Completed: self._completed,
+            Recheck: self._recheck,
+            Banned: self._banned,
+        }
+
+    async def close(self) -> None:
+        """End all links, and the threads that moved their payload."""
+        self._pacer.stop()
+        await self.port.close()
+        await asyncio.to_thread(self._arrivals.stop)
+
+    # --- actions ---------------------------------------------------------------------------------
+
+    def _send(self, action: Send) -> None:
+        link = self.port.links.get(action.peer)
+        if link is not None:
+            if type(action.message) is Join:
+                self.priorities.before_join(link, action.message.swarm)
+            link.send(action.message)
+
+    def _send_chunk(self, action: SendChunk) -> None:
+        link = self.port.links.get(action.peer)
+        manifest = self._swarms.manifests.get(action.swarm)
+        if link is None or manifest is None:
+            self._driver.tell(ChunkNotSent(action.peer, action.swarm, action.index))
+            return
+        total = manifest.wire_length(action.index)
+        header = ChunkHeader(TYPE_CHUNK, action.swarm, action.index, 0, total, action.role, 0, 0)
+        opener = partial(self._store.reader, manifest.id, action.index)
+        self._pacer.chunk_queued(link)
+        link.send_chunk(header, opener)
+
+    def _cancel_send(self, action: CancelSend) -> None:
+        link = self.port.links.get(action.peer)
+        if link is not None:
+            link.cancel_chunk(action.swarm, action.index)
+
+    def _dial(self, action: Dial) -> None:
+        self._driver.spawn(self._dial_out(action.host, action.port))
+
+    async def _dial_out(self, host: str, port: int) -> None:
+        try:
+            link = await self.port.dial(host, port)
+        except StrewError as error:
+            self._driver.tell(DialFailed(host, port, error.message))
+        except Exception as error:  # a bug: else the node would wait for the link for ever
+            self._driver.tell(DialFailed(host, port, repr(error)))
+            raise
+        else:
+            self._driver.tell(DialDone(host, port, link.peer))
+
+    def _disconnect(self, action: Disconnect) -> None:
+        link = self.port.links.get(action.peer)
+        if link is not None:
+            if action.reason != "idle":
+                self.sampler.events.note(f"{link.host} dropped: {action.reason}")
+            link.lose(action.reason)
+
+    def _set_distance(self, action: DistanceChanged) -> None:
+        link = self.port.links.get(action.peer)
+        if link is not None:
+            link.is_far = action.is_far
+            self._pacer.distance_changed(link)
+
+    def _on_stored(self, artifact: ArtifactId) -> None:
+        transfer = self._transfers.get(artifact)
+        if transfer is not None:
+            transfer.progress_s = self._driver.now()
+            transfer.wake()
+
+    def _on_unknown_seal(self, artifact: ArtifactId) -> None:
+        if artifact in self._transfers:
+            self._transfers[artifact].unknown_seals += 1
+
+    def _completed(self, action: Completed) -> None:
+        manifest = self._swarms.manifests[action.swarm]
+        transfer = self._transfers.get(manifest.id)
+        if transfer is not None:
+            transfer.completed.set()
+
+    def _recheck(self, action: Recheck) -> None:
+        manifest = self._swarms.manifests.get(action.swarm)
+        if manifest is None:
+            return
+
+        def look() -> tuple[bool, bool]:
+            """Whether the chunk is good, and whether somebody has edited the installed files."""
+            is_good = self._store.recheck(manifest.id, action.index)
+            return is_good, not is_good and bool(self._store.edited(manifest.id))
+
+        def done(found: Any, error: BaseException | None) -> None:
+            if isinstance(error, NotFoundError):
+                return  # deleted meanwhile
+            is_good, is_edited = found if error is None else (False, False)
+            if is_good:
+                return
+            if not is_edited:
+                _log.warning("stored chunk is damaged", artifact=manifest.id, index=action.index)
+                self._metrics.verify_failures.inc()
+            self._driver.tell(ChunkRotten(action.swarm, action.index))
+            self._repair(manifest)
+
+        self._storing.submit(look, done, apart=True)  # a folder may have many files
+
+    def _banned(self, action: Banned) -> None:
+        self._metrics.ban_begins(action)
+        self.sampler.events.note(f"{action.host} banned for {action.for_s:.0f} s: {action.reason}")
+
+    # --- links (LinkOwner) -----------------------------------------------------------------------
+
+    def link_up(self, link: PeerLink) -> None:
+        self.sampler.wake()
+        event = LinkUp(link.peer, link.host, link.port, link.zone, link.dialled, link.rtt_s)
+        self._driver.tell(event)
+        if not link.closed:
+            self._pacer.link_up(link)
+
+    def round_trip_fell(self, link: PeerLink) -> None:
+        self._driver.tell(RoundTripFell(link.peer, link.rtt_s))
+        self._pacer.distance_changed(link)
+
+    def link_lost(self, link: PeerLink, reason: str, fault: PeerFault) -> None:
+        self.sampler.links.on_close(link)
+        self._pacer.link_lost(link)
+        self.sampler.entered.update()
+        if self._arrivals.give_up(link):
+            self.sampler.events.note(f"{link.host} lost in the middle of a chunk: {reason}")
+        self._driver.tell(LinkLost(link.peer, reason, fault))
+
+    def on_message(self, link: PeerLink, message: Wire) -> None:
+        if type(message) is ManifestWanted or type(message) is ManifestPart:
+            self.link_manifests.on_message(link, message)
+        elif type(message) not in PACING_MESSAGES:
+            self._driver.tell(MessageReceived(link.peer, message))
+        elif type(message) is Priority and message.swarm:
+            self.priorities.on_message(link, message)
+        else:
+            self._pacer.on_message(link, message)
+
+    def chunk_begins(self, link: PeerLink, header: ChunkHeader) -> bool:
+        manifest = self._swarms.manifests.get(header.swarm)
+        transfer = self._transfers.get(manifest.id) if manifest is not None else None
+        link.is_filling = transfer is not None and (
+            transfer.is_upload or (transfer.is_provisional and header.role == Role.OWNED)
+        )
+        self._tell_pacer(link, header)
+        return self._arrivals.begins(link, header)
+
+    def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None:
+        if header.slice_bytes < header.total:  # the chunks of other swarms may come between
+            self._tell_pacer(link, header)
+        self._arrivals.on_slice(link, header, buffer)
+
+    def _tell_pacer(self, link: PeerLink, header: ChunkHeader) -> None:
+        if link.is_far or link.rtt_s > NEAR_S:
+            link.data_loop.run_on_main(self._pacer.slice_arrives, link, header.swarm)
+
+    def chunk_broken(self, link: PeerLink, header: ChunkHeader) -> None:
+        self._arrivals.broken(link, header)
+
+    def chunk_sent(self, link: PeerLink, header: ChunkHeader, done: bool) -> None:
+        if done:
+            self._metrics.sent_bytes.inc(header.total)
+            sent = self._swarms.manifests.get(header.swarm)
+            if sent is not None and sent.id not in self._swarms.unlisted:
+                self.sampler.chunk_sent(sent.id, header.total)
+            self._driver.tell(ChunkSent(link.peer, header.swarm, header.chunk))
+            return
+        self._driver.tell(ChunkNotSent(link.peer, header.swarm, header.chunk))
+        manifest = self._swarms.manifests.get(header.swarm)
+        try:
+            if manifest is None or header.chunk in self._store.bitfield(manifest.id):
+                return  # cancelled
+        except NotFoundError:
+            return
+        self._recheck(Recheck(header.swarm, header.chunk))

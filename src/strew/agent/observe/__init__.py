@@ -1,0 +1,1 @@
+"""What this process reports about itself: metrics, samples, traces and recordings."""

@@ -1,0 +1,1 @@
+"""Carries out the HTTP requests about this node and its transfers."""

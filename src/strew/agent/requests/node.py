@@ -1,0 +1,132 @@
+"""Answers the requests about this node that come over HTTP."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from strew.agent.artifacts.retention import Retention
+from strew.agent.driver import Driver
+from strew.agent.fleet.gossip_fleet import NodeGossip
+from strew.agent.fleet.gossiping import Gossiping
+from strew.agent.fleet.site_reporter import SiteReporter
+from strew.agent.observe.this_machine import ThisMachine
+from strew.agent.trust.securing import Security
+from strew.agent.trust.trusting import Trusting
+from strew.api.members import members_report
+from strew.api.turns import Pace
+from strew.api.values import (
+    CheckReport,
+    CheckRequest,
+    MembersReport,
+    NodeReport,
+    RenewedCertificate,
+)
+from strew.content.digest import ArtifactId
+from strew.content.manifest import NEWEST_FORMAT
+from strew.discovery.announce.patterns import follower_of
+from strew.errors import DeniedError, DiskError, NotFoundError
+from strew.protocol.publication import Signature
+from strew.security.trust.keys import KeyId
+from strew.settings.quantity import format_size
+from strew.settings.settings import Settings
+from strew.transfer.port import Identity, Port
+
+
+class NodeRequests:
+    """strew.api.node.LocalNode. `gossiping` is None without gossip, `security` in profile lab."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        driver: Driver,
+        port: Port,
+        identity: Identity,
+        gossip: NodeGossip,
+        trusting: Trusting,
+        retention: Retention,
+        gossiping: Gossiping | None,
+        security: Security | None,
+        nodes: Callable[[], Iterable[NodeReport]],
+        site: SiteReporter,
+    ) -> None:
+        """`nodes`: all that are known, see Fleet."""
+        self._nodes = nodes
+        self._site = site
+        self._settings = settings
+        self._machine = ThisMachine(settings)
+        self._driver = driver
+        self._port = port
+        self._identity = identity
+        self._gossip = gossip
+        self._trusting = trusting
+        self._retention = retention
+        self._gossiping = gossiping
+        self._security = security
+
+    def snapshot(self) -> dict[str, Any]:
+        node = self._driver.node
+        assert node is not None
+        facts = node.snapshot(self._driver.now())
+        for part in node.participations.values():
+            if not part.listed:  # else a push of these files would take the cache for its origin
+                del facts["swarms"][part.artifact]
+        facts["follows"] = self._settings.follow
+        facts["site_links"] = self._site.site_links()
+        return facts | {"dht_open": self._settings.dht_open, "machine": self._machine.facts()}
+
+    def members(self) -> MembersReport:
+        address = (self._settings.listen[0], self._port.port)
+        return members_report(self._driver.node, self._identity, address, self._driver.now())
+
+    async def signed_manifest(
+        self, artifact: ArtifactId, *, only_held: bool
+    ) -> tuple[bytes, tuple[Signature, ...]]:
+        records = self._trusting.records
+        signatures = records.signatures(artifact) if records is not None else ()
+        if signatures:
+            return await self._gossip.manifest(artifact, only_held=True), signatures
+        if only_held:
+            raise NotFoundError(f"no signature over the manifest of {artifact} is kept here")
+        opened = await self._gossip.envelope(artifact)
+        return opened.payload, opened.signatures
+
+    async def check_push(self, reference: str, request: CheckRequest) -> CheckReport:
+        trusting = self._trusting
+        keys = request.keys or [key.id for key in trusting.signatory.keys]
+        if not any(trusting.trust.trusts(KeyId(key), reference) for key in keys):
+            raise DeniedError(
+                f"the key that is to sign {reference} is not trusted here",
+                hint="push with --sign-with and a trusted key, or 'strew key trust KEY' here",
+            )
+        free_bytes = await self._retention.room_bytes()
+        if request.size_bytes > free_bytes:
+            raise DiskError(
+                f"not enough space for {request.name!r} on the disk that keeps what is pushed: "
+                f"{format_size(request.size_bytes)} needed, {format_size(free_bytes)} free",
+                hint="unpublish old versions with 'strew rm NAME:TAG', or set --keep",
+            )
+        is_follower, may_activate = follower_of([reference]), False
+        manifest_format: int = NEWEST_FORMAT
+        pace = Pace()
+        for node in self._nodes():
+            await pace.step()
+            if is_follower(node.follows):
+                manifest_format = min(manifest_format, node.manifest_format)
+                may_activate |= node.deployment is None or node.deployment.layout == "releases"
+        return CheckReport(
+            free_bytes=free_bytes, manifest_format=manifest_format, may_activate=may_activate
+        )
+
+    async def gossip(self, body: bytes, transport: asyncio.BaseTransport | None) -> bytes:
+        if self._gossiping is None:
+            raise NotFoundError("this node takes no part in gossip")
+        return await self._gossiping.respond(body, transport)
+
+    def renew_certificate(
+        self, request: bytes, transport: asyncio.BaseTransport | None
+    ) -> RenewedCertificate:
+        if self._security is None or transport is None:
+            raise NotFoundError("this process issues no certificates")
+        return self._security.reissue(request, transport)

@@ -1,0 +1,131 @@
+"""Carries out the requests for transfers that come over HTTP."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from strew.agent.artifacts.attempts import Attempts
+from strew.agent.artifacts.fetches import Fetches
+from strew.agent.artifacts.priorities import Priorities
+from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.driver import Driver
+from strew.agent.fleet.trackers import Trackers
+from strew.agent.install.following import Follower
+from strew.agent.observe.sampling import Sampler
+from strew.agent.requests.notices import Notices
+from strew.api.transfers import Report
+from strew.api.values import FetchRequest, NoticeRequest, PriorityRequest
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.content.reference import Address
+from strew.discovery.gossip.gossip import Gossip
+from strew.errors import DeniedError, NotFoundError, UsageError
+from strew.protocol.addresses import is_dialable, parse_ip
+from strew.protocol.publication import Publication
+
+
+class TransferRequests:
+    """strew.api.transfers.Transfers. `follower` is None in a process that follows no names."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        swarms: Swarms,
+        fetches: Fetches,
+        trackers: Trackers,
+        sampler: Sampler,
+        attempts: Attempts,
+        notices: Notices,
+        follower: Follower | None,
+        priorities: Priorities,
+    ) -> None:
+        self._driver = driver
+        self._swarms = swarms
+        self._fetches = fetches
+        self._trackers = trackers
+        self._sampler = sampler
+        self._attempts = attempts
+        self._notices = notices
+        self._follower = follower
+        self._priorities = priorities
+
+    async def fetch(self, request: FetchRequest) -> Report:
+        gossip = self._driver.node.gossip if self._driver.node is not None else None
+        for source in request.sources:
+            require_member_at(Address(*source), gossip, self._trackers.addresses)
+        transfer: Transfer | None = None
+        if self._follower is not None:
+            transfer = await self._follower.on_fetch_request(request.artifact)
+        if transfer is None and request.install:
+            raise DeniedError(
+                f"{request.artifact} has no name that is followed and trusted here",
+                hint="push it under such a name, or ask without 'install'",
+            )
+        transfer = transfer or self._fetches.fetch(
+            request.artifact, sources=request.sources, only_sources=request.only_sources
+        )
+        return self._report(transfer)
+
+    def receive(self, manifest: Manifest, source: Address) -> Report:
+        return self._report(self._fetches.publish_from(manifest, source))
+
+    async def give_notice(self, reference: str, request: NoticeRequest) -> Publication:
+        return await self._notices.give(reference, request)
+
+    async def set_priority(self, artifact: ArtifactId, request: PriorityRequest) -> None:
+        await self._priorities.set(artifact, is_background=request.background)
+
+    def transfer(self, artifact: ArtifactId) -> Report:
+        transfer = self._fetches.transfers.get(artifact)
+        if transfer is None:
+            raise NotFoundError(f"{artifact} was not fetched by this process")
+        return self._report(transfer)
+
+    def _report(self, transfer: Transfer) -> Report:
+        traffic = self._swarms.traffic(transfer.artifact)
+        if traffic and transfer.is_upload:  # its publisher asks whether the two are connected
+            traffic["neighbours"] = self._attempts.linked_sources(transfer)
+        return {
+            "artifact": transfer.artifact,
+            "stage": transfer.stage,
+            "reason": transfer.reason or self._swarms.reason(transfer.artifact),
+            "code": transfer.failure_code,
+            "reused_bytes": transfer.reused_bytes,
+            "fetched_bytes": transfer.fetched_bytes,
+            "seconds": (transfer.ended_s or self._driver.now()) - transfer.started_s,
+            **traffic,
+            "telemetry": self._sampler.timeline(transfer.artifact),
+        }
+
+
+def require_member_at(
+    address: Address, gossip: Gossip | None, trackers: Collection[Address]
+) -> None:
+    """Refuse an address that belongs neither to a known member nor to a configured tracker.
+
+    Otherwise anybody with a node's token could have the node connect to its own machine and to
+    closed networks. A loopback or link-local address is accepted only if this process itself is
+    known by one. UsageError, DeniedError.
+    """
+    if not is_dialable(address.host):
+        raise UsageError(
+            f"source {address.host!a} is not a unicast IP address", hint="name it by its IP address"
+        )
+    if address in trackers:
+        return
+    host = parse_ip(address.host)
+    if gossip is not None and (_is_near(gossip.me.host) or not _is_near(address.host)):
+        for member in (gossip.me, *gossip.members()):
+            if (parse_ip(member.host), member.port) == (host, address.port):
+                return
+    raise DeniedError(
+        f"no known member of the fleet is at {address}",
+        hint="the dashboard shows its members; if it has just joined, try again",
+    )
+
+
+def _is_near(host: str) -> bool:
+    """Whether it is a loopback or link-local address: clouds serve metadata at the latter."""
+    address = parse_ip(host)
+    return address is not None and (address.is_loopback or address.is_link_local)

@@ -1,0 +1,1 @@
+"""Whom this process trusts: publishers' keys, its certificate, and evicted machines."""

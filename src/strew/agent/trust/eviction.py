@@ -1,0 +1,166 @@
+"""Evicts a machine from the fleet.
+
+In profile strict a signed record revokes the certificate of the machine on all members
+(strew.security.certificates.eviction), and an issuer in this process no longer renews it.
+
+In profile lab every machine with the fleet key is a member, under any id and address, so that a
+single one cannot be excluded. This process restarts with a new key instead, and each remaining
+machine has to be let in again by a join token. All other tokens are revoked too: without TLS the
+evicted machine may have seen them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import datetime
+import secrets
+import time
+from collections.abc import Callable
+
+from strew.agent.driver import Driver
+from strew.agent.fleet.known_names import KnownNames
+from strew.agent.fleet.saved_names import SavedNames
+from strew.agent.supervision import restart
+from strew.agent.trust.securing import Security
+from strew.agent.trust.trusting import Trusting
+from strew.api.values import EvictionReport, EvictionRequest
+from strew.content.digest import ArtifactId
+from strew.discovery.announce.naming import next_version
+from strew.errors import ConfigurationError, DeniedError, UsageError, see_manual
+from strew.fleet import SECRET_BYTES, FleetKey
+from strew.logs import Logger
+from strew.node import PublishedHere
+from strew.protocol.messages import PeerId
+from strew.protocol.publication import TAKEN_BACK_S, Publication
+from strew.security.certificates.eviction import EVICTED_BACK_S, reference_for
+from strew.security.vault import Vault
+from strew.settings.config import FLEET_KEY_FILE
+from strew.settings.settings import Settings
+from strew.store.system.posix import disk_error, write_whole
+
+ANSWER_WITHIN_S = 0.5
+"""Delay of the restart, to send the answer first."""
+
+NOTHING = ArtifactId("blake3:" + "0" * 64)
+"""Artifact of the record of an eviction."""
+
+_log = Logger(__name__)
+
+
+class CertificateEviction:
+    """Profile strict: a signed record revokes the certificate on all members."""
+
+    def __init__(
+        self,
+        peer: PeerId,
+        security: Security,
+        driver: Driver,
+        names: KnownNames,
+        trusting: Trusting,
+        saved_names: SavedNames | None,
+    ) -> None:
+        self._peer = peer
+        self._security = security
+        self._driver = driver
+        self._names = names
+        self._trusting = trusting
+        self._saved_names = saved_names
+
+    async def __call__(self, request: EvictionRequest) -> EvictionReport:
+        now_s = time.time() - EVICTED_BACK_S
+        if not request.peer:
+            raise UsageError("no peer to evict")
+        if self._security.certified.digits == request.peer:
+            raise UsageError("a process cannot evict itself", hint="use --at with another one")
+        record = Publication(
+            reference=reference_for(request.peer),
+            artifact=NOTHING,
+            version=next_version(self._names.last_version(), time.time()),
+            size_bytes=0,
+            chunk_count=0,
+            published_s=now_s,
+            name="",
+            expires_s=TAKEN_BACK_S,
+        )
+        signed = self._trusting.signatory.sign_withdrawal(record)
+        if not self._trusting.admits(signed):
+            raise DeniedError(
+                "this process does not trust its own signature",
+                hint="run this at 'strew serve', whose key the fleet trusts",
+            )
+        authority = self._security.authority
+        if authority is not None:
+            evicted_at = datetime.datetime.fromtimestamp(now_s, datetime.UTC)
+            await asyncio.to_thread(authority.evict, request.peer, evicted_at, request.name)
+        self._driver.tell(PublishedHere(signed))
+        if self._saved_names is not None:
+            await asyncio.to_thread(self._saved_names.save)
+        return EvictionReport(profile="strict", node=self._peer, renews=authority is not None)
+
+
+class FleetKeyReplacement:
+    """Profile lab: this process restarts with a new fleet key. `forget`: the machine of this id or
+    name is not expected back."""
+
+    def __init__(
+        self,
+        peer: PeerId,
+        settings: Settings,
+        key: FleetKey,
+        vault: Vault,
+        forget: Callable[[str], None],
+        *,
+        is_tracker: bool,
+    ) -> None:
+        self._peer = peer
+        self._settings = settings
+        self._key = key
+        self._vault = vault
+        self._forget = forget
+        self._is_tracker = is_tracker
+
+    async def __call__(self, request: EvictionRequest) -> EvictionReport:
+        report = await asyncio.to_thread(self._replace, request)
+        self._forget(request.peer)
+        self._forget(request.name)
+        asyncio.get_running_loop().call_later(ANSWER_WITHIN_S, restart)
+        return report
+
+    def _replace(self, request: EvictionRequest) -> EvictionReport:
+        if self._settings.join and not self._is_tracker:
+            raise UsageError(
+                "this machine joined the fleet, so it cannot replace the fleet key",
+                hint="run this where the fleet key was created: 'strew serve', or the first node",
+            )
+        if self._settings.fleet_key is not None:
+            raise ConfigurationError(
+                "this process was given its fleet key by a setting, which it cannot change",
+                hint="without --fleet-key and STREW_FLEET_KEY it makes its own",
+            )
+        if self._settings.state is not None:
+            raise ConfigurationError(
+                "the fleet key belongs to all trackers on the database",
+                hint="replace it by hand: " + see_manual("docs/access.md", "Fleet key"),
+            )
+        if request.fleet_key != self._key.fingerprint():
+            raise UsageError(
+                "the fleet key was replaced already", hint="run the command again with the new one"
+            )
+        new = FleetKey(secrets.token_bytes(SECRET_BYTES))
+        path = self._settings.data_folder / FLEET_KEY_FILE
+        try:
+            write_whole(path, f"{new.text}\n".encode())
+        except OSError as error:
+            raise disk_error(error, "write", path) from None
+        vault = self._vault
+        live = [record for record in vault.records() if record.state(vault.now()) == "live"]
+        for record in live:
+            vault.revoke(record.id)
+        _log.warning("the fleet key is replaced: restarting", key=new.fingerprint())
+        return EvictionReport(
+            profile="lab",
+            node=self._peer,
+            fleet_key=new.fingerprint(),
+            key_file=str(path.absolute()),
+            tokens=len(live),
+        )

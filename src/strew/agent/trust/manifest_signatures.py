@@ -1,0 +1,48 @@
+"""Gets the signatures over a manifest (DSSE envelopes) after its transfer is done.
+
+The transfer does not need them: the name is signed, and digests prove the bytes. They are for later
+checks, with `strew verify` or other tools. Each node asks after a random delay, so that a fleet
+does not ask its tracker all at once.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.fleet.trackers import Trackers
+from strew.agent.trust.trusting import Trusting
+from strew.api.values import HELD
+from strew.errors import StrewError
+
+FIRST_WITHIN_S = 2.0
+"""Longest delay after a transfer in a small fleet."""
+
+REQUESTS_PER_S = 50.0
+"""Requests per second of a large fleet together: the delay grows with the fleet."""
+
+ROUNDS = 3
+AGAIN_S = 30.0
+"""The publisher hands in the signatures a moment after the name: ask again after AGAIN_S."""
+
+
+async def fetch_signatures(trusting: Trusting, trackers: Trackers, transfer: Transfer) -> None:
+    """Get and keep the signatures over the manifest of a transfer that is done."""
+    manifest = transfer.manifest
+    assert manifest is not None
+    if trusting.records is None or trusting.records.signatures(manifest.id):
+        return
+    within_s = FIRST_WITHIN_S + trackers.fleet_size / REQUESTS_PER_S
+    for _ in range(ROUNDS):
+        await asyncio.sleep(random.uniform(0.0, within_s))
+        for client in trackers.holders(transfer):
+            try:
+                opened = await client.envelope(manifest.id, f"?{HELD}=1")
+                await asyncio.to_thread(
+                    trusting.witness, manifest.id, manifest.raw, opened.signatures
+                )
+            except StrewError:
+                continue  # not there, or by no trusted key
+            return
+        within_s = AGAIN_S

@@ -1,0 +1,1 @@
+"""The checks of `strew doctor`, by what they examine."""

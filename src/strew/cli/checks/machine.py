@@ -1,0 +1,392 @@
+"""Checks of `strew doctor` on this machine: system, libraries, clock, disks, port, keys, trackers.
+
+Each check is a function that yields findings. Checks change nothing (the file that times the disk
+is deleted), need no running node, and take a few seconds each at most."""
+
+import contextlib
+import ctypes
+import errno
+import http.client
+import importlib
+import importlib.metadata
+import os
+import platform
+import resource
+import shutil
+import socket
+import stat
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from email.utils import parsedate_to_datetime
+from pathlib import Path
+from typing import Literal
+
+from strew import __version__
+from strew.agent.trust.securing import Security
+from strew.client.datafolders import is_loopback
+from strew.client.fleetkey import fleet_key
+from strew.content.reference import Address
+from strew.errors import ConfigurationError
+from strew.security.certificates.refusals import refusal
+from strew.settings.quantity import GIB, MIB, format_size
+from strew.settings.settings import Settings
+
+Level = Literal["ok", "warning", "failed"]
+
+DESCRIPTORS_NEEDED = 1024
+"""512 inbound connections, neighbours, 64 open files of the store, and those of Python."""
+
+DISK_FREE_SENSIBLE_BYTES = GIB
+"""Most artifacts need more."""
+
+DISK_FREE_NEEDED_BYTES = 64 * MIB
+"""The index needs this much."""
+
+CLOCK_SKEW_MAX_S = 30.0
+"""Names and leases contain times; a larger difference makes reports misleading."""
+
+CLOCK_EARLIEST_S = 1_735_689_600.0
+"""2025-01-01, before the first release: an earlier time means that the clock was never set."""
+
+DISK_SAMPLE_BYTES = 32 * MIB
+"""Written and flushed to measure the disk. Less would fit into the cache of most drives."""
+
+DISK_SAMPLE_S = 3.0
+"""Time limit of that measurement."""
+
+DISK_SPEED_SENSIBLE_BYTES_PER_S = 25 * MIB
+"""Minimum without a configured download rate: half of a 500 Mbit/s link."""
+
+TIME_ERROR = 5
+"""Returned by adjtimex(2) while the clock is not synchronised."""
+
+TIMEX_BYTES = 256
+"""At least the size of struct timex (adjtimex(2)) on any platform."""
+
+CONNECT_TIMEOUT_S = 3.0
+
+ANSWER_WITHIN_S = 1.0
+"""For processes on this machine, which answer in milliseconds."""
+
+LIBRARIES = ("aiohttp", "blake3", "cryptography", "msgspec", "pyfastcdc")
+"""Libraries with compiled parts, which can be missing although pip succeeded."""
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """A line of the report; `remedy` is empty if the check passed."""
+
+    check: str
+    level: Level
+    detail: str
+    remedy: str = ""
+
+
+def check_machine(settings: Settings) -> Iterator[Finding]:
+    """Run all checks, in the order in which problems should be solved."""
+    checks: tuple[Callable[[Settings], Iterator[Finding]], ...] = (
+        _runtime,
+        _libraries,
+        _descriptors,
+        _clock,
+        _time_sync,
+        _store_folder,
+        _target_folder,
+        _disk_speed,
+        _port,
+        _fleet_key,
+        _certificate,
+        _trackers,
+    )
+    for check in checks:
+        yield from check(settings)
+
+
+def _runtime(_: Settings) -> Iterator[Finding]:
+    system = f"{platform.system()} {platform.release()}"
+    detail = f"strew {__version__}, Python {platform.python_version()}, {system}"
+    if not sys.platform.startswith("linux"):
+        yield Finding("system", "warning", detail, "strew is tested on Linux only")
+    elif not hasattr(os, "sendfile"):
+        yield Finding("system", "failed", detail, "use a Python that has os.sendfile")
+    else:
+        yield Finding("system", "ok", detail)
+
+
+def _libraries(_: Settings) -> Iterator[Finding]:
+    versions: list[str] = []
+    for name in LIBRARIES:
+        try:
+            importlib.import_module(name)
+            versions.append(f"{name} {importlib.metadata.version(name)}")
+        except (ImportError, importlib.metadata.PackageNotFoundError) as error:
+            remedy = "install strew again: pip install --force-reinstall strew"
+            yield Finding("libraries", "failed", f"{name}: {error}", remedy)
+    if len(versions) == len(LIBRARIES):
+        yield Finding("libraries", "ok", ", ".join(versions))
+        if sys.modules.get("pyfastcdc.cy") is None:
+            remedy = "install a C compiler, then pip install --force-reinstall pyfastcdc"
+            detail = "pyfastcdc is not compiled: 'strew push' reads a few MB/s"
+            yield Finding("libraries", "warning", detail, remedy)
+
+
+def _certificate(settings: Settings) -> Iterator[Finding]:
+    """Profile strict only: the certificate files, and whether renewal works."""
+    try:
+        security = Security.from_settings(settings)
+    except ConfigurationError as error:
+        yield Finding("certificate", "failed", error.message, error.hint)
+        return
+    if security is None:
+        return
+    detail = f"peer {security.certified.digits}, valid until {security.until:%F %T} UTC"
+    if security.is_late:
+        remedy = "renew it: strew key issue, or start 'strew serve' with --tls-issuer DIR"
+        yield Finding("certificate", "warning", f"{detail}; not renewed in time", remedy)
+    else:
+        yield Finding("certificate", "ok", detail)
+
+
+def _descriptors(_: Settings) -> Iterator[Finding]:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    unlimited = soft == resource.RLIM_INFINITY
+    detail = f"{'any number of' if unlimited else soft} open files"
+    if unlimited or soft >= DESCRIPTORS_NEEDED:
+        yield Finding("open files", "ok", detail)
+        return
+    can_raise = hard == resource.RLIM_INFINITY or hard >= DESCRIPTORS_NEEDED
+    remedy = f"ulimit -n {DESCRIPTORS_NEEDED}" if can_raise else "raise the hard limit (nofile)"
+    yield Finding("open files", "warning", f"{detail}, {DESCRIPTORS_NEEDED} may be needed", remedy)
+
+
+def _clock(_: Settings) -> Iterator[Finding]:
+    now_s = time.time()
+    text = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(now_s))
+    if now_s < CLOCK_EARLIEST_S:
+        yield Finding("clock", "failed", text, "set the clock, for example with NTP")
+    else:
+        yield Finding("clock", "ok", text)
+
+
+def _time_sync(_: Settings) -> Iterator[Finding]:
+    """Whether the kernel considers its clock synchronised."""
+    try:
+        state = ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.create_string_buffer(TIMEX_BYTES))
+    except (AttributeError, OSError):
+        return  # not available on this system
+    if state < 0:
+        return  # not permitted in some containers
+    if state == TIME_ERROR:
+        remedy = "run an NTP client, such as chrony or systemd-timesyncd"
+        yield Finding("time sync", "warning", "the clock is not synchronised", remedy)
+    else:
+        yield Finding("time sync", "ok", "the clock is synchronised")
+
+
+def _store_folder(settings: Settings) -> Iterator[Finding]:
+    if settings.data is None:
+        yield Finding("store", "failed", "no home folder and no --data", "give --data DIR")
+    else:
+        yield _folder("store", settings.data)
+
+
+def _target_folder(settings: Settings) -> Iterator[Finding]:
+    if settings.follow:
+        yield _folder("target", settings.into)
+        yield from _group(settings.into)
+
+
+def _group(folder: Path) -> Iterator[Finding]:
+    """Whether folders below one with the setgid bit keep it: Linux takes it from those that a user
+    outside their group makes and changes."""
+    with contextlib.suppress(OSError):
+        status = folder.stat()
+        if os.geteuid() == 0 or not status.st_mode & stat.S_ISGID:
+            return
+        if status.st_gid not in (os.getegid(), *os.getgroups()):
+            detail = f"{folder}: files in folders do not get its group {status.st_gid}"
+            remedy = "add the user of strew to that group (usermod -aG), and restart strew"
+            yield Finding("target", "warning", detail, remedy)
+
+
+def _nearest(folder: Path) -> Path:
+    """The folder, or its nearest parent that exists."""
+    existing = folder.absolute()
+    while not existing.exists() and existing != existing.parent:
+        existing = existing.parent
+    return existing
+
+
+def _disk_speed(settings: Settings) -> Iterator[Finding]:
+    """Write speed of the disk for installed artifacts, including fsync."""
+    folder = settings.into if settings.follow else settings.data
+    if folder is None:
+        return  # reported by _store_folder
+    try:
+        speed_bytes_per_s = _timed_write(_nearest(folder))
+    except OSError:
+        return  # reported by _folder
+    needed_bytes_per_s = settings.rate_down_bytes_per_s or DISK_SPEED_SENSIBLE_BYTES_PER_S
+    detail = f"{folder}: {format_size(int(speed_bytes_per_s))}/s written and flushed"
+    if speed_bytes_per_s >= needed_bytes_per_s:
+        yield Finding("disk speed", "ok", detail)
+    else:
+        remedy = "use a folder on a faster disk: a slow one delays this node and others"
+        yield Finding("disk speed", "warning", detail, remedy)
+
+
+def _timed_write(folder: Path) -> float:
+    """Bytes per second when writing an unnamed temporary file. OSError."""
+    piece = os.urandom(MIB)
+    free_bytes = shutil.disk_usage(folder).free
+    wanted_bytes = min(DISK_SAMPLE_BYTES, max(MIB, free_bytes // 4))
+    written_bytes = 0
+    with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+        started_s = time.monotonic()
+        while written_bytes < wanted_bytes and time.monotonic() - started_s < DISK_SAMPLE_S:
+            written_bytes += file.write(piece)
+        os.fsync(file.fileno())
+        return written_bytes / max(time.monotonic() - started_s, 1e-6)
+
+
+def _folder(check: str, folder: Path) -> Finding:
+    """Whether files can be created in the folder, or in its nearest parent that exists."""
+    existing = folder.absolute()
+    try:
+        existing = _nearest(folder)
+        if not existing.is_dir():
+            return Finding(check, "failed", f"{existing} is not a folder", "choose another folder")
+        if not os.access(existing, os.W_OK | os.X_OK):
+            remedy = "choose another folder, or change its owner or mode"
+            return Finding(check, "failed", f"{existing} is not writable", remedy)
+        free_bytes = shutil.disk_usage(existing).free
+    except OSError as error:
+        return Finding(check, "failed", f"{folder}: {error.strerror}", "choose another folder")
+    detail = f"{folder}: {format_size(free_bytes)} free"
+    if free_bytes < DISK_FREE_NEEDED_BYTES:
+        return Finding(check, "failed", detail, "free some space, or choose another folder")
+    if free_bytes < DISK_FREE_SENSIBLE_BYTES:
+        return Finding(check, "warning", detail, "most artifacts need more: free some space")
+    return Finding(check, "ok", detail)
+
+
+def _port(settings: Settings) -> Iterator[Finding]:
+    """Whether the listen address is free for TCP and UDP, or used by strew."""
+    address = settings.listen
+    for kind, name in ((socket.SOCK_STREAM, "TCP"), (socket.SOCK_DGRAM, "UDP")):
+        trouble = _trouble(address, kind, name)
+        if trouble is not None:
+            if trouble.level == "warning" and answers(settings, address):
+                trouble = Finding("port", "ok", f"strew listens at {address}")
+            yield trouble
+            return
+    detail = f"{address} is free, TCP and UDP"
+    if not is_loopback(address):
+        yield Finding("port", "ok", detail)
+    elif all(map(is_loopback, settings.join)):
+        yield Finding("port", "ok", f"{detail}; only this machine can reach it")
+    else:
+        remedy = "for a fleet, set --listen to an address that other machines can reach"
+        yield Finding("port", "warning", f"{detail}; only this machine can reach it", remedy)
+
+
+def _trouble(address: Address, kind: socket.SocketKind, name: str) -> Finding | None:
+    """The problem of binding a socket to the address, if any."""
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
+    try:
+        with socket.socket(family, kind) as probe:
+            if kind == socket.SOCK_STREAM:
+                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind(tuple(address))
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:
+            remedy = "if strew does not run here, choose another port with --listen"
+            return Finding("port", "warning", f"{address} is in use ({name})", remedy)
+        remedy = "give --listen an address of this machine"
+        return Finding("port", "failed", f"{address}: {error.strerror or error}", remedy)
+    return None
+
+
+def _fleet_key(settings: Settings) -> Iterator[Finding]:
+    remedy = ""
+    for address in settings.join or (settings.listen, *settings.at):
+        try:
+            fleet_key(settings, address)
+        except ConfigurationError as error:
+            remedy = remedy or error.hint
+        else:
+            where = "set" if settings.fleet_key else f"found on this machine, for {address}"
+            yield Finding("fleet key", "ok", where)
+            return
+    if settings.join_token is not None:
+        detail = "not here yet: the first start of the node gets it with the join token"
+        yield Finding("fleet key", "ok", detail)
+        return
+    yield Finding("fleet key", "warning", "not set: trackers will reject this node", remedy)
+
+
+def _trackers(settings: Settings) -> Iterator[Finding]:
+    if not settings.join:
+        remedy = "give --join HOST:PORT to check a tracker"
+        yield Finding("tracker", "warning", "none given", remedy)
+    try:
+        security = Security.from_settings(settings)
+    except ConfigurationError:
+        return  # reported by _certificate
+    for address in settings.join:
+        yield _tracker(address, security)
+
+
+def answers(settings: Settings, address: Address) -> bool:
+    """Whether the process at a local address is strew."""
+    try:
+        security = Security.from_settings(settings)
+    except ConfigurationError:
+        return False  # reported by _certificate
+    return _tracker(address, security, ANSWER_WITHIN_S).level != "failed"
+
+
+def _tracker(
+    address: Address, security: Security | None, within_s: float = CONNECT_TIMEOUT_S
+) -> Finding:
+    """Whether a tracker answers over HTTP, its latency, and the difference between the clocks."""
+    started_s = time.monotonic()
+    if security is None:
+        connection = http.client.HTTPConnection(*address, timeout=within_s)
+    else:
+        connection = http.client.HTTPSConnection(*address, timeout=within_s, context=security.named)
+    try:
+        connection.connect()
+        connected_s = time.monotonic() - started_s
+        connection.request("GET", "/healthz")
+        reply = connection.getresponse()
+        status, date_text = reply.status, reply.headers.get("Date", "")
+    except (OSError, http.client.HTTPException) as error:
+        refused = refusal(error, str(address))
+        if refused is not None:
+            return Finding("tracker", "failed", refused.message, refused.hint)
+        reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
+        remedy = "check that 'strew serve' is running there and its port is open in the firewall"
+        return Finding("tracker", "failed", f"{address}: {reason}", remedy)
+    finally:
+        connection.close()
+    if status != http.client.OK:
+        remedy = "check that this is the address of a strew tracker"
+        return Finding("tracker", "failed", f"{address} answered {status}", remedy)
+    detail = f"{address} answers, connected in {connected_s * 1000:.1f} ms"
+    skew_s = _skew_s(date_text)
+    if skew_s is not None and skew_s > CLOCK_SKEW_MAX_S:
+        remedy = "set both clocks, for example with NTP"
+        return Finding("tracker", "warning", f"{detail}; clocks differ by {skew_s:.0f} s", remedy)
+    return Finding("tracker", "ok", detail)
+
+
+def _skew_s(date_text: str) -> float | None:
+    """Difference between an HTTP date (RFC 9110, section 5.6.7) and this machine's clock."""
+    try:
+        return abs(parsedate_to_datetime(date_text).timestamp() - time.time())
+    except (ValueError, TypeError):
+        return None

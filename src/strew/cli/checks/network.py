@@ -1,0 +1,185 @@
+"""Checks of `strew doctor` that need another machine: is this one reachable from it?
+
+Each process given by --join is asked to connect back to this machine. If no node uses the port,
+doctor listens there for that time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from typing import Any, Final
+
+from strew import __version__
+from strew.api.client import NodeClient
+from strew.api.dialback import probe_datagram
+from strew.api.values import PADDING_CHARS_MAX, ProbeReport, ProbeRequest
+from strew.cli.checks.machine import CLOCK_SKEW_MAX_S, Finding
+from strew.client.connection import connected_to
+from strew.client.fleetkey import fleet_key
+from strew.content.reference import Address
+from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError
+from strew.fleet import FleetKey
+from strew.settings.settings import Settings
+from strew.version import rank
+
+PROCESSES_MAX: Final = 4
+"""Maximum number of processes asked."""
+
+PATH_WITHIN_S: Final = 4.0
+"""Timeout of a request and a response of ten full-size packets each. If these are lost, there is no
+answer for a minute."""
+
+
+def check_network(settings: Settings) -> Iterator[Finding]:
+    """Run the checks with up to PROCESSES_MAX processes given by --join."""
+    for address in settings.join[:PROCESSES_MAX]:
+        try:
+            key = fleet_key(settings, address)
+        except ConfigurationError:
+            return  # reported by the check of the fleet key
+        yield from asyncio.run(_findings(settings, address, key))
+
+
+async def _findings(settings: Settings, address: Address, key: FleetKey) -> list[Finding]:
+    """All findings of one process; none if it cannot be reached, which is reported elsewhere."""
+    try:
+        async with connected_to(settings, address, key, large=True) as client:
+            async with _listening(settings.listen) as listener:
+                started_s = time.time()
+                request = ProbeRequest(port=listener.port, nonce=listener.nonce)
+                report = await client.probe(request)
+                ended_s = time.time()
+            return [
+                _version(address, report),
+                _skew(address, report, started_s, ended_s),
+                *_reached(address, report, listener),
+                await _path(address, client),
+            ]
+    except NotFoundError:
+        remedy = "update it, so that it can test connections to this machine"
+        detail = f"{address} is an older version and cannot test connections to this machine"
+        return [Finding("reached", "warning", detail, remedy)]
+    except DeniedError as error:
+        return [Finding("fleet key", "failed", error.message, error.hint or "use the fleet's key")]
+    except (StrewError, OSError):
+        return []
+
+
+class _Listener(asyncio.DatagramProtocol):
+    """Listener on this machine's port during the test. `is_port_taken`: another process uses the
+    port."""
+
+    def __init__(self) -> None:
+        self.port = 0
+        self.is_port_taken = False
+        self.nonce = secrets.token_hex(16)
+        self.has_received = False
+        self._transport: asyncio.DatagramTransport | None = None
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport = transport
+
+    def datagram_received(self, data: bytes, addr: Any) -> None:
+        if data == probe_datagram(self.nonce) and self._transport is not None:
+            self.has_received = True
+            self._transport.sendto(data, addr)
+
+
+@asynccontextmanager
+async def _listening(address: Address) -> AsyncIterator[_Listener]:
+    """Listen for TCP and UDP where a node would, unless the port is in use."""
+    listener = _Listener()
+    loop = asyncio.get_running_loop()
+    try:
+        server = await asyncio.start_server(lambda _, writer: writer.close(), *address)
+    except OSError:
+        listener.port, listener.is_port_taken = address.port, True
+        yield listener
+        return
+    async with server:
+        listener.port = server.sockets[0].getsockname()[1]
+        transport = None
+        try:
+            transport, _ = await loop.create_datagram_endpoint(
+                lambda: listener, local_addr=(address.host, listener.port)
+            )
+        except OSError:
+            pass  # reported by the check of the port
+        try:
+            yield listener
+        finally:
+            if transport is not None:
+                transport.close()
+
+
+def _version(address: Address, report: ProbeReport) -> Finding:
+    if report.version == __version__:
+        return Finding("version", "ok", f"{address} runs {report.version} too")
+    is_older = rank(report.version) < rank(__version__)
+    detail = f"{address} runs {report.version[:40]!a}, this machine {__version__}"
+    remedy = f"update {f'strew at {address}' if is_older else 'this machine'}"
+    return Finding("version", "warning", detail, remedy)
+
+
+def _skew(address: Address, report: ProbeReport, started_s: float, ended_s: float) -> Finding:
+    """The difference between the clocks, less the duration of the request."""
+    skew_s = max(started_s - report.at_s, report.at_s - ended_s, 0.0)
+    if skew_s <= CLOCK_SKEW_MAX_S:
+        return Finding("clock skew", "ok", f"{address} and this machine differ by {skew_s:.1f} s")
+    remedy = (
+        "synchronise both clocks, for example with NTP: name versions and token expiry depend on "
+        "them"
+    )
+    detail = f"{address} and this machine differ by {skew_s:.0f} s"
+    return Finding("clock skew", "warning", detail, remedy)
+
+
+def _reached(address: Address, report: ProbeReport, listener: _Listener) -> Iterator[Finding]:
+    """Whether that machine can connect to this one by TCP and UDP."""
+    where = f"{report.host[:64]} port {listener.port}"
+    if report.tcp:
+        yield Finding("reached", "ok", f"{address} connects to {where}")
+    else:
+        remedy = (
+            f"open TCP port {listener.port} of this machine to the fleet, and set --listen to an "
+            "address that other machines can reach; until then it only uploads over connections "
+            "that it opened"
+        )
+        detail = f"{address} cannot connect to {where}: {report.reason[:80]!a}"
+        yield Finding("reached", "failed", detail, remedy)
+    if listener.is_port_taken:
+        return  # the running node does not answer probes; its membership protocol tests UDP
+    if report.udp:
+        yield Finding("reached udp", "ok", f"UDP works between {address} and {where}")
+    else:
+        what = "arrive, but the replies are lost" if listener.has_received else "do not arrive"
+        remedy = (
+            f"open UDP port {listener.port} both ways, or other nodes consider this machine dead"
+        )
+        detail = f"UDP datagrams from {address} to {where} {what}"
+        yield Finding("reached udp", "warning", detail, remedy)
+
+
+async def _path(address: Address, client: NodeClient) -> Finding:
+    """Whether full-size packets pass in both directions."""
+    started_s = time.monotonic()
+    try:
+        async with asyncio.timeout(PATH_WITHIN_S):
+            report = await client.probe(ProbeRequest(padding="." * PADDING_CHARS_MAX))
+        echoed_bytes = len(report.padding)
+    except (TimeoutError, StrewError):
+        echoed_bytes = 0
+    took_ms = (time.monotonic() - started_s) * 1000
+    if echoed_bytes == PADDING_CHARS_MAX:
+        detail = f"{echoed_bytes >> 10} KiB to {address} and back in {took_ms:.1f} ms"
+        return Finding("path", "ok", detail)
+    remedy = (
+        "full-size packets are lost: allow ICMP 'fragmentation needed', or lower the MTU of this "
+        "machine's network card (ip link set DEV mtu 1400)"
+    )
+    detail = f"{address} answers short requests, but not long ones"
+    return Finding("path", "failed", detail, remedy)

@@ -1,0 +1,111 @@
+"""Checks of `strew doctor` that ask the running node: does it upload and download?"""
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any
+
+from strew.api.values import NodeSnapshot
+from strew.cli.checks.machine import Finding, answers
+from strew.client.connection import connected_to
+from strew.client.fleetkey import fleet_key
+from strew.client.text import counted
+from strew.content.reference import Address
+from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError
+from strew.protocol.prefetches import DELETED
+from strew.settings.quantity import MIB, format_duration, format_size
+from strew.settings.settings import Settings
+
+CHECK = "sharing"
+
+TAKEN_BYTES = 64 * MIB
+"""A node that received this much and sent nothing, in a fleet of at least three, is probably not
+reachable. Less may simply have arrived last."""
+
+SUSPECTS_RATIO = 0.1
+"""Maximum share of suspect members, as in the alert StrewMembersSuspect. A dead member is suspect
+for seconds; a tenth of the fleet at once means a network problem."""
+
+ASK_WITHIN_S = 3.0
+"""Timeout per process; one on this machine answers in milliseconds."""
+
+
+def check_node(settings: Settings) -> Iterator[Finding]:
+    """One finding for each process at --at and --listen, or one if none answers."""
+    addresses = [*settings.at, settings.listen] if settings.listen.port else settings.at
+    answered = False
+    for address in dict.fromkeys(addresses):
+        finding = asyncio.run(_check_transfer(settings, address))
+        if finding is not None:
+            answered = True
+            yield finding
+    if not answered:
+        where = " nor ".join(map(str, dict.fromkeys(addresses)))
+        remedy = "start 'strew node' or 'strew serve', or choose a running one with --at"
+        yield Finding(CHECK, "warning", f"no strew process answers at {where}", remedy)
+
+
+async def _check_transfer(settings: Settings, address: Address) -> Finding | None:
+    """The finding for the process at `address`; None if there is none."""
+    try:
+        key = fleet_key(settings, address)
+        async with asyncio.timeout(ASK_WITHIN_S), connected_to(settings, address, key) as client:
+            return judge(address, await client.node())
+    except ConfigurationError as error:
+        if not await asyncio.to_thread(answers, settings, address):
+            return None
+        return Finding(CHECK, "warning", f"{address} answers, but needs the fleet key", error.hint)
+    except NotFoundError:
+        return Finding(CHECK, "ok", f"{address} is a tracker only and stores no artifacts")
+    except DeniedError as error:
+        return Finding(CHECK, "failed", f"{address}: {error.message}", error.hint or "use its key")
+    except (StrewError, TimeoutError):
+        return None
+
+
+def judge(address: Address, node: NodeSnapshot) -> Finding:
+    """Check that others know the node, and that it is connected if it has something to transfer."""
+    swarms = list(node.swarms.values())
+    sent_bytes = _sum(swarms, "sent_bytes")
+    received_bytes = _sum(swarms, "received_bytes")
+    members = int(node.gossip.get("living", 0))
+    detail = (
+        f"{address}: {len(swarms)} artifacts, {node.links} peers, {members} other members, "
+        f"sent {format_size(sent_bytes)}, received {format_size(received_bytes)}"
+    )
+    announcer = node.announcer
+    if not members and announcer.get("trackers") and announcer.get("stale"):
+        reason = announcer.get("last_failure") or "no answer"
+        silent = format_duration(float(announcer.get("silent_s", 0.0)))
+        remedy = (
+            f"it has reached no tracker and no other node for {silent} ({reason}): new nodes "
+            "cannot find it"
+        )
+        return Finding(CHECK, "failed", detail, remedy)
+    # an image that has left the cache is no fault of the machine
+    fetches = [*swarms, *(each for each in node.inactive.values() if each.get("reason") != DELETED)]
+    failed = [fetch for fetch in fetches if fetch.get("state") in ("failed", "paused")]
+    if failed:
+        reason = str(failed[0].get("reason", ""))
+        return Finding(CHECK, "failed", f"{detail}; {len(failed)} stopped", reason or "see its log")
+    fetching = [swarm for swarm in swarms if not swarm.get("complete")]
+    if fetching and not node.links:
+        remedy = "check that it can connect to other nodes; behind a firewall, open its port"
+        return Finding(
+            CHECK, "failed", f"{detail}; it is downloading, but not connected to any node", remedy
+        )
+    suspects = int(node.gossip.get("suspects", 0))
+    if suspects > SUSPECTS_RATIO * members:
+        remedy = "open its UDP port both ways, and check the CPU load"
+        what = f"no answer over UDP from {counted(suspects, 'member')}"
+        return Finding(CHECK, "warning", f"{detail}; {what}", remedy)
+    if received_bytes >= TAKEN_BYTES and not sent_bytes and members > 1:
+        remedy = (
+            "check that other nodes can reach its port (doctor --join HOST:PORT tests it), and "
+            "that --rate-up is not 0"
+        )
+        return Finding(CHECK, "warning", f"{detail}; it downloads, but uploads nothing", remedy)
+    return Finding(CHECK, "ok", detail)
+
+
+def _sum(swarms: list[dict[str, Any]], key: str) -> int:
+    return sum(int(swarm.get(key, 0)) for swarm in swarms)

@@ -1,0 +1,1 @@
+"""One module for each command. Each has an `app`, and is imported only when it runs."""

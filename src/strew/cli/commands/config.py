@@ -1,0 +1,164 @@
+"""`strew config`: show and explain settings."""
+
+import os
+import sys
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from strew.cli.call import command_app, usage
+from strew.cli.inputs.flags import (
+    AgentFlags,
+    ClientFlags,
+    ConfigFlags,
+    FleetFlags,
+    FollowFlags,
+    JoinFlags,
+    PublishFlags,
+    RateFlags,
+    StoreFlags,
+    configuration,
+    flag,
+)
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.tables import table
+from strew.errors import NotFoundError, quoted
+from strew.settings.config import Source, config_folder, nearest_key
+from strew.settings.keys import ANY_KEYS, KEYS, SETTINGS, shown
+from strew.settings.setting import Setting
+
+app = command_app("config", "Show settings, what they mean, and where their values come from.")
+
+
+@app.default
+def show(
+    *,
+    origin: Annotated[bool, flag("--origin", "Show where each value comes from.")] = False,
+    file: ConfigFlags = ConfigFlags(),
+    rates: RateFlags = RateFlags(),
+    client: ClientFlags = ClientFlags(),
+    publisher: PublishFlags = PublishFlags(),
+    join: JoinFlags = JoinFlags(),
+    fleet: FleetFlags = FleetFlags(),
+    follow: FollowFlags = FollowFlags(),
+    store: StoreFlags = StoreFlags(),
+    agent: AgentFlags = AgentFlags(),
+    out: Output = Output(),
+) -> None:
+    """Show the value of every setting of a node, from flags, environment and file."""
+    groups = (file, rates, client, publisher, join, fleet, follow, store, agent)
+    found = configuration("node", *groups)
+    rows: list[tuple[str, ...]] = [("SETTING", "VALUE", "ORIGIN")]
+    settings: dict[str, dict[str, str]] = {}
+    for field, setting in SETTINGS.items():
+        value = shown(setting, getattr(found.settings, field))
+        where = found.origins[field]
+        rows.append((setting.key, value or "-", str(where)))
+        settings[setting.key] = {
+            "value": value,
+            "source": where.source.name.lower(),
+            "where": str(where),
+        }
+        settings |= dict.fromkeys(setting.earlier_keys, settings[setting.key])
+    rows = rows if origin else [row[:2] for row in rows]
+    out.lines(table(rows, cuts=rows[0][1:]))
+    if found.file is None and not any(
+        where.source is not Source.DEFAULT for where in found.origins.values()
+    ):
+        out.note("all defaults; 'strew config explain' lists what can be set, and where")
+    out.result(settings=settings, file=str(found.file) if found.file else None)
+
+
+app.command(show, name="show")
+
+
+@app.command
+def path(*, out: Output = Output()) -> None:
+    """Print the path of the default configuration file."""
+    folder = config_folder(os.environ)
+    if folder is None:
+        raise NotFoundError(
+            "no home folder, so there is no default configuration file",
+            hint="name one with --config or STREW_CONFIG",
+        )
+    file = folder / "config.toml"
+    out.line(str(file))
+    if not file.exists():
+        out.note("it does not exist yet")
+    out.result(path=str(file), exists=file.exists())
+
+
+@app.command(usage=usage("config explain"))
+def explain(
+    key: Annotated[str | None, Parameter(name="SETTING", help="Its name, such as rate-up.")] = None,
+    /,
+    *,
+    out: Output = Output(),
+) -> None:
+    """Explain one setting (default, limits, effect of higher and lower values), or list all."""
+    if key is None:
+        rows = [("SETTING", "UNIT", "DEFAULT", "ABOUT"), *map(_row, KEYS.values())]
+        if sys.stdout.isatty():  # one setting alone shows the rest
+            rows = [(row[0], row[-1]) for row in rows]
+        out.lines(table(rows, cuts=("ABOUT",)))
+        out.note("'strew config explain SETTING' shows the effect of higher and lower values")
+        out.result(settings=[_facts(setting) for setting in KEYS.values()])
+        return
+    setting = ANY_KEYS.get(key.removeprefix("--"))
+    if setting is None:
+        near = nearest_key(key)
+        hint = f"did you mean {near!r}?" if near else "'strew config explain' lists all"
+        raise NotFoundError(f"unknown setting {quoted(key)}", hint=hint)
+    for name, text in _facts(setting).items():
+        if text:
+            out.line(f"{name:<12}{text}")
+    out.result(setting=_facts(setting))
+
+
+def _row(setting: Setting) -> tuple[str, ...]:
+    return setting.key, setting.unit, setting.default or "-", setting.about
+
+
+def _facts(setting: Setting) -> dict[str, str]:
+    """The description of a setting; parts that it lacks are empty."""
+    return {
+        "setting": setting.key,
+        "about": setting.about,
+        "flag": setting.flag,
+        "variable": setting.variable,
+        "file": f"{setting.key} = {_example(setting)}",
+        "unit": setting.unit,
+        "default": setting.default,
+        "lowest": "" if setting.lowest is None else setting.limit_text(setting.lowest),
+        "highest": "" if setting.highest is None else setting.limit_text(setting.highest),
+        "raising": setting.raising,
+        "lowering": setting.lowering,
+    }
+
+
+def _example(setting: Setting) -> str:
+    """A line for the configuration file."""
+    examples = {
+        "bytes": '"20G"',
+        "bytes/s": '"100M"',
+        "HOST:PORT": '"10.0.0.5:7300"',
+        "pattern of NAME:TAG": '"app:*"',
+        "label": '"rack-12"',
+        "command": '"systemctl", "reload", "app"',
+        "folder": '"/srv/strew"',
+        "file": '"/etc/strew/node.pem"',
+        "ed25519:KEY[=PATTERN]": '"ed25519:11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo=app:*"',
+        "file or 64 hex digits": '"/etc/strew/fleet.key"',
+        "token or file": '"/etc/strew/publish.token"',
+        "URL or file": '"postgresql://strew@db.example.org/strew"',
+        "host name": '"strew.example.org"',
+        "URL": '"http://collector.example.org:4318"',
+        "repository": '"registry.example.org/strew"',
+        "versions": "5",
+        "s": f'"{setting.default or "30d"}"',
+    }
+    example = examples.get(setting.unit) or (
+        setting.default if setting.default.isdigit() else f'"{setting.default}"'
+    )
+    has_usually_one = setting.default != ""
+    return f"[{example}]" if setting.many and not has_usually_one else example

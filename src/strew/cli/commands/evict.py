@@ -1,0 +1,257 @@
+"""`strew evict`: removes a machine from the fleet, and prints the remaining steps."""
+
+import asyncio
+import contextlib
+import dataclasses
+import re
+from collections.abc import Sequence
+from typing import Annotated, Final, NamedTuple
+
+import msgspec
+from cryptography import x509
+from cyclopts import Parameter
+
+from strew.api.client import NodeClient
+from strew.api.values import EvictionRequest, NodeReport
+from strew.cli.call import command_app
+from strew.cli.inputs.credentials import admin_token
+from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.tables import table
+from strew.client.connection import at_one, connected_by_token
+from strew.client.datafolders import is_local
+from strew.client.fleetkey import fleet_key
+from strew.content.reference import Address
+from strew.errors import (
+    ConfigurationError,
+    DeniedError,
+    NotFoundError,
+    StrewError,
+    UnavailableError,
+    UsageError,
+    quoted,
+)
+from strew.fleet import FleetKey
+from strew.security.certificates.authority import peer_of
+from strew.security.certificates.files import public_bytes
+from strew.settings.config import Configuration
+from strew.settings.settings import Settings
+
+app = command_app(
+    "evict",
+    "Remove a machine from the fleet for good.\n\n"
+    "Run it where 'strew serve' runs, or the first node of a fleet without one. In profile "
+    "strict, all nodes reject the machine's certificate from now on, and it is not renewed. In "
+    "profile lab, every machine with the fleet key is a member, so the key must be replaced "
+    "(--new-key). All other machines then have to join again; the command prints how.",
+)
+
+AGAIN_WITHIN_S: Final = 60.0
+"""Time for the process to restart; it first hands over chunks, for at most 15 s."""
+
+LOOK_EVERY_S: Final = 0.25
+
+TOKEN_LIFE_S: Final = 7 * 86_400.0
+"""Lifetime of the join tokens: the longest allowed, for machines that are offline now."""
+
+TOKENS_MADE_MAX: Final = 500
+"""Join tokens created at once; larger fleets can distribute files in other ways."""
+
+_PEER = re.compile(r"[0-9a-f]{16}([0-9a-f]{16})?", re.ASCII)
+
+
+@app.default
+async def evict(
+    node: Annotated[
+        str,
+        Parameter(
+            name="NODE",
+            help="Its address or peer id, as 'strew top' shows them, or, in profile strict, the "
+            "name in its certificate.",
+        ),
+    ],
+    /,
+    *,
+    user: Annotated[
+        bool, flag("--user", "NODE is a user certificate, issued with --user.")
+    ] = False,
+    off: Annotated[bool, flag("--off", "NODE is currently offline.")] = False,
+    new_key: Annotated[
+        bool,
+        flag(
+            "--new-key",
+            "Profile lab: replace the fleet key. All other machines have to join again.",
+        ),
+    ] = False,
+    where: TokenFlags = TokenFlags(),
+    data: DataFlags = DataFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """Evict a machine."""
+    found = await at_one(configuration("client", file, where, data))
+    settings, admin = found.settings, admin_token(found)
+    address = settings.at[0]
+    is_strict = settings.profile == "strict"
+    if user and not is_strict:
+        raise UsageError(
+            "--user is for profile strict", hint="for a token, use 'strew token revoke'"
+        )
+    if not (is_strict or is_local(address)):
+        raise UsageError(
+            f"{address} is another machine, and this connection would not be encrypted",
+            hint="run this command there",
+        )
+    async with connected_by_token(settings, address, admin) as client:
+        nodes = await client.nodes()
+        target = _target_of(settings, node, nodes, is_user=user)
+        if not (target.ids or off or user):
+            raise NotFoundError(
+                f"no connected machine matches {quoted(node)}",
+                hint="'strew status' lists them; use --off for one that is offline",
+            )
+        if is_strict:
+            await _revoke_certificate(client, target, out)
+            return
+        before = _key_to_replace(settings, address).fingerprint()
+        if not new_key:
+            raise UsageError(
+                "in profile lab this replaces the fleet key: all machines are disconnected, and "
+                "those that stay have to join again",
+                hint="confirm with --new-key",
+            )
+        report = await client.evict(EvictionRequest(name=node[:64], fleet_key=before))
+    staying = [other for other in nodes if other.id not in (*target.ids, report.node)]
+    tokens = await _tokens_after(found, admin, len(staying[:TOKENS_MADE_MAX]))
+    made = {
+        str(Address(other.host, other.port)): token
+        for other, token in zip(staying, tokens, strict=False)
+    }
+    ended = report.tokens - (settings.token is None)  # the admin token is replaced automatically
+    _print_steps(address, report.key_file, made, ended, out)
+    if len(made) < len(staying):
+        out.warn(f"{len(staying) - len(made)} more machines need a token, but the limit is reached")
+    out.result(profile="lab", fleet_key=report.fleet_key, tokens_ended=ended, join_tokens=made)
+
+
+def _key_to_replace(settings: Settings, address: Address) -> FleetKey:
+    """The fleet key that the process has made itself, which is in its data folder."""
+    try:
+        return fleet_key(settings, address)
+    except ConfigurationError:
+        raise ConfigurationError(
+            f"{address} was given its fleet key by a setting, which it cannot change",
+            hint="put a new key there yourself, and on all machines: 'openssl rand -hex 32'",
+        ) from None
+
+
+class _Target(NamedTuple):
+    """The machine to evict: ids of connected nodes, and the peer id of the certificate (strict)."""
+
+    shown: str
+    ids: tuple[str, ...]
+    certified: str
+
+
+def _target_of(
+    settings: Settings, node: str, nodes: Sequence[NodeReport], *, is_user: bool
+) -> _Target:
+    """Find the machine that the argument names. UsageError if it is ambiguous."""
+    ids = [
+        report.id
+        for report in nodes
+        if node in (report.host, str(Address(report.host, report.port)), report.id)
+    ]
+    if settings.profile != "strict":
+        return _Target(node, tuple(ids), "")
+    if len(ids) > 1:
+        raise UsageError(
+            f"{len(ids)} nodes are at {node}", hint=f"choose one of them: {', '.join(ids[:4])}"
+        )
+    certified = ids[0] if ids else _certified(settings, node, is_user=is_user)
+    return _Target(node, tuple(report.id for report in nodes if report.id == certified), certified)
+
+
+def _certified(settings: Settings, name: str, *, is_user: bool) -> str:
+    """The peer id of the certificate that the fleet's CA issued for this name."""
+    if _PEER.fullmatch(name):
+        return name
+    assert settings.tls_ca is not None, "profile strict has one"
+    raw = public_bytes(settings.tls_ca, "give --tls-ca")
+    peers = [
+        peer_of(certificate, name, is_user=is_user)
+        for certificate in x509.load_pem_x509_certificates(raw)
+    ]
+    if len(peers) != 1:
+        raise UsageError(
+            f"{settings.tls_ca} contains several CAs: {quoted(name)} is ambiguous",
+            hint="give the peer id, as 'strew top' shows it",
+        )
+    return peers[0]
+
+
+async def _revoke_certificate(client: NodeClient, target: _Target, out: Output) -> None:
+    peer = target.certified
+    report = await client.evict(EvictionRequest(peer=peer, name=target.shown[:64]))
+    out.line(f"{target.shown} is evicted: all nodes reject peer {peer} and close its connections")
+    if not report.renews:
+        out.note(
+            "this process does not renew certificates; the one that does will refuse to "
+            "renew this one"
+        )
+    out.note("it still knows the fleet key and its tokens: revoke those with 'strew token revoke'")
+    out.result(profile="strict", peer=peer, renews=report.renews)
+
+
+# --- profile lab ----------------------------------------------------------------------------------
+
+
+async def _tokens_after(found: Configuration, before: str, count: int) -> list[str]:
+    """Wait until the process has restarted with a new admin token, which replaces the one `before`,
+    then create `count` join tokens, or as many as it accepts. UnavailableError after a timeout."""
+    again = msgspec.structs.replace(found.settings, token=None)
+    found = dataclasses.replace(found, settings=again)
+    try:
+        async with asyncio.timeout(AGAIN_WITHIN_S):
+            while (admin := admin_token(found)) == before or not await _answers(again, admin):
+                await asyncio.sleep(LOOK_EVERY_S)
+    except TimeoutError:
+        raise UnavailableError(
+            f"the key was replaced, but the process at {again.at[0]} has not restarted",
+            hint="start it; then create tokens to join: strew token new --role join --for 7d",
+        ) from None
+    made: list[str] = []
+    async with connected_by_token(again, again.at[0], admin) as client:
+        with contextlib.suppress(DeniedError):
+            while len(made) < count:
+                made.append((await client.make("join", "", TOKEN_LIFE_S)).token)
+    return made
+
+
+async def _answers(settings: Settings, token: str) -> bool:
+    async with connected_by_token(settings, settings.at[0], token) as client:
+        try:
+            await client.tokens()
+        except StrewError:
+            return False
+    return True
+
+
+def _print_steps(address: Address, key: str, made: dict[str, str], ended: int, out: Output) -> None:
+    """Print the remaining steps."""
+    out.line(f"{address} uses a new fleet key: all other machines are disconnected")
+    out.line()
+    out.line(
+        "  1. Let the other machines join again. Check that you know each of them: anyone who had"
+    )
+    out.line("     the old key could have added others. Restart strew on each of them, either")
+    out.line("     - with its token below in STREW_JOIN_TOKEN, and without the old key, or")
+    out.line(f"     - with the new key, if it reads the key from a file: copy {key}")
+    for line in table([("MACHINE", "TOKEN (VALID ONCE, FOR 7 DAYS)"), *made.items()]):
+        out.line(f"       {line}")
+    out.line("  2. For machines that are offline now: strew token new --role join --for 7d")
+    out.line("  3. Check audit.log for what was published with the old key, and push it again.")
+    if ended:
+        out.line(
+            f"  4. Create {ended} tokens again: they were revoked, as they were sent unencrypted."
+        )

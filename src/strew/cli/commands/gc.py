@@ -1,0 +1,204 @@
+"""`strew gc`: shows what a store keeps, and deletes what is not needed."""
+
+from pathlib import Path
+from typing import Annotated, Any, NamedTuple
+
+from cyclopts import Parameter
+
+from strew.cli.call import command_app
+from strew.cli.inputs.flags import ConfigFlags, DataFlags, Text, configuration, flag, read_flag
+from strew.cli.inputs.stores import data_folders, names_in
+from strew.cli.terminal.logs import configure_logs
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.tables import table
+from strew.content.digest import ArtifactId
+from strew.content.reference import parse_reference
+from strew.errors import NotFoundError, UsageError
+from strew.settings.config import Source
+from strew.settings.quantity import format_size, parse_size
+from strew.store.disk import DiskStore, in_use
+from strew.store.index.database import Row
+from strew.store.inspection import StoreInspection
+from strew.store.store import CacheUsage
+
+app = command_app(
+    "gc",
+    "Show what the store keeps and why, and delete what is not needed.\n\n"
+    "Removes artifacts whose files are gone. --limit deletes the oldest cached artifacts that have "
+    "no name and are not pinned, until the rest fits; what came through mirrors goes first. "
+    "Installed and published files are never deleted. A running node or serve does this by "
+    "itself: this command then only lists.",
+)
+
+ARTIFACTS_MAX = 1000
+"""Maximum number of ids in one command."""
+
+
+_UNTIL_FULL = "deleted when space is needed"
+
+
+class Mirrored(NamedTuple):
+    """The contents that came through mirrors, which are too many to list."""
+
+    freed_bytes: int = 0
+    kept_bytes: int = 0
+
+
+class Kept(NamedTuple):
+    """An artifact that stays, with the reason."""
+
+    row: Row
+    why: str
+
+
+@app.default
+def gc(
+    *artifacts: Annotated[
+        str, Parameter(help="Ids (blake3:...) of artifacts to delete, even if pinned.")
+    ],
+    limit: Annotated[
+        Text, flag("--limit", "Size limit for cached artifacts, such as 20G. 0 deletes all.")
+    ] = None,
+    dry_run: Annotated[bool, flag("--dry-run", "Only show what would be deleted.")] = False,
+    store: DataFlags = DataFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """Delete cached artifacts over the limit and the given ones; list the rest."""
+    found = configuration("node", file, store)
+    configure_logs(found, quiet=True)
+    limit_bytes = read_flag("--limit", limit, parse_size, found.settings.store_limit_bytes)
+    named = {_artifact(text) for text in artifacts[:ARTIFACTS_MAX]}
+    surveys = [StoreInspection(folder) for folder in data_folders(found)]
+    if found.origins["data"].source is not Source.DEFAULT and not surveys[0].exists:
+        raise NotFoundError(f"no store in {str(surveys[0].folder)!r}", hint="check --data")
+    missing = named - {row.artifact for survey in surveys for row in survey.rows}
+    if missing:
+        raise NotFoundError(
+            f"{min(missing)} is not in a store of this machine",
+            hint="give its data folder with --data",
+        )
+    gone: list[Row] = []
+    kept: list[Kept] = []
+    mirrored = Mirrored()
+    for survey in surveys:
+        ours = [row for row in survey.rows if row.artifact in named]
+        chosen = survey.droppable(limit_bytes)
+        going = {row.artifact: row for row in (*chosen, *ours)}
+        is_in_use = survey.is_in_use()
+        room_bytes = _room_for_mirrored(survey, limit_bytes, found.settings.mirror_keep_bytes)
+        surplus_bytes = max(0, survey.cached.size_bytes - room_bytes)
+        if is_in_use and not dry_run:
+            if ours or (limit is not None and not named):
+                raise in_use(survey.folder)
+            going, surplus_bytes = {}, 0  # the running process cleans up its store
+        if (going or surplus_bytes) and not dry_run:
+            left = _drop(survey.folder, limit_bytes, room_bytes, [row.artifact for row in ours])
+            surplus_bytes = survey.cached.size_bytes - left.size_bytes
+        mirrored = Mirrored(
+            mirrored.freed_bytes + surplus_bytes,
+            mirrored.kept_bytes + survey.cached.size_bytes - surplus_bytes,
+        )
+        gone += going.values()
+        names = names_in(survey.folder)
+        kept += [
+            Kept(row, _why(row, names.get(row.artifact, []), is_in_use=is_in_use))
+            for row in survey.rows
+            if row.artifact not in going
+        ]
+    freed_bytes = mirrored.freed_bytes + sum(row.size_bytes for row in gone if row.kind == "held")
+    _print(gone, kept, mirrored, freed_bytes, out, dry_run=dry_run)
+    out.result(
+        dry_run=dry_run,
+        freed_bytes=freed_bytes,
+        artifacts=[_facts(row) for row in gone],
+        kept=[{**_facts(row), "why": why} for row, why in kept],
+        mirrored_freed_bytes=mirrored.freed_bytes,
+        mirrored_kept_bytes=mirrored.kept_bytes,
+    )
+
+
+def _room_for_mirrored(survey: StoreInspection, limit_bytes: int | None, own: int | None) -> int:
+    """How much of what came through mirrors may stay: what other artifacts leave of the limit, at
+    most its `own` limit."""
+    held_bytes = sum(row.size_bytes for row in survey.rows if row.kind == "held")
+    left_bytes = None if limit_bytes is None else max(0, limit_bytes - held_bytes)
+    return min(size for size in (survey.cached.size_bytes, left_bytes, own) if size is not None)
+
+
+def _drop(
+    folder: Path, limit_bytes: int | None, room_bytes: int, named: list[ArtifactId]
+) -> CacheUsage:
+    """Delete artifacts; returns what is left in the cache. DiskError if the folder is in use."""
+    store = DiskStore(folder)
+    try:
+        store.gc(limit_bytes=limit_bytes, dry_run=False, cache_limit_bytes=room_bytes)
+        remaining = {stored.artifact for stored in store.artifacts()}
+        for artifact in named:
+            if artifact in remaining:
+                store.drop(artifact)
+        return store.cache.usage()
+    finally:
+        store.close()
+
+
+def _why(row: Row, names: list[str], *, is_in_use: bool) -> str:
+    """The reason why an artifact stays."""
+    if row.state == "partial":
+        return "downloading" if is_in_use else "incomplete"
+    if row.kind == "external":
+        return f"published from {row.root}"
+    if row.kind == "installed":
+        return f"installed at {row.root}"
+    if row.pinned:
+        return f"origin of {', '.join(sorted(names))}" if names else "origin, without a name"
+    if row.kept:
+        return f"kept, named {', '.join(sorted(names))}" if names else "kept"
+    return _UNTIL_FULL
+
+
+def _print(
+    gone: list[Row],
+    kept: list[Kept],
+    mirrored: Mirrored,
+    freed_bytes: int,
+    out: Output,
+    *,
+    dry_run: bool,
+) -> None:
+    rows: list[tuple[str, ...]] = [
+        (row.name, format_size(row.size_bytes), _what(row), row.artifact) for row in gone
+    ]
+    rows += [
+        (row.name, format_size(row.size_bytes), f"stays: {why}", row.artifact)
+        for row, why in sorted(kept, key=lambda entry: -entry.row.size_bytes)
+    ]
+    for size_bytes, what in zip(mirrored, ("deleted", f"stays: {_UNTIL_FULL}"), strict=True):
+        if size_bytes:
+            rows.append(("(from mirrors)", format_size(size_bytes), what, ""))
+    if rows:
+        for line in table([("NAME", "SIZE", "WHAT", "ARTIFACT"), *rows], right=frozenset({1})):
+            out.line(line)
+    verb = "would be freed" if dry_run else "freed"
+    out.note(f"{format_size(freed_bytes)} {verb}" if gone or freed_bytes else "nothing to delete")
+
+
+def _what(row: Row) -> str:
+    return "deleted" if row.kind == "held" else "forgotten"
+
+
+def _facts(row: Row) -> dict[str, Any]:
+    return {
+        "artifact": row.artifact,
+        "name": row.name,
+        "size_bytes": row.size_bytes,
+        "kind": row.kind,
+        "path": row.root,
+    }
+
+
+def _artifact(text: str) -> ArtifactId:
+    reference = parse_reference(text)
+    if not isinstance(reference, str):
+        raise UsageError(f"{text[:80]!r} is not an artifact id", hint="'strew ls' shows the ids")
+    return ArtifactId(reference)

@@ -1,0 +1,157 @@
+"""`strew get`: downloads an artifact with a temporary node."""
+
+import asyncio
+import shutil
+import sys
+from contextlib import AsyncExitStack
+from typing import Annotated
+
+from strew.cli.call import command_app
+from strew.cli.inputs.flags import (
+    ClientFlags,
+    ConfigFlags,
+    DataFlags,
+    RateFlags,
+    ReferenceArgument,
+    SiteFlags,
+    Text,
+    Texts,
+    configuration,
+    deadline_in,
+    flag,
+    read_flag,
+    setting,
+)
+from strew.cli.signals import EXIT_BY_SIGNAL, interruptible, stop_signal
+from strew.cli.terminal.logs import configure_logs
+from strew.cli.terminal.output import Output
+from strew.client.connection import deadline
+from strew.client.download import Downloaded, Job
+from strew.client.get import STANDARD_OUTPUT, Get, getting
+from strew.content.reference import (
+    NODE_PORT,
+    Address,
+    parse_address,
+)
+from strew.errors import UsageError
+from strew.settings.quantity import format_duration, format_size
+
+app = command_app(
+    "get",
+    "Download an artifact from all nodes that have parts of it, or a model from Hugging Face: "
+    "hf://ORG/MODEL@REVISION, which the process at --at reads once for all.\n\n"
+    "Run the same command again to resume an interrupted download, or to repair damaged files: "
+    "only missing chunks are downloaded. Files appear at the target once all of them are verified.",
+)
+
+
+_ITS_FILES = ("/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
+"""Other names of standard output."""
+
+SOURCES_MAX = 64
+"""Nodes given by --from; use a tracker for more."""
+
+
+@app.default
+async def get(
+    reference: ReferenceArgument,
+    /,
+    *,
+    output: Annotated[
+        Text,
+        flag(
+            "--output",
+            "Target path; an existing folder gets the artifact inside it. '-' is standard "
+            "output. [default: the published name, in the current folder]",
+            short="-o",
+        ),
+    ] = None,
+    stay: Annotated[bool, flag("--stay", "Keep serving it to other nodes until stopped.")] = False,
+    replace: Annotated[
+        bool, flag("--replace", "Replace the target folder even if it has other content.")
+    ] = False,
+    hf_cache: Annotated[
+        bool,
+        flag("--hf-cache", "Arrange a model (hf://) as Hugging Face's clients keep it."),
+    ] = False,
+    sources: Annotated[
+        Texts, flag("--from", "Download only from this HOST:PORT. Can be repeated.")
+    ] = None,
+    within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
+    store: DataFlags = DataFlags(),
+    client: ClientFlags = ClientFlags(),
+    rates: RateFlags = RateFlags(),
+    background: Annotated[bool | None, setting("background")] = None,
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> int:
+    """Download what the reference names."""
+    found = configuration("client", file, client, rates, store, SiteFlags(background=background))
+    configure_logs(found, quiet=True)
+    named = _addresses(sources or [])
+    output = STANDARD_OUTPUT if output in _ITS_FILES else output
+    if output == STANDARD_OUTPUT and (out.json or stay):
+        raise UsageError(
+            f"--output - does not go with {'--json' if out.json else '--stay'}",
+            hint="the file is written to standard output",
+        )
+    request = Get(
+        reference=reference,
+        output=output,
+        replace=replace,
+        hf_cache=hf_cache,
+        sources=named,
+        stays=stay,
+    )
+    async with interruptible(), AsyncExitStack() as running:
+        async with deadline(deadline_in(within)):
+            job, outcome, facts = await running.enter_async_context(
+                getting(request, found.settings, out)
+            )
+        out.note(_summary(job, outcome))
+        for note in outcome.notes:
+            out.warn(note)
+        if job.target is None:
+            await _copy_out(outcome)
+        else:
+            out.line(outcome.path)
+        if stay:
+            with stop_signal() as stopped:
+                out.event("fetched", **facts)
+                out.note("serving it until stopped")
+                number = await stopped
+    out.result(**facts)
+    return EXIT_BY_SIGNAL[number] if stay else 0
+
+
+def _addresses(texts: list[str]) -> tuple[Address, ...]:
+    parts = [part.strip() for text in texts for part in text.split(",") if part.strip()]
+    if len(parts) > SOURCES_MAX:
+        raise UsageError(f"--from: {len(parts)} addresses, at most {SOURCES_MAX} are allowed")
+    return read_flag("--from", ",".join(parts) or None, _parse_addresses, ())
+
+
+def _parse_addresses(text: str) -> tuple[Address, ...]:
+    return tuple(parse_address(part, port=NODE_PORT) for part in text.split(","))
+
+
+async def _copy_out(outcome: Downloaded) -> None:
+    """Copy the file to standard output."""
+    sys.stdout.flush()
+
+    def copy() -> None:
+        with open(outcome.path, "rb") as source:
+            shutil.copyfileobj(source, sys.stdout.buffer, 1 << 20)
+        sys.stdout.buffer.flush()
+
+    await asyncio.to_thread(copy)
+
+
+def _summary(job: Job, outcome: Downloaded) -> str:
+    path = outcome.path if job.target is not None else "standard output"
+    origin = f", {100 * outcome.from_origin_ratio:.0f} % from the origin"
+    reused = f", {format_size(outcome.reused_bytes)} were here" if outcome.reused_bytes else ""
+    return (
+        f"{job.shown} -> {path}: fetched {format_size(outcome.fetched_bytes)} "
+        f"in {format_duration(outcome.seconds)}{origin if outcome.fetched_bytes else ''}{reused}"
+    )

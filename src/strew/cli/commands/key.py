@@ -1,0 +1,193 @@
+"""`strew key`: signing keys, trusted publishers and certificates."""
+
+import os
+from pathlib import Path
+from typing import Annotated, Any
+
+from cyclopts import Parameter
+
+from strew.cli.call import command_app, usage
+from strew.cli.commands.certificates import add_commands
+from strew.cli.inputs.flags import ConfigFlags, DataFlags, configuration
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.tables import table
+from strew.client.datafolders import default_folders, sudo_hint
+from strew.errors import ConfigurationError, NotFoundError
+from strew.security.key_files import (
+    PUBLISHER_FILE,
+    new_signing_key,
+    read_public_key,
+    read_signing_key,
+)
+from strew.security.trust.keys import KeyId, PublicKey, is_key_id
+from strew.security.trust.policy import EVERY_NAME, Anchor
+from strew.security.trust_file import Policy, TrustFile, parse_anchor
+from strew.settings.config import Source
+from strew.store.system.textfile import expanded
+
+app = command_app(
+    "key",
+    "Create signing keys, and choose which publishers to trust. Create a CA and certificates for "
+    "profile strict.\n\n"
+    "'trust' and 'revoke' write into the data folder of a node or of 'strew serve' (--data DIR); "
+    "the running process applies the change within 2 s.",
+)
+
+add_commands(app)
+
+
+@app.command
+def new(
+    file: Annotated[Path, Parameter(help="File for the private key; must not exist yet.")],
+    /,
+    *,
+    out: Output = Output(),
+) -> None:
+    """Create a signing key and print its public key, for others to trust."""
+    file = expanded(str(file))
+    key = new_signing_key(file)
+    out.line(key.public.text)
+    out.note(f"private key in {str(file)!r}, for 'strew push --sign-with'; keep a safe copy of it")
+    out.result(file=str(file), **_facts(key.public))
+
+
+@app.command(usage=usage("key show"))
+def show(
+    key: Annotated[
+        str | None,
+        Parameter(help="A key or a file. [default: the keys that the data folder trusts]"),
+    ] = None,
+    /,
+    *,
+    data: DataFlags = DataFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """Show a public key and its id, or the keys that a data folder trusts."""
+    if key is not None:
+        public = read_public_key(key)
+        out.lines(table([("key", public.text), ("id", public.id)]))
+        out.result(**_facts(public))
+        return
+    folder = _folder(data, file)
+    if data.data is not None and not folder.exists():
+        raise NotFoundError(f"no folder {str(folder)!r}", hint="check --data")
+    policy = TrustFile(folder).read()
+    own = _own(folder)
+    out.lines(table([("KEY", "ID", "FOR"), *_rows(policy, own)]))
+    if not policy.anchors and own is None:
+        out.note("no trusted keys here; unless settings name some, any member can publish")
+    out.result(
+        data=str(folder),
+        own=_facts(own) if own is not None else None,
+        trusted=[_anchor_facts(anchor, policy) for anchor in policy.anchors],
+        revoked=list(policy.revoked),
+    )
+
+
+@app.command
+def trust(
+    key: Annotated[
+        str, Parameter(help="KEY or KEY=PATTERN, such as ed25519:...='app:*'; KEY may be a file.")
+    ],
+    /,
+    *,
+    data: DataFlags = DataFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """Trust a publisher's key, for all names or for those that match a pattern."""
+    anchor = _anchor(key)
+    folder = _folder_to_change(data, file, out)
+    policy = TrustFile(folder).change(lambda policy: policy.trusting(anchor))
+    scope = "every name" if anchor.pattern == EVERY_NAME else anchor.pattern
+    out.line(f"{folder}: {anchor.key.id} is trusted for {scope}")
+    out.result(data=str(folder), **_anchor_facts(anchor, policy))
+
+
+@app.command
+def revoke(
+    key: Annotated[str, Parameter(help="A public key, a file, or a key's id of 16 hex digits.")],
+    /,
+    *,
+    data: DataFlags = DataFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """Stop trusting a key. Downloads signed only by it are cancelled; installed files stay."""
+    revoked = KeyId(key) if is_key_id(key) else read_public_key(key).id
+    folder = _folder_to_change(data, file, out)
+    policy = TrustFile(folder).change(lambda policy: policy.revoking(revoked))
+    out.line(f"{folder}: {revoked} is revoked")
+    if policy.anchors and all(anchor.key.id in policy.revoked for anchor in policy.anchors):
+        out.warn("all keys that this folder trusted are revoked: trust the new one")
+    out.result(data=str(folder), id=revoked)
+
+
+def _anchor(text: str) -> Anchor:
+    """Parse KEY or KEY=PATTERN, where KEY can be a file."""
+    if text.startswith("ed25519:"):
+        return parse_anchor(text)
+    name, equals, pattern = text.rpartition("=")
+    if equals and not expanded(text).exists():
+        return parse_anchor(f"{read_public_key(name).text}={pattern}")
+    return Anchor(read_public_key(text))
+
+
+def _folder(data: DataFlags, file: ConfigFlags) -> Path:
+    return configuration("node", file, data).settings.data_folder
+
+
+def _folder_to_change(data: DataFlags, file: ConfigFlags, out: Output) -> Path:
+    """The data folder to change. Creates a new one with a warning; NotFoundError if there is
+    another default folder, and none was given by --data."""
+    found = configuration("node", file, data)
+    folder = found.settings.data_folder
+    if folder.exists():
+        return folder
+    if found.origins["data"].source is Source.DEFAULT:
+        other = next(
+            (str(candidate) for candidate in default_folders() if os.path.exists(candidate)), ""
+        )
+        if other or sudo_hint():
+            raise NotFoundError(
+                f"{str(folder)!r} is not a data folder"
+                + (f"; did you mean {other!r}?" if other else ""),
+                hint="give the folder with --data" if other else sudo_hint(),
+            )
+    out.warn(f"{str(folder)!r} is not a data folder yet; creating it (check --data)")
+    return folder
+
+
+def _own(folder: Path) -> PublicKey | None:
+    """The signing key that `strew serve` created in the folder."""
+    path = folder / PUBLISHER_FILE
+    try:
+        return read_signing_key(path).public if path.exists() else None
+    except (ConfigurationError, OSError):
+        return None
+
+
+def _rows(policy: Policy, own: PublicKey | None) -> list[tuple[str, ...]]:
+    rows: list[tuple[str, ...]] = []
+    if own is not None:
+        rows.append((own.text, own.id, "its own"))
+    rows += [(anchor.key.text, anchor.key.id, _scope(anchor, policy)) for anchor in policy.anchors]
+    known = {anchor.key.id for anchor in policy.anchors}
+    return rows + [("-", key, "revoked") for key in policy.revoked if key not in known]
+
+
+def _scope(anchor: Anchor, policy: Policy) -> str:
+    return "revoked" if anchor.key.id in policy.revoked else anchor.pattern
+
+
+def _facts(key: PublicKey) -> dict[str, Any]:
+    return {"key": key.text, "id": key.id}
+
+
+def _anchor_facts(anchor: Anchor, policy: Policy) -> dict[str, Any]:
+    return {
+        **_facts(anchor.key),
+        "pattern": anchor.pattern,
+        "revoked": anchor.key.id in policy.revoked,
+    }

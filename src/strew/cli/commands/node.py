@@ -1,0 +1,150 @@
+"""`strew node`: runs the agent of this machine."""
+
+import asyncio
+import time
+
+from strew.agent.data_folder import open_guard, peer_id_in
+from strew.agent.process import open_process
+from strew.agent.supervision import is_restarting, supervised
+from strew.agent.trust.securing import require_valid_today
+from strew.agent.trust.trusting import open_trusting
+from strew.cli.call import command_app
+from strew.cli.inputs.credentials import joining_key
+from strew.cli.inputs.flags import (
+    AgentFlags,
+    ConfigFlags,
+    FleetFlags,
+    FollowFlags,
+    JoinFlags,
+    MirrorFlags,
+    RateFlags,
+    StoreFlags,
+    configuration,
+)
+from strew.cli.inputs.second_process import with_free_folder
+from strew.cli.service import TransferReports, hand_over, keep_writing, stop_or_failure
+from strew.cli.signals import EXIT_BY_SIGNAL, stop_signal
+from strew.cli.terminal.logs import configure_logs
+from strew.cli.terminal.output import Output
+from strew.cli.views.join_commands import STRICT, dashboard_address, join_command, push_command
+from strew.client.datafolders import is_loopback, record_address
+from strew.client.fleetkey import serving_key
+from strew.content.reference import Address
+from strew.dashboard import assets as dashboard
+from strew.errors import DiskError
+from strew.mirrors.service import Mirrors
+from strew.security.access.links import link_token
+from strew.settings.settings import Settings
+from strew.store.disk import DiskStore
+
+app = command_app(
+    "node",
+    "Run the agent of this machine, until SIGTERM or Ctrl-C.\n\n"
+    "Downloads each artifact whose name matches --follow as soon as it is published, installs it "
+    "atomically, and uploads it to other nodes. 'strew serve' prints the command to join its "
+    "fleet. A node without --join starts a fleet without a tracker, and prints that command too.",
+)
+
+
+@app.default
+async def node(
+    *,
+    join: JoinFlags = JoinFlags(),
+    fleet: FleetFlags = FleetFlags(),
+    follow: FollowFlags = FollowFlags(),
+    store: StoreFlags = StoreFlags(),
+    rates: RateFlags = RateFlags(),
+    agent_flags: AgentFlags = AgentFlags(),
+    mirrors: MirrorFlags = MirrorFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> int:
+    """Join a fleet, and install the names that it follows."""
+    keep_writing(out)
+    found = with_free_folder(
+        configuration("node", file, rates, join, fleet, follow, store, agent_flags, mirrors)
+    )
+    configure_logs(found)
+    require_valid_today(found.settings)
+    settings = found.settings
+    disk = await asyncio.to_thread(
+        DiskStore, settings.data_folder, keeps_owners=settings.keep_owners
+    )
+    try:
+        _prepare(settings, disk, out)
+        # after the folder is locked and writable, because a join token can be used only once
+        key = await joining_key(found) if settings.join else serving_key(settings)
+        reports = TransferReports(out)
+        served = Mirrors(settings)
+        with open_trusting(settings, key, settings.data_folder) as trusting:
+            async with (
+                open_guard(settings) as guard,
+                open_process(
+                    settings,
+                    disk,
+                    key,
+                    peer=peer_id_in(settings.data_folder),
+                    trackers=settings.join,
+                    seeds=settings.join,
+                    into=settings.into.absolute(),
+                    guard=guard,
+                    trusting=trusting,
+                    on_transfer=reports.on_transfer,
+                    pages={**dashboard.handlers(key), **served.handlers()},
+                ) as agent,
+                served.running(agent),
+            ):
+                address = Address(*agent.address)
+                with stop_signal() as stopped:  # before anything is printed that others react to
+                    name = agent.identity.node
+                    record_address(settings, address)
+                    out.event("listening", host=address.host, port=address.port, node=name)
+                    welcome = _welcome(settings, address)
+                    out.note(welcome)
+                    if not settings.join:
+                        command = join_command(key, address, trusting)
+                        out.line(f"  to join, on each machine:\n    {command}")
+                        out.line(f"  to publish:\n    {push_command(key, address)}")
+                        token = link_token(key, time.time())
+                        out.line(f"  dashboard: {dashboard_address(settings, address, token)}")
+                        if settings.profile == "strict":
+                            out.note(STRICT)
+                    async with supervised(welcome):
+                        number = await stop_or_failure(stopped, agent)
+                await hand_over(agent, out)
+    finally:
+        await asyncio.to_thread(disk.close)
+    if is_restarting():
+        return 0
+    out.note("stopped")
+    out.result(node=name, port=address.port, transfers=reports.done)
+    return EXIT_BY_SIGNAL[number]
+
+
+def _prepare(settings: Settings, disk: DiskStore, out: Output) -> None:
+    """Create the folder for installed artifacts, and warn about configuration problems. If its disk
+    is not mounted, the node waits for it instead of filling the disk below."""
+    problem = disk.disk_problem(settings.into.absolute()) if settings.follow else ""
+    if problem:
+        out.warn(f"cannot install into {str(settings.into)!r} yet: {problem}")
+    elif settings.follow:
+        try:
+            settings.into.mkdir(parents=True, exist_ok=True)
+        except OSError as error:
+            raise DiskError(
+                f"cannot create folder {str(settings.into)!r}: {error.strerror}",
+                hint="choose another with --into",
+            ) from None
+    if is_loopback(settings.listen) and not all(map(is_loopback, settings.join)):
+        out.warn(
+            f"other machines cannot download from {settings.listen}: "
+            f"give --listen 0.0.0.0:{settings.listen.port}, or an address of this machine"
+        )
+
+
+def _welcome(settings: Settings, address: Address) -> str:
+    joins = ", ".join(map(str, settings.join))
+    follows = ", ".join(settings.follow)
+    how = f"joining {joins}" if joins else "first node of a new fleet"
+    what = f"following {follows} into {settings.into}" if follows else "following nothing"
+    return f"node at {address}, {how}, {what}"

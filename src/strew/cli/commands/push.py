@@ -1,0 +1,179 @@
+"""`strew push`: publishes a file or a folder."""
+
+import sys
+from dataclasses import dataclass
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from strew.cli.call import command_app
+from strew.cli.inputs.flags import (
+    AWAY_FLAG,
+    ClientFlags,
+    ConfigFlags,
+    PublishFlags,
+    RateFlags,
+    SigningFlags,
+    Text,
+    configuration,
+    deadline_in,
+    flag,
+)
+from strew.cli.signals import interruptible
+from strew.cli.terminal.logs import configure_logs
+from strew.cli.terminal.output import Output
+from strew.client.connection import deadline
+from strew.client.push import Push, run_push, times_of
+from strew.errors import UsageError, quoted
+from strew.store.ingest.scanning import Kept
+
+STDIN = "-"
+
+_DIGEST = flag("--digest", "Expected digest of the file at an https:// address: sha256:HEX.")
+_HF_CACHE = flag("--hf-cache", "Publish a model (hf://) in the layout of Hugging Face's cache.")
+_FILE_NAME = flag("--file-name", "Name on the machines for the file or folder at an address.")
+_ZONE = Parameter(  # not by `flag`: STREW_ZONE is the zone of this machine
+    name="--zone", help="Fetch an image (oci://) only in this zone.", metavar="ZONE"
+)
+_BACKGROUND = Parameter(  # not by `flag`: STREW_BACKGROUND is the setting of this machine
+    name="--background",
+    help="Yield to other traffic between sites, and to other pushes, on all machines.",
+    negative="",
+    show_default=False,
+)
+_WAVE = flag("--wave", "Fetch an image only on this wave: a label such as canary, or 10%.")
+
+app = command_app(
+    "push",
+    "Publish a file or a folder.\n\n"
+    "It is uploaded to the process at --at ('strew serve' or any node), which distributes it "
+    "meanwhile; nodes that follow NAME:TAG install it once all is there, and this machine is no "
+    "longer needed. "
+    "That process reads addresses (https://, s3://BUCKET/PREFIX/, hf://ORG/MODEL@REVISION) itself, "
+    "with the credentials of its machine.\n\n"
+    "A container image (oci://REGISTRY/NAME:TAG) needs no name: nodes with --mirror oci fetch its "
+    "layers, so that a later pull finds them there.",
+)
+
+
+@Parameter(name="*")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FileFlags:
+    """What is published of files and links."""
+
+    times: Annotated[
+        str,
+        flag(
+            "--times",
+            "Modification times: 'keep', or one time for all files, such as 2026-01-31. [default: "
+            "the time of arrival]",
+        ),
+    ] = ""
+    keep_owners: Annotated[
+        bool,
+        flag(
+            "--keep-owners",
+            "Keep owners, set-uid bits, capabilities and extended attributes, for nodes that run "
+            "as root with --keep-owners.",
+        ),
+    ] = False
+    follow_links: Annotated[
+        bool, flag("--follow-links", "Publish the targets of symbolic links instead of the links.")
+    ] = False
+    any_name: Annotated[
+        bool,
+        flag(
+            "--any-name", "Also publish names with control characters or bytes that are not UTF-8."
+        ),
+    ] = False
+
+    def kept(self) -> Kept:
+        """These flags as the store takes them. UsageError."""
+        return Kept(times_of(self.times), self.keep_owners, self.follow_links, self.any_name)
+
+
+@Parameter(name="*")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WaitFlags:
+    """What the command waits for."""
+
+    wait: Annotated[
+        bool,
+        flag(
+            "--wait", "Wait until all nodes that follow the name have it; exit code 8 if one fails."
+        ),
+    ] = False
+    expect: Annotated[
+        int | None,
+        flag("--expect", "Wait until this many nodes have it; exit code 8 if that is impossible."),
+    ] = None
+    fail_if_away: Annotated[bool, AWAY_FLAG] = False
+
+
+@app.default
+async def push(
+    source: Annotated[
+        str,
+        Parameter(
+            help="PATH of a file or folder, - for standard input, an address, or the id "
+            "(blake3:...) of a stored artifact.",
+            allow_leading_hyphen=True,
+        ),
+    ],
+    name: Annotated[
+        str | None,
+        Parameter(
+            name="NAME:TAG",
+            help="Name to publish it under. [default: file name of PATH, and tag 'latest']",
+        ),
+    ] = None,
+    /,
+    *,
+    waiting: WaitFlags = WaitFlags(),
+    stage: Annotated[
+        bool,
+        flag(
+            "--stage",
+            "Only put it on the machines, for 'strew activate'; exit code 9 if one of them would "
+            "install it at once.",
+        ),
+    ] = False,
+    background: Annotated[bool, _BACKGROUND] = False,
+    digest: Annotated[Text, _DIGEST] = None,
+    hf_cache: Annotated[bool, _HF_CACHE] = False,
+    file_name: Annotated[Text, _FILE_NAME] = None,
+    zone: Annotated[Text, _ZONE] = None,
+    wave: Annotated[Text, _WAVE] = None,
+    within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
+    files: FileFlags = FileFlags(),
+    signing: SigningFlags = SigningFlags(),
+    client: ClientFlags = ClientFlags(),
+    publisher: PublishFlags = PublishFlags(),
+    rates: RateFlags = RateFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> int:
+    """Publish a path, or give another name to a stored artifact."""
+    if source.startswith("-") and source != STDIN:
+        raise UsageError(
+            f"unknown flag {quoted(source)}", hint="use ./-NAME for a file with this name"
+        )
+    request = Push(
+        source=sys.stdin.buffer if source == STDIN else source,
+        name=name,
+        wait=waiting.wait,
+        expect=waiting.expect,
+        fail_if_away=waiting.fail_if_away,
+        stage=stage,
+        background=background,
+        digest=digest,
+        hf_cache=hf_cache,
+        file_name=file_name,
+        kept=files.kept(),
+        zone=zone,
+        wave=wave,
+    )
+    found = configuration("client", file, client, publisher, rates, signing)
+    configure_logs(found, quiet=True)
+    async with interruptible(), deadline(deadline_in(within)) as limit:
+        return await run_push(request, found.settings, out, limit)

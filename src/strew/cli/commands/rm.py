@@ -1,0 +1,131 @@
+"""`strew rm`: withdraws names on all machines."""
+
+import contextlib
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from strew.api.client import NodeClient
+from strew.cli.call import command_app
+from strew.cli.inputs.flags import (
+    ClientFlags,
+    ConfigFlags,
+    PublishFlags,
+    SigningFlags,
+    configuration,
+)
+from strew.cli.signals import interruptible
+from strew.cli.terminal.output import Output
+from strew.client.connection import connected
+from strew.client.fleetkey import fleet_key
+from strew.client.images import names_of
+from strew.client.naming import own_signatory, withdraw
+from strew.content.digest import ArtifactId
+from strew.content.image import parse_image
+from strew.content.reference import Name, parse_name
+from strew.errors import NotFoundError, StrewError, UsageError
+from strew.protocol.prefetches import is_image_address
+from strew.protocol.publication import Publication
+from strew.protocol.releases import is_pointer
+from strew.security.trust.keys import KeyId, member_key
+
+NAMES_SHOWN_MAX = 5
+
+app = command_app(
+    "rm",
+    "Unpublish names, and delete their files on all machines.\n\n"
+    "Files stay if their artifact has another name, or if they were edited. Machines that are "
+    "offline follow when they return. A withdrawn name can be published again.",
+)
+
+
+@app.default
+async def rm(
+    *names: Annotated[
+        str, Parameter(name="NAME:TAG", help="Published name, from 'strew ls', or oci://IMAGE.")
+    ],
+    client: ClientFlags = ClientFlags(),
+    publisher: PublishFlags = PublishFlags(),
+    signing: SigningFlags = SigningFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> int:
+    """Withdraw each name. An unknown one does not prevent the others."""
+    if not names:
+        raise UsageError("no name given", hint="strew rm NAME:TAG; 'strew ls' lists them")
+    # parse all before withdrawing any
+    images = [parse_image(text) for text in names if is_image_address(text)]
+    wanted = list(dict.fromkeys(parse_name(text) for text in names if not is_image_address(text)))
+    found = configuration("client", file, client, publisher, signing)
+    settings = found.settings
+    key = fleet_key(settings, *settings.at)
+    signatory = own_signatory(settings)
+    withdrawals: list[Publication] = []
+    failures: list[StrewError] = []
+    async with interruptible(), connected(settings) as process:
+        for image in images:
+            try:
+                wanted += [name for name in await names_of(process, image) if name not in wanted]
+            except NotFoundError as error:
+                failures.append(error)
+        for name in wanted:  # which grows by the other names of images
+            try:
+                present = await _present(process, name, again=signatory is not None)
+                withdrawals.append(await withdraw(process, present, settings, signatory))
+            except StrewError as error:
+                failures.append(error)
+                continue
+            out.event("taken-back", reference=str(name), artifact=present.artifact)
+            out.line(str(name))
+            others = await _other_names(process, present)
+            if not present.name:
+                wanted += [other for other in map(parse_name, others) if other not in wanted]
+            elif others and not is_pointer(present.reference):
+                shown = ", ".join(others[:NAMES_SHOWN_MAX])
+                out.note(f"its files stay: they are also named {shown}")
+            _warn_of_signers(present, withdrawals[-1], member_key(key).public.id, out)
+    for failure in failures:
+        out.failure(failure)
+    if failures:
+        return failures[0].exit_code
+    out.result(
+        names=[
+            {"reference": record.reference, "artifact": record.artifact} for record in withdrawals
+        ]
+    )
+    return 0
+
+
+async def _present(process: NodeClient, name: Name, *, again: bool) -> Publication:
+    """The current record of a name. NotFoundError. With `again`, a name that was withdrawn with
+    another key is accepted, for machines that do not trust that key."""
+    try:
+        return await process.resolve(name)
+    except NotFoundError as unknown:
+        if again:
+            with contextlib.suppress(NotFoundError, UsageError):  # version 0.1 lacks this route
+                return await process.withdraw(name, draft=True)
+        raise unknown from None
+
+
+async def _other_names(process: NodeClient, withdrawn: Publication) -> tuple[str, ...]:
+    """The names that an artifact still has."""
+    with contextlib.suppress(StrewError):
+        return (await process.artifact(ArtifactId(withdrawn.artifact))).references
+    return ()
+
+
+def _warn_of_signers(
+    present: Publication, withdrawal: Publication, member: KeyId, out: Output
+) -> None:
+    """Warn if the new signer differs: machines that trust only the old one ignore the
+    withdrawal."""
+    before, now = (
+        {signature.key for signature in record.signatures} - {member}
+        for record in (present, withdrawal)
+    )
+    if before and not before & now:
+        out.warn(
+            f"{present.reference} was signed by key {', '.join(sorted(before))}: machines that "
+            "trust only that key keep it until you withdraw it with --sign-with and that key"
+        )

@@ -1,0 +1,256 @@
+"""`strew serve`: tracker and origin in one process, on one port."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import signal
+import socket
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from strew.agent.data_folder import TRACKER_FILE, open_guard, open_tracker, peer_id_in
+from strew.agent.fleet.gossiping import first_host
+from strew.agent.fleet.tracker_copies import TrackerCopies
+from strew.agent.process import open_process
+from strew.agent.supervision import is_restarting, supervised
+from strew.agent.trust.securing import require_valid_today
+from strew.agent.trust.trusting import Trusting, open_trusting
+from strew.cli.call import command_app
+from strew.cli.inputs.flags import (
+    ConfigFlags,
+    FleetFlags,
+    JoinFlags,
+    MirrorFlags,
+    RateFlags,
+    ServeFlags,
+    StoreFlags,
+    configuration,
+)
+from strew.cli.inputs.second_process import with_free_folder
+from strew.cli.service import TransferReports, hand_over, keep_writing, stop_or_failure
+from strew.cli.signals import EXIT_BY_SIGNAL, stop_signal
+from strew.cli.terminal.logs import configure_logs
+from strew.cli.terminal.output import Output
+from strew.cli.views.join_commands import (
+    STRICT,
+    dashboard_address,
+    join_command,
+    push_command,
+    token_command,
+)
+from strew.client.datafolders import is_local, is_loopback, record_address
+from strew.client.fleetkey import KEY_FILE, serving_key
+from strew.content.reference import Address
+from strew.dashboard import assets as dashboard
+from strew.fleet import FleetKey
+from strew.mirrors.service import Mirrors
+from strew.security.access.links import LINK_S, link_token, session_token
+from strew.security.key_files import PUBLISHER_FILE, publisher_key
+from strew.settings.settings import Settings
+from strew.store.disk import DiskStore
+
+if TYPE_CHECKING:  # its driver is an extra
+    from strew.tracker.database import Database
+
+app = command_app(
+    "serve",
+    "Run a fleet's tracker and origin, until SIGTERM or Ctrl-C.\n\n"
+    "Listens on loopback only, unless --listen gives another address, such as 0.0.0.0:7300. The "
+    "first start generates the fleet key and stores it in the data folder.",
+)
+
+
+@app.default
+async def serve(
+    *,
+    fleet: FleetFlags = FleetFlags(),
+    process: ServeFlags = ServeFlags(),
+    join: JoinFlags = JoinFlags(),
+    store: StoreFlags = StoreFlags(),
+    rates: RateFlags = RateFlags(),
+    mirrors: MirrorFlags = MirrorFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> int:
+    """Run tracker and origin, and print how to join."""
+    keep_writing(out)
+    found = with_free_folder(
+        configuration("serve", file, rates, store, fleet, join, process, mirrors)
+    )
+    configure_logs(found)
+    require_valid_today(found.settings)
+    others = await asyncio.to_thread(others_to_join, found.settings)
+    settings = msgspec.structs.replace(found.settings, follow=(), join=others)
+    folder = settings.data_folder
+    disk = await asyncio.to_thread(DiskStore, folder)
+    try:
+        async with _database(settings) as database:
+            key = await asyncio.to_thread(_shared_key, settings, database)
+            reports = TransferReports(out)
+            with open_trusting(settings, key, folder, publishes=True) as trusting:
+                number, address = await _run(settings, disk, key, database, trusting, reports, out)
+    finally:
+        await asyncio.to_thread(disk.close)
+    if is_restarting():
+        return 0
+    out.note("stopped")
+    out.result(host=address.host, port=address.port, transfers=reports.done)
+    return EXIT_BY_SIGNAL[number]
+
+
+async def _run(
+    settings: Settings,
+    disk: DiskStore,
+    key: FleetKey,
+    database: Database | None,
+    trusting: Trusting,
+    reports: TransferReports,
+    out: Output,
+) -> tuple[signal.Signals, Address]:
+    """Run until a signal comes; returns it, and the address."""
+    folder = settings.data_folder
+    host = first_host(settings.listen, ())
+    served = Mirrors(settings, is_tracker=True)
+    async with (
+        open_guard(settings, database) as guard,
+        open_tracker(
+            *(folder, key, guard, trusting),
+            database=database,
+            host=host,
+            away_for_s=settings.away_for_s,
+        ) as tracker,
+        open_process(
+            settings,
+            disk,
+            key,
+            peer=peer_id_in(folder),
+            tracker=tracker,
+            guard=guard,
+            trusting=trusting,
+            seeds=(*settings.join, *await tracker.others()),
+            on_transfer=reports.on_transfer,
+            pages={
+                **dashboard.handlers(key),
+                **served.handlers(),
+            },
+        ) as agent,
+        served.running(agent),
+    ):
+        address = Address(*agent.address)
+        if database is not None and not tracker.state.last_version():
+            _warn_of_names_left(settings, out)
+        if settings.join or database is not None:
+            tracker.takes_over = True
+            copies = TrackerCopies(agent.names, disk, agent.fetches, agent.retention)
+            agent.driver.keep("copies", copies.run)
+        with stop_signal() as stopped:  # before anything is printed that others react to
+            record_address(settings, address)
+            _print_welcome(settings, key, address, agent.identity.node, trusting, out)
+            async with supervised(f"tracker and origin at {address}"):
+                number = await stop_or_failure(stopped, agent)
+        await hand_over(agent, out)
+    return number, address
+
+
+def others_to_join(settings: Settings) -> tuple[Address, ...]:
+    """The addresses to join without that of this process, which a common settings file has."""
+    own = settings.listen.port
+    return tuple(seed for seed in settings.join if seed.port != own or not _is_here(seed))
+
+
+def _is_here(address: Address) -> bool:
+    """Whether an address belongs to this machine, or all addresses of a name do."""
+    if is_local(address):
+        return True
+    try:
+        found = socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        return False
+    return all(
+        is_local(Address(str(socket_address[0]), address.port)) for *_, socket_address in found
+    )
+
+
+@asynccontextmanager
+async def _database(settings: Settings) -> AsyncIterator[Database | None]:
+    """The database of --state; None if the state is in the data folder."""
+    if settings.state is None:
+        yield None
+        return
+    from strew.tracker.database import Database
+
+    database = Database(settings.state)
+    try:
+        yield database
+    finally:
+        await asyncio.to_thread(database.close)
+
+
+def _warn_of_names_left(settings: Settings, out: Output) -> None:
+    """The database is empty: what this tracker knew without it is not used."""
+    if (settings.data_folder / TRACKER_FILE).exists():
+        out.warn(
+            "the database has no names, but the data folder may: stop this process, then "
+            f"'strew state copy {shlex.quote(str(settings.data_folder))} URL'"
+        )
+
+
+def _shared_key(settings: Settings, database: Database | None) -> FleetKey:
+    """The fleet key. Trackers on one database have the same one, and sign with the same key."""
+    if database is None:
+        return serving_key(settings)
+    from strew.tracker.shared_files import share_keys
+
+    folder, signs = settings.data_folder, settings.sign_with is None
+
+    def make() -> FleetKey:
+        if signs:
+            publisher_key(folder)
+        return serving_key(msgspec.structs.replace(settings, join=()))
+
+    names = [KEY_FILE] * (settings.fleet_key is None) + [PUBLISHER_FILE] * signs
+    return share_keys(database, folder, names, make)
+
+
+def _print_welcome(
+    settings: Settings,
+    key: FleetKey,
+    address: Address,
+    node: str,
+    trusting: Trusting,
+    out: Output,
+) -> None:
+    """Print the commands to join and publish, which contain the fleet key."""
+    own = trusting.signatory.keys[0].text
+    join, publish = join_command(key, address, trusting), push_command(key, address)
+    page = dashboard_address(settings, address, link_token(key, time.time()))
+    out.event(
+        "listening",
+        host=address.host,
+        port=address.port,
+        node=node,
+        join=join,
+        publisher=own,
+        dashboard=dashboard_address(settings, address, session_token(key, time.time(), LINK_S)),
+    )
+    data = shlex.quote(str(settings.data_folder))
+    out.line(f"tracker and origin at {address}, data in {data}")
+    out.line()
+    out.line("  to join, on each machine:")
+    out.line(f"    {join}")
+    out.line("  to publish:")
+    out.line(f"    {publish}")
+    out.line("  to watch:")
+    out.line(f"    dashboard: {page}")
+    out.line("  to add a machine with a one-time token instead of that key, run here:")
+    out.line(f"    {token_command(settings, address)}")
+    if settings.profile == "strict":
+        out.note(STRICT)
+    out.line()
+    if is_loopback(address):
+        out.note(f"only this machine can join; --listen 0.0.0.0:{address.port} lets others")

@@ -1,0 +1,220 @@
+"""`strew show`: shows the files of an artifact, their URLs, and the report of its transfer."""
+
+import asyncio
+import shlex
+import stat
+from pathlib import Path
+from typing import Annotated, Any, NamedTuple
+from urllib.parse import quote
+
+import msgspec
+
+from strew.cli.call import command_app
+from strew.cli.inputs.flags import (
+    ClientFlags,
+    ConfigFlags,
+    ReferenceArgument,
+    Text,
+    configuration,
+    flag,
+)
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.tables import table
+from strew.cli.views import report as report_text
+from strew.cli.views.signers import (
+    Signer,
+    facts_of,
+    manifest_signers,
+    name_signers,
+    shown,
+    stored_signatures,
+)
+from strew.client.connection import Found, connected, display_trust, resolve, trackers_of
+from strew.client.fleetkey import fleet_key
+from strew.client.status import reference_in
+from strew.client.text import counted
+from strew.content.listing import Entry, encoded
+from strew.content.manifest import Manifest
+from strew.content.paths import printable
+from strew.content.reference import Address, Reference
+from strew.errors import DiskError
+from strew.fleet import FleetKey
+from strew.protocol.prefetches import image_size_in
+from strew.settings.quantity import format_size
+from strew.settings.settings import Settings
+from strew.telemetry.recording import encode_recording
+from strew.telemetry.report import report_of
+
+app = command_app("show", "Show the files of an artifact, with sizes and modes, and its chunks.")
+
+_TYPE = {"file": stat.S_IFREG, "dir": stat.S_IFDIR, "link": stat.S_IFLNK, "hard": stat.S_IFREG}
+
+
+@app.default
+async def show(
+    reference: ReferenceArgument,
+    /,
+    *,
+    url: Annotated[
+        bool,
+        flag("--url", "Print URLs of its files for curl and aria2, with a read token."),
+    ] = False,
+    report: Annotated[
+        bool, flag("--report", "Show what slowed down its last transfer to the fleet.")
+    ] = False,
+    recording: Annotated[
+        Text,
+        flag(
+            "--recording",
+            "Write the recorded transfer to a file, which 'strew sim --like' can simulate.",
+        ),
+    ] = None,
+    client: ClientFlags = ClientFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """Show the artifact, its files' URLs, or the report of its transfer."""
+    settings = configuration("client", file, client).settings
+    wanted = await reference_in(reference, settings)
+    if report or recording is not None:
+        await _show_report(settings, wanted, recording, out)
+        return
+    key = fleet_key(settings, *trackers_of(settings, wanted))
+    async with connected(settings, wanted) as tracker:
+        found = await resolve(tracker, wanted)
+        manifest = Manifest.parse(await tracker.manifest(found.artifact))
+        signatures = await stored_signatures(tracker, found.artifact)
+        addresses = _addresses(settings, manifest, tracker.address, key) if url else []
+    trusting = display_trust(settings, key)
+    signed = _Signed(
+        name_signers(found.publication, trusting, key),
+        manifest_signers(signatures, manifest.raw, trusting, key),
+    )
+    if url:
+        _print_addresses(settings, addresses, out)
+    else:
+        _print(found, manifest, signed, out)
+    out.result(
+        **_facts(found, manifest),
+        signers=facts_of(signed.name),
+        manifest_signers=facts_of(signed.manifest),
+        **({"urls": addresses} if url else {}),
+    )
+
+
+async def _show_report(
+    settings: Settings, wanted: Reference, into: str | None, out: Output
+) -> None:
+    async with connected(settings, wanted) as tracker:
+        found = await resolve(tracker, wanted)
+        recording = await tracker.recording(found.artifact)
+    if into is not None:
+        try:
+            await asyncio.to_thread(Path(into).write_bytes, encode_recording(recording))
+        except OSError as error:
+            raise DiskError(
+                f"--recording {into!r}: {error.strerror}", hint="choose a writable file"
+            ) from None
+    report = report_of(recording)
+    out.lines(report_text.lines(report))
+    out.result(**msgspec.to_builtins(report))
+
+
+class _Signed(NamedTuple):
+    """Signers of the name and of the manifest."""
+
+    name: tuple[Signer, ...]
+    manifest: tuple[Signer, ...]
+
+
+def _print(found: Found, manifest: Manifest, signed: _Signed, out: Output) -> None:
+    params = manifest.params
+    facts: list[tuple[str, ...]] = [
+        ("reference", found.reference or "-"),
+        ("artifact", manifest.id),
+        ("name", manifest.name + ("/" if manifest.is_tree else "")),
+        ("size", f"{format_size(manifest.size_bytes)} ({counted(manifest.size_bytes, 'byte')})"),
+        (
+            "chunks",
+            f"{manifest.chunk_count}, cut to {format_size(params.min_bytes)} to "
+            f"{format_size(params.max_bytes)}, about {format_size(params.average_bytes)}",
+        ),
+        ("manifest", format_size(len(manifest.raw))),
+        ("signed by", shown(signed.manifest)),
+    ]
+    image_bytes = image_size_in(manifest.name)
+    if image_bytes is not None:
+        facts[2:-1] = [("name", "container image"), ("size", format_size(image_bytes))]
+    if found.publication is not None:
+        facts.insert(1, ("named by", shown(signed.name)))
+    out.lines(table(facts))
+    if image_bytes is not None:
+        return
+    out.line()
+    rows = [
+        (_mode(entry), format_size(entry.size_bytes), _path(entry)) for entry in manifest.entries
+    ]
+    out.lines(table([("MODE", "SIZE", "PATH"), *rows], right=("SIZE",)))
+
+
+def _print_addresses(settings: Settings, addresses: list[str], out: Output) -> None:
+    curl = "curl"
+    if settings.profile == "strict":
+        flags = {"cacert": settings.tls_ca, "cert": settings.tls_cert, "key": settings.tls_key}
+        curl += "".join(f" --{name} {shlex.quote(str(path))}" for name, path in flags.items())
+    for address in addresses:
+        out.line(address)
+    if addresses:
+        out.note("these URLs give read access to the files of this artifact only")
+        out.note(f"  {curl} -C - -o FILE {shlex.quote(addresses[0])}")
+        if settings.profile == "lab":
+            out.note(f"  aria2c -x 2 -o FILE {shlex.quote(addresses[0])}")
+
+
+def _addresses(
+    settings: Settings, manifest: Manifest, address: Address, key: FleetKey
+) -> list[str]:
+    """URLs of all regular files, with a token that only reads this artifact."""
+    token = key.read_token(manifest.id)
+    scheme = "https" if settings.profile == "strict" else "http"
+    return [
+        f"{scheme}://{address}/files/{manifest.id}/{quote(encoded(entry.path))}?token={token}"
+        for entry in manifest.entries
+        if entry.kind == "file"
+    ]
+
+
+def _facts(found: Found, manifest: Manifest) -> dict[str, Any]:
+    params = manifest.params
+    return {
+        "reference": found.reference,
+        "artifact": manifest.id,
+        "name": manifest.name,
+        "is_tree": manifest.is_tree,
+        "size_bytes": image_size_in(manifest.name) or manifest.size_bytes,
+        "chunks": manifest.chunk_count,
+        "chunk_average_bytes": params.average_bytes,
+        "chunk_min_bytes": params.min_bytes,
+        "chunk_max_bytes": params.max_bytes,
+        "manifest_bytes": len(manifest.raw),
+        "entries": [
+            {
+                "path": printable(entry.path),
+                "kind": entry.kind,
+                "mode": f"{entry.mode:04o}",
+                "size_bytes": entry.size_bytes,
+                "target": printable(entry.target),
+            }
+            for entry in manifest.entries
+        ],
+    }
+
+
+def _mode(entry: Entry) -> str:
+    """The mode as in `ls -l`."""
+    return stat.filemode(_TYPE[entry.kind] | entry.mode)
+
+
+def _path(entry: Entry) -> str:
+    path = printable(entry.path)
+    return f"{path} -> {printable(entry.target)}" if entry.target else path

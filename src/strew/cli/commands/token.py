@@ -1,0 +1,187 @@
+"""`strew token`: creates, lists and revokes access tokens."""
+
+import time
+from datetime import UTC, datetime
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from strew.api.values import TokenReport
+from strew.cli.call import command_app
+from strew.cli.inputs.credentials import admin_token
+from strew.cli.inputs.flags import (
+    ClientFlags,
+    ConfigFlags,
+    DataFlags,
+    Text,
+    TokenFlags,
+    configuration,
+    flag,
+    read_flag,
+)
+from strew.cli.terminal.output import Output
+from strew.cli.terminal.tables import table
+from strew.cli.views.join_commands import join_by_token_command, reachable
+from strew.client.connection import at_one, connected_by_token
+from strew.client.datafolders import is_loopback, listen_address
+from strew.client.fleetkey import fleet_key
+from strew.errors import UsageError, quoted
+from strew.security.access.tokens import TokenRole, id_of, is_token
+from strew.settings.quantity import format_duration, parse_duration
+
+app = command_app(
+    "token",
+    "Create, list and revoke access tokens.\n\n"
+    "A token is valid at the process that issued it (--at). On the machine of that process, the "
+    "admin token is found automatically; elsewhere, give one with --token.",
+)
+
+
+@app.command
+async def new(
+    *,
+    role: Annotated[
+        TokenRole,
+        Parameter(
+            help="publish: publish artifacts. join: get the fleet key, once. read: view only. "
+            "admin: manage tokens.",
+            metavar="ROLE",
+            env_var="STREW_ROLE",
+            show_env_var=False,
+        ),
+    ],
+    scope: Annotated[
+        str,
+        flag(
+            "--scope", "Names that it can publish, or read, such as 'app:*,lib:*'. [default: all]"
+        ),
+    ] = "",
+    life: Annotated[
+        Text,
+        flag("--for", "Lifetime. [default: join 1h, admin 24h, publish 30d, read 365d]"),
+    ] = None,
+    where: TokenFlags = TokenFlags(),
+    data: DataFlags = DataFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """Create a token and print it. It is shown only once."""
+    life_s = read_flag("--for", life, parse_duration, None)
+    if life_s == 0.0:
+        raise UsageError("--for must be greater than 0", hint="for example 24h")
+    found = await at_one(configuration("client", file, where, data))
+    address = found.settings.at[0]
+    async with connected_by_token(found.settings, address, admin_token(found)) as client:
+        created = await client.make(role, scope, life_s)
+    out.line(created.token)
+    lasts = format_duration((created.expires_s or 0.0) - created.made_s)
+    scoped = f"{role} {created.scope}" if created.scope else role
+    out.note(f"token {created.id} to {scoped}, valid for {lasts}")
+    if role == "join":
+        reached = listen_address(address)
+        out.note(
+            f"  on the machine that joins:\n    {join_by_token_command(created.token, reached)}"
+        )
+        if is_loopback(reachable(reached)):
+            out.note("  from another machine, use an address of this one that it can reach")
+    out.result(**_facts(created), token=created.token)
+
+
+@app.command
+def read(
+    *,
+    client: ClientFlags = ClientFlags(),
+    data: DataFlags = DataFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """Print the fleet's own token to read state and metrics, for Prometheus. It is valid at all
+    processes, until the fleet key is replaced."""
+    settings = configuration("client", file, client, data).settings
+    token = fleet_key(settings, *settings.at).viewer_token()
+    out.line(token)
+    out.note("it cannot be revoked: for people, use 'strew token new --role read'")
+    out.result(token=token)
+
+
+@app.command
+async def ls(
+    *,
+    where: TokenFlags = TokenFlags(),
+    data: DataFlags = DataFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """List tokens, including those that expired or were revoked in the last 7 days."""
+    found = await at_one(configuration("client", file, where, data))
+    address = found.settings.at[0]
+    async with connected_by_token(found.settings, address, admin_token(found)) as client:
+        tokens = await client.tokens()
+    rows: list[tuple[str, ...]] = [
+        ("ID", "ROLE", "STATE", "SCOPE", "MADE", "MADE BY", "ENDS", "USED FROM")
+    ]
+    rows += [_row(token) for token in tokens]
+    out.lines(table(rows))
+    out.result(tokens=[_facts(token) for token in tokens])
+
+
+@app.command
+async def revoke(
+    token_id: Annotated[str, Parameter(name="ID", help="Id of the token, from 'strew token ls'.")],
+    /,
+    *,
+    alone: Annotated[bool, flag("--alone", "Keep the tokens that were created with it.")] = False,
+    where: TokenFlags = TokenFlags(),
+    data: DataFlags = DataFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """Revoke a token and all tokens that were created with it."""
+    if is_token(token_id):  # accept the token itself, too
+        token_id = id_of(token_id)
+    if not (token_id.isascii() and token_id.isalnum()):
+        raise UsageError(f"{quoted(token_id)} is not a token id", hint="see 'strew token ls'")
+    found = await at_one(configuration("client", file, where, data))
+    address, admin = found.settings.at[0], admin_token(found)
+    async with connected_by_token(found.settings, address, admin) as client:
+        revoked = await client.revoke(token_id, alone=alone)
+    out.note(f"token {revoked.id} to {revoked.role} is revoked")
+    if revoked.also:
+        out.note(f"  and the tokens created with it: {', '.join(revoked.also)}")
+    if revoked.id == id_of(admin):
+        out.warn(
+            "that was the admin token of this command: "
+            f"the process at {address} creates a new one when it restarts"
+        )
+    out.result(**_facts(revoked), also=revoked.also)
+
+
+def _facts(token: TokenReport) -> dict[str, str | float | None]:
+    """The fields of a token that are not secret."""
+    return {
+        "id": token.id,
+        "role": token.role,
+        "state": token.state,
+        "scope": token.scope,
+        "made_s": token.made_s,
+        "made_by": token.made_by,
+        "expires_s": token.expires_s,
+        "ended_s": token.ended_s,
+        "used_from": token.used_from,
+    }
+
+
+def _row(token: TokenReport) -> tuple[str, ...]:
+    left_s = (token.expires_s or 0.0) - time.time()
+    ends = "never" if token.expires_s is None else f"in {format_duration(max(left_s, 0.0))}"
+    made = datetime.fromtimestamp(token.made_s, UTC).strftime("%Y-%m-%d %H:%M")
+    return (
+        token.id,
+        token.role,
+        token.state,
+        token.scope or "-",
+        made,
+        token.made_by or "-",
+        ends if token.state == "live" else "-",
+        token.used_from or "-",
+    )

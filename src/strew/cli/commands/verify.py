@@ -1,0 +1,266 @@
+"""`strew verify`: compares installed files with the manifest, and repairs them."""
+
+import os
+from pathlib import Path
+from typing import Annotated, Any, NamedTuple
+
+from cyclopts import Parameter
+
+from strew.api.client import NodeClient
+from strew.cli.call import command_app
+from strew.cli.inputs.flags import (
+    ClientFlags,
+    ConfigFlags,
+    DataFlags,
+    RateFlags,
+    Text,
+    configuration,
+    deadline_in,
+    flag,
+)
+from strew.cli.inputs.stores import kept_signatures, placed, placed_at
+from strew.cli.signals import interruptible
+from strew.cli.terminal.logs import configure_logs
+from strew.cli.terminal.output import Output
+from strew.cli.views.signers import Signer, facts_of, manifest_signers, shown, stored_signatures
+from strew.client.connection import (
+    Found,
+    connected,
+    deadline,
+    display_trust,
+    open_trust,
+    resolve,
+    trackers_of,
+)
+from strew.client.download import Job, download
+from strew.client.fleetkey import fleet_key
+from strew.client.listener import run_with_progress
+from strew.client.text import counted
+from strew.content.manifest import Manifest
+from strew.content.reference import Reference, parse_reference
+from strew.errors import ConfigurationError, IntegrityError, NotFoundError, UsageError
+from strew.protocol.publication import Publication, Signature
+from strew.settings.config import Configuration
+from strew.settings.quantity import format_size
+from strew.store.inspection import Damage, inspect
+
+app = command_app(
+    "verify",
+    "Check the content, modes and links of installed files against their manifest.\n\n"
+    "PATH is a file or folder that 'strew node' or 'strew get' put in place. For a name or an "
+    "artifact id, its path is looked up in the local store. Can be used while a node is running.",
+)
+
+SHOWN_MAX = 20
+"""Lines printed; --json has all."""
+
+
+class _Subject(NamedTuple):
+    """What to check: artifact and path. `signatures` of its manifest come from a store of this
+    machine or from the tracker."""
+
+    manifest: Manifest
+    path: Path
+    reference: Reference | None
+    signatures: tuple[Signature, ...]
+
+
+@app.default
+async def verify(
+    what: Annotated[
+        str, Parameter(help="PATH, or NAME:TAG or an artifact id (blake3:...) that is stored here.")
+    ],
+    /,
+    *,
+    repair: Annotated[
+        bool, flag("--repair", "Download damaged parts again and repair the files.")
+    ] = False,
+    expected: Annotated[
+        Text, flag("--as", "Expected artifact at PATH: NAME:TAG or an artifact id.")
+    ] = None,
+    within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
+    store: DataFlags = DataFlags(),
+    client: ClientFlags = ClientFlags(),
+    rates: RateFlags = RateFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> int:
+    """Check a path, or the local copy of a reference."""
+    found = configuration("client", file, client, rates, store)
+    configure_logs(found, quiet=True)
+    async with interruptible(), deadline(deadline_in(within)):
+        subject = await _subject(found, what, expected, out)
+        progress = out.progress()
+        try:
+            damage = await run_with_progress(
+                lambda step: inspect(subject.manifest, subject.path, step),
+                progress,
+                str(subject.path),
+                "checking",
+            )
+        finally:
+            progress.close()
+        signers = _signers(found, subject)
+        facts = {**_facts(subject, damage), "manifest_signers": facts_of(signers)}
+        _print_damage(subject, damage, out)
+        out.note(f"its manifest is signed by {shown(signers)}")
+        if damage and repair:
+            facts |= await _repair(found, subject, out)
+    out.result(**facts)
+    if damage and not repair:
+        out.error(
+            IntegrityError.code,
+            f"{str(subject.path)!r} differs from the published version",
+            "'strew verify --repair' repairs it",
+        )
+        return IntegrityError.exit_code
+    return 0
+
+
+async def _subject(found: Configuration, what: str, expected: str | None, out: Output) -> _Subject:
+    """Find manifest and path. An existing path takes precedence over a name."""
+    path = Path(what)
+    if _is_there(path):
+        return await _subject_at(found, path, expected, out)
+    if expected is not None:
+        raise NotFoundError(f"nothing at {what!r}", hint="give the path of an installed artifact")
+    if "/" in what and ":" not in what:
+        raise NotFoundError(f"{what!r} does not exist")
+    reference = parse_reference(what)
+    artifact = reference if isinstance(reference, str) else None
+    if artifact is None:
+        async with connected(found.settings, reference) as tracker:
+            artifact = (await _believed(found, tracker, reference)).artifact
+    known = placed(found, artifact)
+    if known is None:
+        raise NotFoundError(
+            f"{what} is not complete in a store of this machine",
+            hint="give its path, or the data folder of its store with --data",
+        )
+    return _Subject(known.manifest, known.path, reference, kept_signatures(found, artifact))
+
+
+async def _subject_at(
+    found: Configuration, path: Path, expected: str | None, out: Output
+) -> _Subject:
+    """The expected artifact at a path: given by --as, known to a store, or the newest of that
+    name."""
+    if expected is not None:
+        reference = parse_reference(expected)
+        async with connected(found.settings, reference) as tracker:
+            artifact = (await _believed(found, tracker, reference)).artifact
+            manifest = Manifest.parse(await tracker.manifest(artifact))
+            signatures = await stored_signatures(tracker, artifact)
+            return _Subject(manifest, path, reference, signatures)
+    known = placed_at(found, path)
+    if known is not None:
+        signatures = kept_signatures(found, known.manifest.id)
+        return _Subject(known.manifest, path, None, signatures)
+    name = _name_of(path)
+    settings = found.settings
+    with open_trust(settings, fleet_key(settings, *settings.at)) as trusting:
+        async with connected(settings) as tracker:
+            named = [p for p in await tracker.names() if p.name == name and trusting.admits(p)]
+            if not named:
+                raise NotFoundError(
+                    f"no local store knows {str(path)!r}, and no trusted publisher has published "
+                    f"{name!r}",
+                    hint="give the expected artifact with --as",
+                )
+            newest = max(named, key=_version)
+            out.note(
+                f"comparing with {newest.reference}" + (", the newest" if len(named) > 1 else "")
+            )
+            raw = await tracker.manifest(newest.artifact)
+            signatures = await stored_signatures(tracker, newest.artifact)
+    return _Subject(Manifest.parse(raw), path, None, signatures)
+
+
+async def _believed(found: Configuration, tracker: NodeClient, reference: Reference) -> Found:
+    """Resolve a reference; its name must have a trusted signature."""
+    settings = found.settings
+    with open_trust(settings, fleet_key(settings, *trackers_of(settings, reference))) as trusting:
+        return await resolve(tracker, reference, trusting)
+
+
+def _signers(found: Configuration, subject: _Subject) -> tuple[Signer, ...]:
+    """Signers of the manifest; none without a fleet key."""
+    settings = found.settings
+    try:
+        key = fleet_key(settings, *trackers_of(settings, subject.reference))
+    except ConfigurationError:
+        return ()
+    raw = subject.manifest.raw
+    return manifest_signers(subject.signatures, raw, display_trust(settings, key), key)
+
+
+def _name_of(path: Path) -> str:
+    return path.absolute().name
+
+
+def _version(publication: Publication) -> int:
+    return publication.version
+
+
+def _is_there(path: Path) -> bool:
+    try:
+        return os.path.lexists(path)
+    except ValueError:
+        raise UsageError(f"{str(path)!r} is not a path") from None
+
+
+async def _repair(found: Configuration, subject: _Subject, out: Output) -> dict[str, Any]:
+    """Download damaged parts and repair the files."""
+    settings = found.settings
+    trackers = trackers_of(settings, subject.reference)
+    job = Job(
+        settings=settings,
+        key=fleet_key(settings, *trackers),
+        manifest=subject.manifest,
+        shown=str(subject.path),
+        target=subject.path,
+        trackers=trackers,
+    )
+    async with download(job, out) as outcome:
+        pass
+    out.line(f"repaired: {format_size(outcome.fetched_bytes)} downloaded")
+    return {"repaired": True, "fetched_bytes": outcome.fetched_bytes}
+
+
+def _facts(subject: _Subject, damage: Damage) -> dict[str, Any]:
+    return {
+        "artifact": subject.manifest.id,
+        "path": str(subject.path),
+        "size_bytes": subject.manifest.size_bytes,
+        "chunks": subject.manifest.chunk_count,
+        "intact": not damage,
+        "bad_chunks": list(damage.bad_chunks),
+        "bad_bytes": damage.bad_bytes,
+        "differences": list(damage.differences),
+        "repaired": False,
+    }
+
+
+def _print_damage(subject: _Subject, damage: Damage, out: Output) -> None:
+    manifest = subject.manifest
+    if not damage:
+        out.line(
+            f"{subject.path}: intact, {format_size(manifest.size_bytes)} in "
+            f"{counted(manifest.chunk_count, 'chunk')}"
+        )
+        return
+    if damage.bad_chunks:
+        out.line(
+            f"{subject.path}: {len(damage.bad_chunks)} of {manifest.chunk_count} chunks are "
+            f"damaged, {format_size(damage.bad_bytes)}"
+        )
+    files = dict.fromkeys(
+        manifest.entries[span.entry_index].path
+        for index in damage.bad_chunks
+        for span in manifest.spans(index)
+    )
+    lines = [*damage.differences, *(f"{path}: content differs" for path in files)]
+    for line in lines[:SHOWN_MAX]:
+        out.line(f"  {line}")
+    if len(lines) > SHOWN_MAX:
+        out.line(f"  and {len(lines) - SHOWN_MAX} more")

@@ -1,0 +1,1 @@
+"""What a command is given, or finds on this machine: flags, credentials, stores and the node."""

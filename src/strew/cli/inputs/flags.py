@@ -1,0 +1,378 @@
+"""Flags that several commands share, generated from strew.settings.settings.
+
+Each group is a dataclass that a command takes as a keyword parameter, `rates: RateFlags =
+RateFlags()`; cyclopts turns its fields into flags. Values stay text here: strew.settings.config
+parses them together with the environment and the file, so that errors read the same for all three.
+"""
+
+import os
+from collections.abc import Callable
+from dataclasses import dataclass, fields
+from typing import Annotated, TypeVar
+
+from cyclopts import Group as Heading
+from cyclopts import Parameter
+
+from strew.cli.inputs.process_list import hide_arguments
+from strew.errors import UsageError, without_credentials
+from strew.settings.config import Configuration, FlagValue, Role, load
+from strew.settings.keys import ANY_KEYS
+from strew.settings.quantity import parse_duration
+from strew.settings.settings import TRACKER_PORT
+
+Text = str | None
+Texts = list[str] | None
+
+Value = TypeVar("Value")
+
+_VALUES = {
+    "bytes": "SIZE",
+    "bytes/s": "RATE",
+    "s": "TIME",
+    "file or 64 hex digits": "FILE",
+    "token or file": "TOKEN",
+    "pattern of NAME:TAG": "PATTERN",
+    "command": "CMD",
+    "ed25519:KEY[=PATTERN]": "KEY",
+    "URL or file": "URL",
+    "host name": "HOST",
+    "host or network": "HOST",
+}
+"""Placeholder of a value in help texts, by unit. Other settings show the unit itself."""
+
+_OWN_VALUES = {
+    "--as": "REFERENCE",
+    "--ca": "FOLDER",
+    "--deadline": "TIME",
+    "--digest": "DIGEST",
+    "--expect": "NODES",
+    "--file-name": "NAME",
+    "--for": "TIME",
+    "--from": "HOST:PORT",
+    "--host": "HOST",
+    "--hosts-dir": "FOLDER",
+    "--into": "FOLDER",
+    "--limit": "SIZE",
+    "--max-failed": "SHARE",
+    "--name": "NAME",
+    "--output": "PATH",
+    "--pause": "TIME",
+    "--quorum": "SHARE",
+    "--recording": "FILE",
+    "--root": "FOLDER",
+    "--scope": "PATTERN",
+    "--times": "keep|DATE",
+    "--wave": "WAVE",
+    "--waves": "WAVE,...",
+}
+"""Placeholders of the flags that are not settings."""
+
+SETTINGS = Heading("Settings", sort_key=1)
+ADVANCED = Heading("Advanced", sort_key=2)
+_ADVANCED_KEYS = frozenset(
+    {
+        *("allow-host", "chunk-stall", "dht-open", "download-credit", "log-format", "log-level"),
+        *("name-life", "neighbours", "otlp-endpoint", "profile", "publish-token", "sign-with"),
+        *("signed-requests", "upload-slots", "keep-owners", "mirror-allow"),
+        *("away-for", "mirror-keep", "hf-upstream", "payload-threads", "run-timeout"),
+        *("oci-skip", "oci-tag-ttl"),
+    }
+)
+
+
+def setting(key: str, *, default: str = "") -> Parameter:
+    """The flag of a setting. `default` is shown if the command's default differs from the
+    setting's. The flag of an earlier key is hidden."""
+    setting = ANY_KEYS[key]
+    chosen = default or setting.default
+    about = setting.about
+    if about.partition(":")[0] not in setting.unit.split("|"):  # values stay as they are typed
+        about = about[0].upper() + about[1:]
+    about += f". [default: {chosen}]" if chosen else "."
+    return Parameter(
+        name=f"--{key}",
+        show=None if key == setting.key else False,
+        help=about,
+        negative="",
+        show_default=False,
+        metavar=_VALUES.get(
+            setting.unit, setting.unit.upper() if setting.unit.isalpha() else setting.unit
+        ),
+        group=ADVANCED if key.startswith("tls-") or key in _ADVANCED_KEYS else SETTINGS,
+    )
+
+
+def flag(name: str, about: str, *, short: str = "") -> Parameter:
+    """A flag of one command that is not a setting. It can also be set by STREW_<NAME>."""
+    variable = "STREW_" + name.removeprefix("--").upper().replace("-", "_")
+    return Parameter(
+        name=[name, short] if short else name,
+        help=about,
+        env_var=variable,
+        show_env_var=False,  # `strew --help` mentions it once for all
+        negative="",
+        show_default=False,
+        metavar=_OWN_VALUES.get(name),
+        allow_leading_hyphen=short != "",  # `-o -` is standard output
+    )
+
+
+AWAY_FLAG = flag(
+    "--fail-if-away", "Fail with exit code 8 if a machine that follows the name is away."
+)
+
+ReferenceArgument = Annotated[
+    str, Parameter(help="NAME:TAG, blake3:<64 hex digits> or strew://HOST:PORT/NAME:TAG.")
+]
+
+
+def read_flag(flag: str, text: str | None, read: Callable[[str], Value], default: Value) -> Value:
+    """Parse the value of a flag; `default` if it was not given. UsageError names the flag."""
+    if text is None:
+        return default
+    try:
+        return read(text)
+    except UsageError as error:
+        raise UsageError(f"{flag}: {error.message}", hint=error.hint) from None
+
+
+def deadline_in(text: str | None) -> float | None:
+    """The seconds of --deadline. UsageError."""
+    return read_flag("--deadline", text, parse_duration, None)
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConfigFlags:
+    """For commands that read settings."""
+
+    config: Annotated[
+        Text,
+        Parameter(name="--config", help="Configuration file.", metavar="FILE"),
+    ] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RateFlags:
+    """For commands that transfer data."""
+
+    rate: Annotated[Text, setting("rate")] = None
+    rate_up: Annotated[Text, setting("rate-up")] = None
+    rate_down: Annotated[Text, setting("rate-down")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SiteFlags:
+    """For processes that take part in swarms. `strew push` has a --background of its own."""
+
+    site_rate: Annotated[Text, setting("site-rate")] = None
+    background: Annotated[bool | None, setting("background")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TlsFlags:
+    """For all commands that use TLS in profile strict."""
+
+    profile: Annotated[Text, setting("profile")] = None
+    tls_ca: Annotated[Text, setting("tls-ca")] = None
+    tls_cert: Annotated[Text, setting("tls-cert")] = None
+    tls_key: Annotated[Text, setting("tls-key")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientFlags(TlsFlags):
+    """For clients of a tracker or a node."""
+
+    at: Annotated[Texts, setting("at")] = None
+    fleet_key: Annotated[Text, setting("fleet-key")] = None
+    trust: Annotated[Texts, setting("trust")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PublishFlags:
+    """For commands that publish, in addition to ClientFlags."""
+
+    token: Annotated[Text, setting("token")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SigningFlags:
+    """For commands that sign names."""
+
+    sign_with: Annotated[Text, setting("sign-with")] = None
+    name_life: Annotated[Text, setting("name-life")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TokenFlags(TlsFlags):
+    """For commands that manage tokens."""
+
+    at: Annotated[Texts, setting("at")] = None
+    token: Annotated[Text, setting("token")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FleetFlags(TlsFlags):
+    """For members of a fleet: `strew node` and `strew serve`."""
+
+    fleet_key: Annotated[Text, setting("fleet-key")] = None
+    trust: Annotated[Texts, setting("trust")] = None
+    sign_with: Annotated[Text, setting("sign-with")] = None
+    name_life: Annotated[Text, setting("name-life")] = None
+    zone: Annotated[Text, setting("zone")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JoinFlags:
+    """For members that join others."""
+
+    join: Annotated[Texts, setting("join")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FollowFlags:
+    """For nodes that download published names."""
+
+    follow: Annotated[Texts, setting("follow")] = None
+    into: Annotated[Text, setting("into")] = None
+    layout: Annotated[Text, setting("layout")] = None
+    label: Annotated[Texts, setting("label")] = None
+    run: Annotated[Texts, setting("run")] = None
+    run_timeout: Annotated[Text, setting("run-timeout")] = None
+    keep_owners: Annotated[bool | None, setting("keep-owners")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DataFlags:
+    """For commands that only need the data folder."""
+
+    data: Annotated[Text, setting("data")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreFlags(DataFlags):
+    """For processes that manage a store."""
+
+    store_limit: Annotated[Text, setting("store-limit")] = None
+    keep: Annotated[Text, setting("keep")] = None
+    keep_for: Annotated[Text, setting("keep-for")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProcessFlags(SiteFlags):
+    """For processes that run until they are stopped."""
+
+    listen: Annotated[Text, setting("listen")] = None
+    allow_host: Annotated[Texts, setting("allow-host")] = None
+    publish_token: Annotated[bool | None, setting("publish-token")] = None
+    signed_requests: Annotated[bool | None, setting("signed-requests")] = None
+    upload_slots: Annotated[Text, setting("upload-slots")] = None
+    neighbours: Annotated[Text, setting("neighbours")] = None
+    payload_threads: Annotated[Text, setting("payload-threads")] = None
+    dht_open: Annotated[bool | None, setting("dht-open")] = None
+    away_for: Annotated[Text, setting("away-for")] = None
+    log_format: Annotated[Text, setting("log-format")] = None
+    log_level: Annotated[Text, setting("log-level")] = None
+    otlp_endpoint: Annotated[Text, setting("otlp-endpoint")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AgentFlags(ProcessFlags):
+    """For `strew node`."""
+
+    join_token: Annotated[Text, setting("join-token")] = None
+    download_credit: Annotated[Text, setting("download-credit")] = None
+    chunk_stall: Annotated[Text, setting("chunk-stall")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MirrorFlags:
+    """For processes through which other programs download."""
+
+    mirror: Annotated[Texts, setting("mirror")] = None
+    mirror_upstream: Annotated[Texts, setting("mirror-upstream")] = None
+    mirror_allow: Annotated[Texts, setting("mirror-allow")] = None
+    mirror_keep: Annotated[Text, setting("mirror-keep")] = None
+    hf_upstream: Annotated[Text, setting("hf-upstream")] = None
+    oci_private: Annotated[Text, setting("oci-private")] = None
+    oci_skip: Annotated[Texts, setting("oci-skip")] = None
+    oci_tag_ttl: Annotated[Text, setting("oci-tag-ttl")] = None
+    door: Annotated[Texts, setting("door")] = None
+    door_upstream: Annotated[Texts, setting("door-upstream")] = None
+    door_allow: Annotated[Texts, setting("door-allow")] = None
+    door_keep: Annotated[Text, setting("door-keep")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeFlags:
+    """For `strew mirror install`: the settings of the node that runtimes must know."""
+
+    listen: Annotated[Text, setting("listen")] = None
+    mirror_upstream: Annotated[Texts, setting("mirror-upstream")] = None
+    mirror_allow: Annotated[Texts, setting("mirror-allow")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServeFlags(ProcessFlags):
+    """For `strew serve`."""
+
+    listen: Annotated[Text, setting("listen", default=f"127.0.0.1:{TRACKER_PORT}")] = None
+    state: Annotated[Text, setting("state")] = None
+    tls_issuer: Annotated[Text, setting("tls-issuer")] = None
+
+
+FlagGroup = (
+    ConfigFlags
+    | RateFlags
+    | TlsFlags
+    | JoinFlags
+    | PublishFlags
+    | SigningFlags
+    | FollowFlags
+    | DataFlags
+    | SiteFlags
+    | MirrorFlags
+    | NodeFlags
+)
+
+
+def configuration(role: Role, *groups: FlagGroup) -> Configuration:
+    """Load all settings, with the flags of these groups; see strew.settings.config.load."""
+    given: dict[str, FlagValue] = {}
+    config_path: str | None = None
+    for group in groups:
+        for field in fields(group):
+            value = getattr(group, field.name)
+            if field.name == "config":
+                config_path = value
+            elif value is not None:
+                text = "yes" if value is True else value
+                given[field.name.replace("_", "-")] = text
+    found = load(given, config_path=config_path, role=role)
+    texts = ((key, text) for key, text in given.items() if isinstance(text, str))
+    hide_arguments(text for key, text in texts if _is_secret(key, text))
+    return found
+
+
+def _is_secret(key: str, text: str) -> bool:
+    """Whether a flag has a secret itself, and not the name of a file with it."""
+    if ANY_KEYS[key].secret:
+        return not os.path.lexists(text)
+    return without_credentials(text) != text

@@ -1,0 +1,93 @@
+"""Finds stores on this machine and reads them, without disturbing running processes."""
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from strew.agent.fleet.saved_names import NAMES_FILE
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.discovery.announce.protocol import decoded
+from strew.discovery.gossip.protocol import Named
+from strew.errors import ProtocolError
+from strew.protocol.publication import Signature, is_withdrawn
+from strew.security.signed_records import SIGNED_FILE, SignedRecords
+from strew.settings.config import Configuration, Source, default_data_folder
+from strew.store.index.database import Row
+from strew.store.inspection import StoreInspection
+
+_NAMES = msgspec.json.Decoder(list[Named])
+
+
+class Placed(NamedTuple):
+    """An artifact that is complete on this machine, with its manifest."""
+
+    row: Row
+    manifest: Manifest
+
+    @property
+    def path(self) -> Path:
+        return Path(self.row.root)
+
+
+def data_folders(found: Configuration) -> list[Path]:
+    """The folder given by --data; otherwise the default ones of 'strew node' and 'strew serve'."""
+    settings = found.settings
+    if found.origins["data"].source is not Source.DEFAULT and settings.data is not None:
+        return [settings.data]
+    folders = (default_data_folder(os.environ, "node"), default_data_folder(os.environ, "serve"))
+    return [folder for folder in folders if folder is not None]
+
+
+def placed_at(found: Configuration, path: Path) -> Placed | None:
+    """The artifact that was installed at `path`, or published from there."""
+    root = os.path.realpath(path)
+    for survey in _surveys(found):
+        row = survey.complete_at(root)
+        if row is not None:
+            return Placed(row, survey.manifest(row.artifact))
+    return None
+
+
+def placed(found: Configuration, artifact: ArtifactId) -> Placed | None:
+    """Where the artifact is complete, if anywhere."""
+    for survey in _surveys(found):
+        row = survey.complete(artifact)
+        if row is not None:
+            return Placed(row, survey.manifest(artifact))
+    return None
+
+
+def kept_signatures(found: Configuration, artifact: ArtifactId) -> tuple[Signature, ...]:
+    """Signatures of the artifact's manifest that are stored in these folders."""
+    for folder in data_folders(found):
+        if (folder / SIGNED_FILE).exists():
+            records = SignedRecords(folder)
+            try:
+                signatures = records.signatures(artifact)
+            finally:
+                records.close()
+            if signatures:
+                return signatures
+    return ()
+
+
+def names_in(folder: Path) -> dict[ArtifactId, list[str]]:
+    """Names by artifact, as last saved by the process with this folder."""
+    try:
+        known = decoded((folder / NAMES_FILE).read_bytes(), _NAMES, "name database")
+    except (OSError, ProtocolError):
+        return {}
+    names: dict[ArtifactId, list[str]] = {}
+    for publication in (named.publication for named in known):
+        if not is_withdrawn(publication):
+            names.setdefault(publication.artifact, []).append(publication.reference)
+    return names
+
+
+def _surveys(found: Configuration) -> Iterator[StoreInspection]:
+    for folder in data_folders(found):
+        yield StoreInspection(folder)

@@ -1,0 +1,1 @@
+"""The full-screen pages of `strew top`."""

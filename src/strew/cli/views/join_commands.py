@@ -1,0 +1,73 @@
+"""Commands to run on another machine, printed by `strew serve`, `strew node` and `strew token`."""
+
+import os
+import shlex
+
+from strew.agent.fleet.gossiping import first_host
+from strew.agent.trust.trusting import Trusting
+from strew.client.datafolders import ALL_INTERFACES, is_loopback
+from strew.content.reference import Address
+from strew.fleet import FleetKey
+from strew.settings.config import default_data_folder
+from strew.settings.settings import NODE_PORT, Settings
+
+NODES_LISTEN = f"0.0.0.0:{NODE_PORT}"
+
+STRICT = (
+    "  with these flags: --profile strict --tls-ca CA.pem --tls-cert NAME.pem --tls-key NAME.key\n"
+    "  to publish, also: --token TOKEN, from 'strew token new --role publish'"
+)
+"""Hint for profile strict, in which each machine and user has its own files."""
+
+_FOLLOWING = "--follow '*' --into DIR"
+
+
+def join_command(key: FleetKey, address: Address, trusting: Trusting) -> str:
+    """Join through the process at `address`. Contains the fleet key, and the trusted publishers of
+    this process."""
+    trust = "".join(f" --trust {shlex.quote(str(key_id))}" for key_id in trusting.shared_anchors())
+    return f"{_secret(key)} {_join(address)}{trust} {_FOLLOWING}"
+
+
+def join_by_token_command(token: str, address: Address) -> str:
+    """Join with a one-time token instead of the fleet key."""
+    return f"STREW_JOIN_TOKEN={token} {_join(address)} {_FOLLOWING}"
+
+
+def push_command(key: FleetKey, address: Address) -> str:
+    """Publish to the process at `address`. Contains the fleet key."""
+    return f"{_secret(key)} strew push PATH NAME:TAG --at {reachable(address)}"
+
+
+def dashboard_address(settings: Settings, address: Address, token: str) -> str:
+    """URL of the dashboard, with a read token behind the `#`, which browsers do not send to
+    servers."""
+    scheme = "https" if settings.profile == "strict" else "http"
+    return f"{scheme}://{reachable(address)}/#token={token}"
+
+
+def token_command(settings: Settings, address: Address) -> str:
+    """Create a join token on this machine, for the process with these settings."""
+    every = address.host in ALL_INTERFACES
+    target = (
+        Address("::1" if ":" in address.host else "127.0.0.1", address.port) if every else address
+    )
+    usual = default_data_folder(os.environ, "serve")
+    found = is_loopback(target) and settings.data_folder == usual
+    data = "" if found else f" --data {shlex.quote(str(settings.data_folder.absolute()))}"
+    return f"strew token new --role join --at {target}{data}"
+
+
+def _join(address: Address) -> str:
+    # a node that listens on loopback can only download
+    listen = "" if is_loopback(address) else f" --listen {NODES_LISTEN}"
+    return f"strew node --join {reachable(address)}{listen}"
+
+
+def _secret(key: FleetKey) -> str:
+    return f"STREW_FLEET_KEY={key.text}"
+
+
+def reachable(address: Address) -> Address:
+    """The address for other machines: with the outgoing interface's host if it listens on all."""
+    return Address(first_host(address, ()), address.port)

@@ -1,0 +1,74 @@
+"""Signers of names and manifests, as text and as JSON."""
+
+from collections.abc import Collection, Iterable
+from typing import Any
+
+import msgspec
+
+from strew.agent.trust.trusting import Trusting
+from strew.api.client import NodeClient
+from strew.content.digest import ArtifactId
+from strew.errors import IntegrityError, NotFoundError
+from strew.fleet import FleetKey
+from strew.protocol.publication import Publication, Signature
+from strew.security.trust.keys import KeyId, member_key
+
+
+class Signer(msgspec.Struct, frozen=True):
+    """A signature. `trusted`: it is valid, and its key trusted here; otherwise only the key's id is
+    known, which could be forged. `member`: made with the key that all members of the fleet
+    share."""
+
+    key: KeyId
+    trusted: bool
+    member: bool
+
+    def __str__(self) -> str:
+        if self.member:
+            trust = "a member of the fleet" if self.trusted else "member"
+        else:
+            trust = "trusted" if self.trusted else "not trusted by this command"
+        return f"{self.key} ({trust})"
+
+
+def name_signers(
+    publication: Publication | None, trusting: Trusting, fleet: FleetKey
+) -> tuple[Signer, ...]:
+    """Signers of a name's record."""
+    if publication is None:
+        return ()
+    return _signers(publication.signatures, trusting.trust.signers(publication), fleet)
+
+
+def manifest_signers(
+    signatures: Iterable[Signature], manifest: bytes, trusting: Trusting, fleet: FleetKey
+) -> tuple[Signer, ...]:
+    """Signers of a manifest."""
+    signatures = tuple(signatures)
+    return _signers(signatures, trusting.trust.manifest_signers(signatures, manifest), fleet)
+
+
+async def stored_signatures(client: NodeClient, artifact: ArtifactId) -> tuple[Signature, ...]:
+    """The manifest's signatures that the process stores, if any."""
+    try:
+        return (await client.envelope(artifact)).signatures
+    except (NotFoundError, IntegrityError):
+        return ()
+
+
+def shown(signers: Iterable[Signer]) -> str:
+    """The signers in one line."""
+    return ", ".join(map(str, signers)) or "nobody known here"
+
+
+def facts_of(signers: Iterable[Signer]) -> list[dict[str, Any]]:
+    """The signers for `--json`."""
+    return [msgspec.structs.asdict(signer) for signer in signers]
+
+
+def _signers(
+    signatures: Iterable[Signature], good: Collection[KeyId], fleet: FleetKey
+) -> tuple[Signer, ...]:
+    member = member_key(fleet).public.id
+    ids = dict.fromkeys(KeyId(signature.key) for signature in signatures)
+    return tuple(Signer(key, key in good, key == member) for key in ids)

@@ -1,0 +1,1 @@
+"""Code that only serves nodes and data folders of released versions."""

@@ -1,0 +1,225 @@
+"""Answers nodes of release 49a1eb0, which copy contents from each other by HTTP.
+
+Such a node is sent to a newer one that has the content or is getting it, else to the node of its
+own release that asked before it, else it reads the source. Newer nodes never use this table.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+import secrets
+from collections.abc import Callable
+from contextlib import aclosing
+from dataclasses import dataclass, field
+
+import msgspec
+from aiohttp import hdrs, web
+from msgspec import structs
+
+from strew.agent.process import Process
+from strew.api.bodies import body_of
+from strew.api.gate import source_of
+from strew.api.mirror_values import FRESH_S, CopyRequest, LeaseReport, LeaseRequest, SourceRecord
+from strew.api.responses import json_response
+from strew.discovery.announce.address import reachable_host
+from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
+from strew.errors import NotFoundError, StrewError
+from strew.limits.bounded import BoundedMap
+from strew.mirrors.coordination.coordinator import caller_of
+from strew.mirrors.coordination.leases import POLL_S, REFUSED_S, Leases
+from strew.mirrors.engine.contents import Contents
+from strew.mirrors.serving.sending import cut
+from strew.mirrors.sources.prefetch import Pieces
+
+LEASE_S = 15.0
+"""These nodes report every 5 s."""
+
+CONTENTS_MAX, NODES_MAX = 2000, 100
+"""Contents remembered, and the nodes that asked last for each."""
+
+CHECK_S = 0.05
+"""How often a waiting request looks at both tables."""
+
+Source = tuple[str, int]
+
+
+@dataclass(slots=True, eq=False)
+class _Node:
+    at: Source
+    is_whole: bool = False
+    is_counted: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class _Entry:
+    """`nodes` are a chain: each copies from the one before it."""
+
+    record: SourceRecord | None = None
+    checked_s: float = -math.inf
+    reader: str = ""
+    until_s: float = -math.inf
+    nodes: BoundedMap[str, _Node] = field(default_factory=lambda: BoundedMap(NODES_MAX))
+
+
+class ReleasedLeases:
+    """The table for these nodes. `leases` is that of the newer ones."""
+
+    def __init__(
+        self, now: Callable[[], float], leases: Leases, *, is_tracker: bool, is_strict: bool
+    ) -> None:
+        self._now = now
+        self._leases = leases
+        self._is_tracker, self._is_strict = is_tracker, is_strict
+        self._entries: BoundedMap[str, _Entry] = BoundedMap(CONTENTS_MAX)
+        self._name = secrets.token_hex(8)
+
+    async def answer(self, request: web.Request) -> web.Response:
+        """The route of the table."""
+        question = decoded(await body_of(request, CONTROL_BODY_BYTES_MAX), _lease_decoder, "lease")
+        host, reached = caller_of(request, question.node, question.host)
+        asker = source_of(request)
+
+        def for_asker(at: Source) -> Source:
+            return reachable_host(at[0], asker=asker, reached=reached), at[1]
+
+        report = await self.ask(question, host, for_asker)
+        return json_response(structs.replace(report, table=self._name))
+
+    async def ask(
+        self, request: LeaseRequest, host: str, for_asker: Callable[[Source], Source]
+    ) -> LeaseReport:
+        """Answer a node at `host`; `for_asker` gives the address at which it reaches another."""
+        if request.of_tracker and not self._is_tracker:
+            raise NotFoundError("this process is no tracker")
+        entry = self._entries[request.key] = self._entries.get(request.key) or _Entry()
+        is_reader = request.act in ("read", "leave") and entry.reader == request.node
+        if is_reader:
+            self._on_report(entry, request)
+        elif entry.record is None and request.is_whole and not self._is_strict:
+            entry.record = request.record if request.record and request.record.complete else None
+        for gone in [
+            peer for peer, node in entry.nodes.items() if for_asker(node.at) in request.avoid
+        ]:
+            del entry.nodes[gone]
+        if is_reader or request.act not in ("read", "leave"):
+            self._note(entry, request, (host, request.port))
+        if request.act not in ("open", "follow"):
+            return LeaseReport(reads=is_reader and bool(entry.reader), record=entry.record)
+        end_s = self._now() + POLL_S
+        while (report := self._decide(entry, request, for_asker)) is None and self._now() < end_s:
+            await asyncio.sleep(CHECK_S)
+        return report or LeaseReport()
+
+    def _on_report(self, entry: _Entry, request: LeaseRequest) -> None:
+        now, record = self._now(), request.record or entry.record
+        if record is not None and (entry.record is None or entry.record.version != record.version):
+            for node in entry.nodes.values():
+                node.is_whole = False
+        entry.record, entry.until_s = record, now + LEASE_S
+        is_over = record is not None and (record.complete or record.status != 200)
+        if is_over and request.record is not None:
+            entry.checked_s = now
+        if is_over or request.act == "leave":
+            entry.reader, entry.until_s = "", -math.inf
+        self._leases.downloads.read(record, request.read_bytes)
+
+    def _note(self, entry: _Entry, request: LeaseRequest, at: Source) -> None:
+        if request.node not in entry.nodes:
+            entry.nodes[request.node] = _Node(at)
+        node, record = entry.nodes[request.node], request.record
+        node.at = at
+        if record is not None and entry.record is not None:
+            node.is_whole = request.is_whole and record.version == entry.record.version
+        if record is not None and request.is_whole and not node.is_counted:
+            node.is_counted = self._leases.downloads.wanted(request.key, record, request.node)
+            self._leases.downloads.has(record, request.node)
+
+    def _decide(
+        self, entry: _Entry, request: LeaseRequest, for_asker: Callable[[Source], Source]
+    ) -> LeaseReport | None:
+        """The answer; None if the request is to wait."""
+        now, record, is_open = self._now(), entry.record, request.act == "open"
+        is_read = now < entry.until_s and entry.reader != request.node
+        others = [node for peer, node in entry.nodes.items() if peer != request.node]
+        holders = [node.at for node in others if node.is_whole]
+        if record is not None and record.status != 200:
+            if now - entry.checked_s <= REFUSED_S:
+                return LeaseReport(record=record)
+        elif record is not None and not record.complete:
+            chain = list(entry.nodes)
+            place = chain.index(request.node) if request.node in chain else 0
+            if is_read and place:
+                return _send_to([for_asker(entry.nodes[chain[place - 1]].at)], record, request)
+        elif record is not None and not (is_open and now - entry.checked_s > FRESH_S):
+            report = _send_to(list(map(for_asker, holders)), record, request)
+            if report is not None:
+                return report
+        offer = self._leases.offer(request.key, is_current=is_open)
+        if offer is not None:
+            if offer[0] is None:
+                return None
+            sources = [for_asker((peer.host, peer.port)) for peer in offer[1]]
+            sources = [at for at in sources if at not in request.avoid]
+            if sources:
+                return _send_to(sources, offer[0], request)
+        if is_read:
+            return None
+        entry.reader, entry.until_s = request.node, now + LEASE_S
+        if request.node in entry.nodes:
+            entry.nodes.move_to_end(request.node, last=False)
+        return LeaseReport(reads=True, record=record or request.record, is_held=bool(holders))
+
+
+def _send_to(
+    sources: list[Source], record: SourceRecord, request: LeaseRequest
+) -> LeaseReport | None:
+    """None if the node has all bytes and waits for their digest, or if nobody can send them."""
+    if request.is_whole and request.record is not None and request.record.version == record.version:
+        return LeaseReport(record=record) if record.complete else None
+    return LeaseReport(record=record, source=random.choice(sources)) if sources else None
+
+
+async def copy_request_in(request: web.Request) -> CopyRequest:
+    """The body of a request for a copy. StrewError."""
+    return decoded(await body_of(request, CONTROL_BODY_BYTES_MAX), _copy_decoder, "copy")
+
+
+async def send_copy(
+    request: web.Request, wanted: CopyRequest, process: Process, contents: Contents
+) -> web.StreamResponse:
+    """Send a content as it arrives. The other node verifies it. NotFoundError."""
+    content = contents.find(wanted.key)
+    if content is not None:
+        with content.used():
+            if (await content.described()).version == wanted.version:
+                return await _send(request, process, content.read(wanted.offset))
+    held = await asyncio.to_thread(contents.held.find, wanted.key)
+    if held is None or held.content.record.version != wanted.version:
+        raise NotFoundError("this node does not have this content")
+    end = held.content.record.size_bytes or 0
+    return await _send(
+        request, process, process.streams.read(held.content.final, wanted.offset, end)
+    )
+
+
+async def _send(request: web.Request, process: Process, pieces: Pieces) -> web.StreamResponse:
+    response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: "application/octet-stream"})
+    await response.prepare(request)
+    uplink = process.buckets.up
+    try:
+        async with aclosing(pieces):
+            async for piece in pieces:
+                await response.write(piece)
+                uplink.take(len(piece))
+                while (wait_s := uplink.wait_s()) > 0:
+                    await asyncio.sleep(wait_s)
+        await response.write_eof()
+    except (StrewError, OSError) as error:
+        raise cut(request, error) from None
+    return response
+
+
+_lease_decoder = msgspec.json.Decoder(LeaseRequest)
+_copy_decoder = msgspec.json.Decoder(CopyRequest)

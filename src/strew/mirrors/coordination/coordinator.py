@@ -1,0 +1,252 @@
+"""Asks the coordinator, the process that decides who reads a content; and answers as it.
+
+Trackers come first, in one order for all nodes. Without one it is the member that has run for the
+longest time: it stays the same when others join. Processes of earlier releases are passed over.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+
+import msgspec
+from aiohttp import web
+from msgspec import structs
+
+from strew.agent.process import Process
+from strew.api.bodies import body_of
+from strew.api.client import NodeClient
+from strew.api.gate import source_of
+from strew.api.mirror_values import (
+    ANSWER_CHARS_MAX,
+    LOST_MAX,
+    ContentState,
+    ReadingReport,
+    ReadingRequest,
+    SourceRecord,
+)
+from strew.api.responses import json_response
+from strew.content.reference import Address
+from strew.discovery.announce.address import address_of, reachable_host, within_nat
+from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, Peer, decoded
+from strew.discovery.gossip.protocol import Member
+from strew.errors import NotFoundError, StrewError, UsageError
+from strew.limits.bounded import BoundedMap
+from strew.logs import Logger
+from strew.mirrors.coordination.leases import POLL_S, Leases
+from strew.protocol.addresses import is_dialable
+from strew.protocol.messages import PeerId
+from strew.security.certificates.identity import require_certified
+
+MEMBERS_ASKED_MAX = 4
+"""Members that may fail one after the other before this process decides for itself."""
+
+UNABLE_S = 60.0
+"""For so long a process is not asked that is no tracker, or of an earlier release."""
+
+SILENT_S = 20.0
+"""The same for one that has not answered in time. Nor is it asked for contents."""
+
+BACK_WITHIN_S = 1.0
+"""After that it has this time to show that it answers again, before a request waits there."""
+
+ANSWER_WITHIN_S = 3.0
+"""Besides the time that a request may wait for news."""
+
+UNABLE_MAX = 20_000
+
+SORTED_S = 1.0
+"""For so long the order of the members is used again."""
+
+KNOWN_WITHIN_S = 5.0
+"""Gossip knows a node that has just joined within this time."""
+
+ANSWER_KEPT_MAX_S = 3600.0
+
+_log = Logger(__name__)
+
+
+class Answer(NamedTuple):
+    """A report, and those of its peers that this node may connect to."""
+
+    report: ReadingReport
+    peers: tuple[Peer, ...]
+
+
+class Coordinator:
+    """The way from one node to the coordinator. `leases` is this process's own table; `on_table` is
+    called when another table answers than before."""
+
+    def __init__(self, process: Process, leases: Leases, on_table: Callable[[], None]) -> None:
+        self._process = process
+        self._leases = leases
+        self._on_table = on_table
+        self._table = ""
+        self._unable: BoundedMap[tuple[Address, bool], float] = BoundedMap(UNABLE_MAX)
+        """Until when a process is not asked as a tracker (True), or as a member."""
+        self._silent: BoundedMap[Address, None] = BoundedMap(UNABLE_MAX)
+        self._silent_holders: BoundedMap[PeerId, float] = BoundedMap(LOST_MAX)
+        self._older: list[Member] = []
+        self._sorted_s = -math.inf
+
+    @property
+    def me(self) -> Peer:
+        """This node in requests."""
+        process, node = self._process, self._process.node
+        host = node.gossip.me.host if node is not None and node.gossip is not None else ""
+        host = host if is_dialable(host) else "127.0.0.1"
+        return Peer(process.identity.node, host, process.port.port, process.settings.zone)
+
+    def mark(self) -> object:
+        """Changes when a tracker is back or, without trackers, another member is the oldest."""
+        trackers = self._process.trackers
+        if trackers.addresses or not self._process.settings.mirror:
+            return trackers.streams_opened
+        return list(map(_age, self._older_members()[:1]))
+
+    def on_silent(self, holder: PeerId) -> None:
+        """A node that has a content has not answered."""
+        self._silent_holders[holder] = self._process.now() + SILENT_S
+
+    def silent_holders(self) -> list[PeerId]:
+        """Those that are not to be waited for again: an image has many contents."""
+        now = self._process.now()
+        return [holder for holder, until_s in self._silent_holders.items() if until_s > now]
+
+    async def ask(self, request: ReadingRequest) -> Answer:
+        """The answer of the first that gives one; this process itself does."""
+        answer = await self._first(request)
+        if answer.report.table != self._table:
+            self._table = answer.report.table
+            self._on_table()
+        return answer
+
+    async def once(self, key: str, request: Callable[[], Awaitable[tuple[str, float]]]) -> str:
+        """A short answer that one node requests for all, and that reaches no disk. `request` gives
+        it with the time for which other nodes are to get it. Raises what that raises."""
+        question = ReadingRequest(self.me, "open", key, fresh_s=ANSWER_KEPT_MAX_S)
+        report = (await self.ask(question)).report
+        if not report.reads and report.state is not None and report.state.answer:
+            return report.state.answer
+        end = structs.replace(question, act="leave")
+        try:
+            answer, fresh_s = await request()
+            if 0 < len(answer) <= ANSWER_CHARS_MAX:
+                state = ContentState(SourceRecord("0", complete=True), answer=answer)
+                end = structs.replace(question, act="read", state=state, fresh_s=fresh_s)
+            return answer
+        finally:
+            if report.reads:
+                await self.ask(end)
+
+    async def _first(self, request: ReadingRequest) -> Answer:
+        trackers, me = self._process.trackers, request.node.id
+        question = structs.replace(request, of_tracker=True)
+        for address in sorted(trackers.addresses, key=str):
+            report = await self._try(trackers.client(str(address)), question)
+            if report is not None:
+                peers = (peer for peer in report.peers if is_dialable(peer.host) and peer.id != me)
+                return Answer(report, tuple(peers))
+        failures = 0
+        for member in self._older_members():
+            address = Address(member.host, member.port)
+            if self._is_unable(address, as_tracker=False):
+                continue
+            report = await self._try(self._process.clients.at(address), request)
+            if report is not None:
+                return Answer(report, await self._members_among(report.peers, me))
+            failures += not self._is_unable(address, as_tracker=False)
+            if failures == MEMBERS_ASKED_MAX:
+                break
+        report = await self._leases.ask(request)
+        return Answer(report, tuple(peer for peer in report.peers if peer.id != me))
+
+    async def _members_among(self, peers: tuple[Peer, ...], me: str) -> tuple[Peer, ...]:
+        """The peers that gossip knows, at the addresses that it knows: a member is not to make
+        others connect elsewhere. The first one is waited for, as it has the content."""
+        node = self._process.node
+        assert node is not None and node.gossip is not None
+        gossip, end_s = node.gossip, self._process.now() + KNOWN_WITHIN_S
+        while peers and peers[0].id != me and gossip.member(peers[0].id) is None:
+            if self._process.now() > end_s:
+                break
+            await asyncio.sleep(0.05)
+        members = ((peer, gossip.member(peer.id)) for peer in peers if peer.id != me)
+        return tuple(
+            structs.replace(peer, host=member.host, port=member.port)
+            for peer, member in members
+            if member is not None
+        )
+
+    def _is_unable(self, address: Address, *, as_tracker: bool) -> bool:
+        return self._unable.get((address, as_tracker), 0.0) > self._process.now()
+
+    async def _try(self, client: NodeClient, request: ReadingRequest) -> ReadingReport | None:
+        address, waits = client.address, request.act in ("open", "follow")
+        if self._is_unable(address, as_tracker=request.of_tracker):
+            return None
+        try:
+            if address in self._silent:
+                async with asyncio.timeout(BACK_WITHIN_S):
+                    await client.reading(ReadingRequest(request.node, "have"))
+                self._silent.pop(address, None)
+            async with asyncio.timeout(ANSWER_WITHIN_S + POLL_S * waits):
+                return await client.reading(request)
+        except NotFoundError:
+            self._unable[address, request.of_tracker] = self._process.now() + UNABLE_S
+        except TimeoutError:
+            self._silent[address] = None
+            for as_tracker in (True, False):
+                self._unable[address, as_tracker] = self._process.now() + SILENT_S
+        except StrewError as error:
+            _log.debug("the coordinator does not answer", address=str(address), reason=str(error))
+        return None
+
+    def _older_members(self) -> list[Member]:
+        """The members whose turn comes before that of this process, in their order."""
+        node, now = self._process.node, self._process.now()
+        if node is not None and node.gossip is not None and now - self._sorted_s > SORTED_S:
+            own = _age(node.gossip.me)
+            older = (member for member in node.gossip.members() if _age(member) < own)
+            self._older = sorted(older, key=_age)
+            self._sorted_s = now if self._older else -math.inf  # it may be about to join
+        return self._older
+
+
+def _age(member: Member) -> tuple[int, str]:
+    return member.incarnation, member.id
+
+
+async def answer_node(
+    leases: Leases, member: Callable[[PeerId], Member | None], request: web.Request
+) -> web.Response:
+    """The route of the table. `member` looks a node up in gossip."""
+    question = decoded(await body_of(request, CONTROL_BODY_BYTES_MAX), _decoder, "reading")
+    host, reached = caller_of(request, question.node.id, question.node.host)
+    node = structs.replace(question.node, host=host)
+    report = await leases.ask(structs.replace(question, node=node))
+    asker = source_of(request)
+    peers = (
+        structs.replace(peer, host=reachable_host(peer.host, asker=asker, reached=reached))
+        for peer in report.peers
+    )
+    reachable = tuple(within_nat(peer, asker, member) for peer in peers)
+    return json_response(structs.replace(report, peers=reachable))
+
+
+def caller_of(request: web.Request, node: str, hint: str) -> tuple[str, str]:
+    """The address of the node that calls, which is that of its connection, and the one at which it
+    reached this process. DeniedError if its certificate is of another node."""
+    if request.transport is None:
+        raise ConnectionResetError("the client has disconnected")
+    require_certified(request.transport, node)
+    reached = (request.transport.get_extra_info("sockname") or ("",))[0]
+    host = address_of(source_of(request), hint, reached)
+    if not host:
+        raise UsageError("the request does not come from an IP address")
+    return host, reached
+
+
+_decoder = msgspec.json.Decoder(ReadingRequest)

@@ -1,0 +1,352 @@
+"""The coordinator's table: which node reads a content from its source, and which nodes have it.
+
+One node at a time has the lease of a content. It describes the content and names its artifacts; the
+others are told these, and peers to get them from. The table is in memory: if it is lost, nodes tell
+the next one what they have and what they are reading.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import math
+import random
+import secrets
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+
+from msgspec import structs
+
+from strew.api.mirror_values import (
+    FRESH_S,
+    ContentState,
+    HeldContent,
+    ReadingReport,
+    ReadingRequest,
+    SourceRecord,
+)
+from strew.content.digest import ArtifactId
+from strew.discovery.announce.protocol import NEIGHBOURS, Peer
+from strew.errors import NotFoundError
+from strew.mirrors.coordination.downloads import Downloads
+
+RENEW_S = 1.0
+"""How often a reader reports."""
+
+LEASE_S = 8.0
+"""A reader that is silent for this time is replaced. Lower: also one that is only busy; higher: the
+fleet waits longer when one hangs."""
+
+SUSPECT_S = 2.5
+"""The same, if the asker has seen the reader leave. A new table waits this long for the
+reader of a content that is under way."""
+
+POLL_S = 5.0
+"""Longest time that a request waits for news; less than strew.api.connection.ANSWER_WITHIN_S."""
+
+REFUSED_S = 5.0
+"""For so long the source's refusal is the answer to all nodes."""
+
+HOLDERS_MAX, HOLDERS_NAMED = 32, 8
+"""Nodes with all of a content that are remembered, and that are named in one answer."""
+
+PLANNED_MAX = 4000
+"""Participants named to the reader in one answer: 400 kB. Its next report gets more."""
+
+CONTENTS_MAX = 50_000
+"""Contents remembered, about 100 MB; the one that was requested least recently goes first."""
+
+NODES_MAX = 200_000
+"""Participants and holders remembered, over all contents: 50 MB. Contents are forgotten for it."""
+
+
+@dataclass(slots=True, eq=False)
+class _Entry:
+    """One content."""
+
+    created_s: float
+    revision: int
+    state: ContentState | None = None
+    is_from_reader: bool = False
+    """The state comes from a node that had the lease."""
+    checked_s: float = -math.inf
+    """When the source last said that this is its content."""
+    fresh_s: float = FRESH_S
+    reader: Peer | None = None
+    reported_s: float = -math.inf
+    refusal: SourceRecord | None = None
+    refused_s: float = -math.inf
+    failed: ArtifactId | None = None
+    """The provisional artifact that was given up with the refusal."""
+    is_wrong: bool = False
+    """Its bytes were wrong, or the source changed."""
+    participants: dict[str, Peer] = field(default_factory=dict)
+    """The nodes that are getting it."""
+    unplanned: dict[str, None] = field(default_factory=dict)
+    """Those of them that the reader was not told of."""
+    holders: dict[str, Peer] = field(default_factory=dict)
+    counted: dict[str, bool] = field(default_factory=dict)
+    """Participants and holders that are counted in the list of downloads; True if as done."""
+    changed: asyncio.Event | None = None
+
+    @property
+    def node_count(self) -> int:
+        return len(self.participants) + len(self.holders)
+
+    def wake(self) -> None:
+        """Have the waiting requests look again."""
+        changed, self.changed = self.changed, None
+        if changed is not None:
+            changed.set()
+
+    def lease_ends_s(self, left: str | None = None) -> float:
+        if self.reader is None:
+            return -math.inf
+        return self.reported_s + (SUSPECT_S if self.reader.id == left else LEASE_S)
+
+    def holders_for(self, lost: Collection[str]) -> list[Peer]:
+        return [peer for peer in self.holders.values() if peer.id not in lost]
+
+
+class Leases:
+    """The table of one process. If it `is_strict`, what a node without the lease says of a content
+    is passed on only to nodes that know its digests themselves."""
+
+    def __init__(
+        self, now: Callable[[], float], *, is_tracker: bool = False, is_strict: bool = False
+    ) -> None:
+        self._now = now
+        self._is_tracker = is_tracker
+        self._is_strict = is_strict
+        self._entries: dict[str, _Entry] = {}
+        self._node_count = 0
+        self._name = secrets.token_hex(8)
+        self._revisions = itertools.count(1 + secrets.randbits(40))  # not those of another table
+        self._rng = random.Random()
+        self.downloads = Downloads()
+
+    async def ask(self, request: ReadingRequest) -> ReadingReport:
+        """Answer a node, whose address in the request was checked. NotFoundError."""
+        if request.of_tracker and not self._is_tracker:
+            raise NotFoundError("this process is no tracker")
+        if request.act == "have":
+            report = ReadingReport()
+        elif request.act in ("read", "leave"):
+            report = self._on_report(self._entry(request.key), request)
+        else:
+            return structs.replace(await self._on_question(request), table=self._name)
+        self._note_held(request)
+        return structs.replace(report, table=self._name)
+
+    def offer(self, key: str, *, is_current: bool) -> tuple[SourceRecord | None, list[Peer]] | None:
+        """A content with the nodes that have it or get it, for a node of release 49a1eb0. No record
+        yet if it is being described; None if it would have to be read."""
+        entry, now = self._entries.get(key), self._now()
+        if entry is None:
+            return None
+        state = entry.state if entry.is_from_reader or not self._is_strict else None
+        since_s = now - FRESH_S if is_current else -math.inf
+        if state is not None and self._is_available(entry, now, (), None, since_s):
+            peers = self._peers(entry, ())
+            has_bytes = state.provisional is not None and state.final is None
+            return state.record, [peer for peer in peers if peer.complete or has_bytes] or peers[:1]
+        return (None, []) if now < entry.lease_ends_s() else None
+
+    # --- questions -------------------------------------------------------------------------------
+
+    async def _on_question(self, request: ReadingRequest) -> ReadingReport:
+        self._note_held(request)
+        entry, node = self._entry(request.key), request.node
+        if not any(held.key == request.key for held in request.held):
+            self._add_participant(entry, node)  # it is no holder, even if it was one
+        began_s = self._now()
+        end_s = began_s + (0.0 if request.act == "claim" else POLL_S)
+        while self._entries.get(request.key) is entry:
+            if node.id not in entry.holders and node.id not in entry.participants:
+                self._add_participant(entry, node)  # it has an earlier version
+            self._count(request.key, entry, node.id, is_done=request.is_whole)
+            now = self._now()
+            fresh_s = min(request.fresh_s, entry.fresh_s) if request.act == "open" else math.inf
+            report = self._decide(entry, request, now, began_s - fresh_s, is_last=now >= end_s)
+            if report is not None:
+                return report
+            if now >= end_s:
+                break
+            free_s = self._free_s(entry, request)
+            entry.changed = entry.changed or asyncio.Event()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout((min(end_s, free_s) if free_s > now else end_s) - now):
+                    await entry.changed.wait()
+        return ReadingReport()
+
+    def _decide(
+        self, entry: _Entry, request: ReadingRequest, now: float, since_s: float, *, is_last: bool
+    ) -> ReadingReport | None:
+        """The answer; None if the request is to wait. What the source said before `since_s` is
+        outdated."""
+        node, lost = request.node, request.lost
+        if entry.failed is not None and request.provisional == entry.failed:
+            return ReadingReport(refusal=entry.refusal, is_wrong=entry.is_wrong)
+        is_trusted = entry.is_from_reader or request.verifies or not self._is_strict
+        state = entry.state if is_trusted else None
+        is_own = entry.reader is not None and entry.reader.id == node.id
+        if (
+            state is not None
+            and (state.is_read or not is_own)
+            and self._is_available(entry, now, lost, request.left, since_s)
+        ):
+            if request.seen == entry.revision and not is_last:
+                return None
+            peers = self._peers(entry, lost)
+            return ReadingReport(state=state, revision=entry.revision, peers=tuple(peers))
+        if now - entry.refused_s <= REFUSED_S:
+            return ReadingReport(refusal=entry.refusal)
+        if not is_own and now < self._free_s(entry, request):
+            return None
+        peers = self._peers(entry, lost) if state is not None else []
+        entry.reader, entry.reported_s = node, now
+        entry.unplanned = dict.fromkeys(entry.participants)
+        return ReadingReport(reads=True, state=state, peers=tuple(peers))
+
+    def _free_s(self, entry: _Entry, request: ReadingRequest) -> float:
+        """From when on the asker may have the lease."""
+        if entry.reader is not None:
+            return entry.lease_ends_s(request.left)
+        has_reader = request.provisional is not None and request.act != "claim" and not request.left
+        return entry.created_s + SUSPECT_S if has_reader and entry.state is None else -math.inf
+
+    def _is_available(
+        self, entry: _Entry, now: float, lost: Collection[str], left: str | None, since_s: float
+    ) -> bool:
+        """Whether the content can be had from other nodes."""
+        assert entry.state is not None
+        if not entry.state.is_read:
+            return now < entry.lease_ends_s(left)
+        return entry.checked_s >= since_s and bool(entry.state.answer or entry.holders_for(lost))
+
+    def _peers(self, entry: _Entry, lost: Collection[str]) -> list[Peer]:
+        """The reader or some holders, then the latest participants."""
+        if entry.state is not None and entry.state.answer:
+            return []
+        holders = entry.holders_for(lost)
+        peers = self._rng.sample(holders, min(HOLDERS_NAMED, len(holders)))
+        if not peers and entry.reader is not None:
+            peers.append(entry.reader)
+        named = {peer.id for peer in peers}.union(lost)
+        latest = itertools.islice(reversed(entry.participants.values()), NEIGHBOURS)
+        return peers + [peer for peer in latest if peer.id not in named]
+
+    # --- reports ---------------------------------------------------------------------------------
+
+    def _on_report(self, entry: _Entry, request: ReadingRequest) -> ReadingReport:
+        """Only the node that has the lease changes anything."""
+        now, node, state = self._now(), request.node, request.state
+        if entry.reader is None or entry.reader.id != node.id:
+            return ReadingReport()
+        entry.reported_s = now
+        if state is not None:
+            if state.record.complete and (state != entry.state or state.is_read):
+                entry.checked_s, entry.fresh_s = now, request.fresh_s
+            self._set_state(entry, state)
+            entry.is_from_reader, entry.refused_s = True, -math.inf
+            self._count(request.key, entry, node.id, is_done=request.is_whole)
+        if entry.state is not None:
+            self.downloads.read(entry.state.record, request.read_bytes)
+        if request.refusal is not None:
+            self._refuse(entry, request, now)
+        if request.act == "leave" or (state is not None and state.is_read):
+            entry.reader, entry.unplanned = None, {}
+            entry.wake()
+            return ReadingReport()
+        new = list(itertools.islice(entry.unplanned, PLANNED_MAX if entry.state else 0))
+        for peer in new:
+            del entry.unplanned[peer]
+        peers = (entry.participants[peer] for peer in new if peer in entry.participants)
+        return ReadingReport(reads=True, peers=tuple(peers))
+
+    def _refuse(self, entry: _Entry, request: ReadingRequest, now: float) -> None:
+        """The source does not give the content. After wrong bytes the next node tries at once."""
+        entry.refusal, entry.is_wrong = request.refusal, request.is_wrong
+        entry.refused_s = -math.inf if request.is_wrong else now
+        entry.failed = request.provisional
+        if entry.state is not None and entry.state.final is None:
+            self._set_state(entry, None)
+
+    def _set_state(self, entry: _Entry, state: ContentState | None) -> None:
+        before = entry.state
+        if state == before:
+            return
+        if before is not None and (state is None or before.final != state.final):
+            self._node_count -= len(entry.holders)
+            for node in entry.holders:
+                entry.counted.pop(node, None)
+            entry.holders = {}
+        entry.state, entry.revision = state, next(self._revisions)
+        entry.wake()
+
+    def _note_held(self, request: ReadingRequest) -> None:
+        for held in request.held:
+            self._add_holder(self._entry(held.key), held, request.node)
+
+    def _add_holder(self, entry: _Entry, held: HeldContent, node: Peer) -> None:
+        if entry.state is None and self._now() >= entry.lease_ends_s():
+            self._set_state(entry, ContentState(held.record, final=held.final))
+            entry.is_from_reader = False
+        if entry.state is None or entry.state.final != held.final:
+            return
+        self._count(held.key, entry, node.id, is_done=True)
+        before = entry.node_count
+        entry.participants.pop(node.id, None)
+        entry.holders.pop(node.id, None)
+        entry.holders[node.id] = structs.replace(node, complete=True)
+        if len(entry.holders) > HOLDERS_MAX:
+            oldest = next(iter(entry.holders))
+            del entry.holders[oldest]
+            entry.counted.pop(oldest, None)
+        self._node_count += entry.node_count - before
+
+    # --- bounds and counts -----------------------------------------------------------------------
+
+    def _entry(self, key: str) -> _Entry:
+        """Find or make an entry, which is now the last to be forgotten."""
+        entry = self._entries.pop(key, None) or _Entry(self._now(), next(self._revisions))
+        self._entries[key] = entry
+        while len(self._entries) > CONTENTS_MAX or (
+            self._node_count > NODES_MAX and len(self._entries) > 1
+        ):
+            oldest = self._entries.pop(next(iter(self._entries)))
+            self._node_count -= oldest.node_count
+            for node in list(oldest.counted):
+                self._uncount(oldest, node)
+            oldest.wake()
+        return entry
+
+    def _add_participant(self, entry: _Entry, node: Peer) -> None:
+        before = entry.node_count
+        entry.holders.pop(node.id, None)  # it has deleted the content
+        if node.id not in entry.participants and entry.reader is not None:
+            entry.unplanned[node.id] = None
+        entry.participants.pop(node.id, None)
+        entry.participants[node.id] = structs.replace(node, complete=False)
+        if len(entry.participants) > NODES_MAX:
+            oldest = next(iter(entry.participants))
+            del entry.participants[oldest]
+            entry.unplanned.pop(oldest, None)
+            self._uncount(entry, oldest)
+        self._node_count += entry.node_count - before
+
+    def _count(self, key: str, entry: _Entry, node: str, *, is_done: bool) -> None:
+        """Count a node once as wanting the content, and once as having it."""
+        if entry.state is None:
+            return
+        record = entry.state.record
+        if node not in entry.counted and self.downloads.wanted(key, record, node):
+            entry.counted[node] = False
+        if is_done and entry.counted.get(node) is False:
+            entry.counted[node] = True
+            self.downloads.has(record, node)
+
+    def _uncount(self, entry: _Entry, node: str) -> None:
+        if entry.counted.pop(node, True) is False and entry.state is not None:
+            self.downloads.left(entry.state.record, node)

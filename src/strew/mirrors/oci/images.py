@@ -1,0 +1,362 @@
+"""Container images through the fleet: what a name stands for, who may read it, and its contents.
+
+A caller gets a manifest or a blob only after the registry has said that the caller's rights may
+read it, also if the fleet holds it. That answer, which for a tag has its digest, is a small content
+of its own: one node asks for all, and the last answer is used while the registry is away.
+
+Contents are shared by digest, across repositories, but only among callers with the same kind of
+rights. So a manifest can admit its caller to the layers that it names: if it lies, that leads only
+to what the same rights have read elsewhere. That does not hold for the logins of programs, which
+differ. For these this node asks the registry about each layer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import NamedTuple
+
+from aiohttp import hdrs
+
+from strew.api.mirror_values import PART_OF_MAX
+from strew.content.image import (
+    MANIFEST_BYTES_MAX,
+    Descriptor,
+    Image,
+    ImageManifest,
+    Repository,
+    is_digest,
+    parse_manifest,
+)
+from strew.errors import (
+    ConfigurationError,
+    DeniedError,
+    InputChangedError,
+    IntegrityError,
+    UnavailableError,
+)
+from strew.limits.bounded import BoundedMap
+from strew.logs import Logger
+from strew.mirrors.engine.contents import Contents
+from strew.mirrors.engine.external import AtLocation
+from strew.mirrors.oci.lookups import look_up
+from strew.mirrors.serving.sending import read_all
+from strew.mirrors.sources.description import Expected
+from strew.mirrors.sources.logins import Login, login_of_machine
+from strew.mirrors.sources.recent import Recent
+from strew.mirrors.sources.registries import ANY_MANIFEST, Kind, Registries, Session
+from strew.mirrors.sources.retries import HIDDEN, ONCE, Patience, SourceRefused, is_outage, retried
+from strew.mirrors.sources.web import Location
+from strew.settings.settings import Settings
+
+ADMITTED_S = 300.0
+"""How long a permission to read a manifest or a blob is remembered."""
+
+ADMITTED_MAX = 50_000
+"""Manifests and blobs for which that is remembered: 25 MB."""
+
+LOGIN_S = 60.0
+"""For so long the logins of this machine are not read again."""
+
+ANSWER_WITHIN_S = 5.0
+"""For a question to a registry, with its token."""
+
+SLOW_S, AWAY_S = 3.0, 30.0
+"""After a request that took SLOW_S to fail, this node sends that registry none for AWAY_S. Else a
+runtime that reaches it by another way, such as a proxy, would wait for each layer."""
+
+REPOSITORIES_MAX = 10_000
+
+_TWICE = Patience(2, 0.0)
+"""Runtimes retry, and have the registry to go to."""
+
+_log = Logger(__name__)
+
+
+class Rights(NamedTuple):
+    """With what a caller reads. Contents are shared among the same `group`; so are the registry's
+    answers, unless the rights are `personal`."""
+
+    group: str
+    login: Login | None = None
+    is_personal: bool = False
+
+    @classmethod
+    def of_node(cls, repository: Repository, login: Login) -> Rights:
+        """Nodes that log in as the same user are one group."""
+        return cls(f"node {repository.registry} {login.user}", login)
+
+    @classmethod
+    def of_program(cls, repository: Repository, login: Login) -> Rights:
+        """Only the registry that has given a content decides who else gets it."""
+        return cls(f"program {repository.registry}", login, is_personal=True)
+
+
+ANONYMOUS = Rights("public")
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """A manifest or a blob that a caller may read. `part_of` names its image in lists of
+    downloads; without it, it is not counted there."""
+
+    session: Session
+    rights: Rights
+    kind: Kind
+    descriptor: Descriptor
+    part_of: str
+
+    def child(self, kind: Kind, descriptor: Descriptor) -> Found:
+        """What this manifest names. It proves no right of a program with a login of its own."""
+        return replace(self, kind=kind, descriptor=descriptor)
+
+    def location(self) -> Location:
+        """Where its content is."""
+        digest = self.descriptor.digest
+        algorithm, _, value = digest.partition(":")
+        size_bytes = self.descriptor.size
+        expected = (
+            Expected(size_bytes, value)
+            if algorithm == "sha256"
+            else Expected(size_bytes, sha512=value)
+        )
+        return Location(
+            self.session,
+            self.session.url(f"{self.kind}/{digest}"),
+            self.part_of,
+            fixed=True,
+            expected=expected,
+            identity=f"image {self.rights.group} {digest}",
+            patience=ONCE if self.session.is_away else _TWICE,
+            is_for_runtimes=True,
+        )
+
+
+class Manifest(NamedTuple):
+    """A manifest as the registry sent it, and what it names."""
+
+    body: bytes
+    media_type: str
+    parsed: ImageManifest
+
+
+class _Admission(NamedTuple):
+    """Something that may be read because a tag or a manifest has named it."""
+
+    until_s: float
+    descriptor: Descriptor
+    part_of: str
+
+
+class Images:
+    """One for each process; to be closed. Methods raise SourceRefused with the registry's answer,
+    DeniedError for a registry that may not be read, or another StrewError."""
+
+    def __init__(
+        self, settings: Settings, contents: Contents, on_bytes: Callable[[int], None]
+    ) -> None:
+        self._settings = settings
+        self._contents = contents
+        self._now = asyncio.get_running_loop().time
+        # in profile strict no other node has a say in what a tag stands for, or what is public
+        self._is_strict = settings.profile == "strict"
+        once = None if self._is_strict else contents.coordinator.once
+        self.registries = Registries(settings.mirror_upstream, on_bytes, once)
+        self._logins: Recent[Login | None] = Recent(REPOSITORIES_MAX)
+        self._answers: Recent[Descriptor] = Recent(ADMITTED_MAX)
+        """Those that this node has asked for alone."""
+        self._admitted: BoundedMap[tuple[str, Repository, Kind, str], _Admission] = BoundedMap(
+            ADMITTED_MAX
+        )
+        """By group and digest."""
+        self._private: BoundedMap[Repository, float] = BoundedMap(REPOSITORIES_MAX)
+        """Until when a program's login is tried first."""
+        self._away: BoundedMap[str, float] = BoundedMap(REPOSITORIES_MAX)
+
+    async def close(self) -> None:
+        """End all requests."""
+        await self._answers.close()
+        await self._logins.close()
+        await self.registries.close()
+
+    # --- rights ----------------------------------------------------------------------------------
+
+    async def rights_of_program(self, repository: Repository, shown: Login | None) -> list[Rights]:
+        """Those to try, in their order, for a program that has `shown` this login."""
+        self.registries.url_of(repository.registry)
+        if str(repository) in self._settings.oci_skip:
+            raise DeniedError(
+                f"this node leaves {repository} to its registry", hint="see --oci-skip"
+            )
+        mode = self._settings.oci_private
+        if mode == "own" and (login := await self._login(repository)) is not None:
+            return [Rights.of_node(repository, login), ANONYMOUS]
+        if mode != "challenge" or shown is None:
+            return [ANONYMOUS]
+        personal = Rights.of_program(repository, shown)
+        is_private = self._private.get(repository, 0.0) > self._now()
+        return [personal, ANONYMOUS] if is_private else [ANONYMOUS, personal]
+
+    async def rights_of_node(self, repository: Repository) -> list[Rights]:
+        """Those with which this node fetches ahead what its programs will find."""
+        asks_programs = self._settings.oci_private == "challenge"
+        login = await self._login(repository) if asks_programs else None
+        return await self.rights_of_program(repository, login)
+
+    async def _login(self, repository: Repository) -> Login | None:
+        async def read() -> Login | None:
+            try:
+                return await asyncio.to_thread(login_of_machine, repository)
+            except ConfigurationError as error:
+                _log.warning("no login for a registry", reason=str(error))
+                return None
+
+        return await self._logins.get(repository, read, LOGIN_S)
+
+    # --- names -----------------------------------------------------------------------------------
+
+    async def find(
+        self,
+        image: Image,
+        kind: Kind,
+        rights: Sequence[Rights],
+        accept: str = ANY_MANIFEST,
+        fresh_s: float | None = None,
+    ) -> Found:
+        """What a tag or a digest stands for, by the first rights that may read it. `fresh_s`
+        replaces the setting `oci-tag-ttl`."""
+        repository, reference = image
+        for each in rights:
+            known = self._admitted.get((each.group, repository, kind, reference))
+            if known is not None and known.until_s > self._now():
+                session = self.registries.session(repository, each.login)
+                return Found(session, each, kind, known.descriptor, known.part_of)
+        errors: list[UnavailableError] = []
+        for each in rights:
+            session = self.registries.session(repository, each.login)
+            try:
+                descriptor = await self._describe(session, each, kind, reference, accept, fresh_s)
+            except UnavailableError as error:
+                errors.append(error)
+                continue
+            if each.is_personal and errors:
+                self._private[repository] = self._now() + LOGIN_S
+            found = Found(session, each, kind, descriptor, _part_of(image))
+            if not is_digest(reference):
+                self._admit(found)
+            return found
+        shared = next(each for each in rights if not each.is_personal)
+        if not (is_digest(reference) and is_outage(errors[rights.index(shared)])):
+            raise next((error for error in errors if is_outage(error)), errors[-1])
+        # the fleet may have it from a pull by tag
+        session = replace(self.registries.session(repository, shared.login), is_away=True)
+        return Found(session, shared, kind, Descriptor(reference), _part_of(image))
+
+    async def _describe(
+        self,
+        session: Session,
+        rights: Rights,
+        kind: Kind,
+        reference: str,
+        accept: str,
+        fresh_s: float | None,
+    ) -> Descriptor:
+        registry, began_s = session.repository.registry, self._now()
+        session = replace(session, is_away=self._away.get(registry, 0.0) > began_s)
+        if is_digest(reference):
+            accept, fresh_s = ANY_MANIFEST, ADMITTED_S
+        elif fresh_s is None:
+            fresh_s = self._settings.oci_tag_ttl_s
+        request = partial(_describe_in_time, session, kind, reference, accept)
+        name = f"{rights.group} {session.url(f'{kind}/{reference}')} {accept}"
+        key = (name, rights.login.digest if rights.login and rights.is_personal else None)
+        if not fresh_s:
+            self._answers.expire(key)
+        ask_alone = partial(self._answers.get, key, request, fresh_s)
+        try:
+            if rights.is_personal or self._is_strict:
+                return await ask_alone(outlasts_outage=not rights.is_personal)
+            try:
+                return await look_up(self._contents, name, request, fresh_s)
+            except SourceRefused as refused:
+                if rights.login is None or refused.status not in (401, 403):
+                    raise
+            return await ask_alone()  # the password of the node that has asked may have expired
+        except UnavailableError as error:
+            if is_outage(error) and self._now() - began_s >= SLOW_S:
+                self._away[registry] = self._now() + AWAY_S
+            raise
+
+    async def resolve(self, image: Image) -> Found:
+        """An image for a caller that may publish: this process asks the registry itself, with the
+        login of this machine. Its manifests can be read with `manifest`."""
+        repository = image.repository
+        self.registries.url_of(repository.registry)
+        login = await asyncio.to_thread(login_of_machine, repository)
+
+        async def describe(rights: Rights) -> Found:
+            session = self.registries.session(repository, rights.login)
+            request = partial(
+                _describe_in_time, session, "manifests", image.reference, ANY_MANIFEST
+            )
+            return Found(session, rights, "manifests", await retried(request, _TWICE), "")
+
+        try:
+            return await describe(ANONYMOUS)
+        except SourceRefused as refused:
+            if login is None or refused.status not in (*HIDDEN, 429):
+                raise
+        if self._settings.oci_private == "challenge":
+            return await describe(Rights.of_program(repository, login))
+        return await describe(Rights.of_node(repository, login))
+
+    def _admit(self, found: Found) -> None:
+        if not found.rights.is_personal:
+            descriptor, until_s = found.descriptor, self._now() + ADMITTED_S
+            key = (found.rights.group, found.session.repository, found.kind, descriptor.digest)
+            self._admitted[key] = _Admission(until_s, descriptor, found.part_of)
+
+    # --- contents --------------------------------------------------------------------------------
+
+    async def manifest(self, found: Found) -> Manifest:
+        """A manifest, verified. Its caller is admitted to what it names."""
+        try:
+            body, sent_type = await self._read(found)
+        except (IntegrityError, InputChangedError):
+            body, sent_type = await self._read(found)  # no byte has left this node yet
+        parsed = parse_manifest(body)
+        for descriptor in parsed.manifests:
+            self._admit(found.child("manifests", descriptor))
+        for descriptor in parsed.blobs:
+            self._admit(found.child("blobs", descriptor))
+        return Manifest(body, found.descriptor.media_type or parsed.media_type or sent_type, parsed)
+
+    async def _read(self, found: Found) -> tuple[bytes, str]:
+        if (found.descriptor.size or 0) > MANIFEST_BYTES_MAX:
+            raise UnavailableError(f"the manifest has more than {MANIFEST_BYTES_MAX} bytes")
+        with self._contents.open(AtLocation(found.location())) as content:
+            body = await read_all(content, MANIFEST_BYTES_MAX)
+            return body, (await content.described()).headers.get(hdrs.CONTENT_TYPE, "")
+
+    async def read(self, found: Found) -> bytes:
+        """A small blob, verified."""
+        return (await self._read(found))[0]
+
+
+async def _describe_in_time(
+    session: Session, kind: Kind, reference: str, accept: str
+) -> Descriptor:
+    try:
+        async with asyncio.timeout(ANSWER_WITHIN_S):
+            return await session.describe(kind, reference, accept)
+    except TimeoutError:
+        raise UnavailableError(
+            f"{session.repository.registry} has not answered within {ANSWER_WITHIN_S:.0f} s"
+        ) from None
+
+
+def _part_of(image: Image) -> str:
+    shown = image.repository if is_digest(image.reference) else image
+    return f"oci://{shown}"[:PART_OF_MAX]

@@ -1,0 +1,1 @@
+"""Answers an HTTP request with a content that may still be arriving."""

@@ -1,0 +1,214 @@
+"""Writes the body of one response while its content is still arriving.
+
+Clients give up after some seconds without a byte. So a little is always held back, and sent in
+small pieces while nothing comes. If nothing comes at the start, the first bytes are relayed from
+the source for that, and compared with the content later.
+
+The last bytes of a file leave when all of it is verified. If it has a digest, so do the last bytes
+of each range: a client may put a file together from ranges. Only a small range, such as the header
+of a file, is relayed whole instead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable
+from contextlib import aclosing
+
+from aiohttp import hdrs, web
+
+from strew.api.files import Part
+from strew.api.mirror_values import SourceRecord
+from strew.errors import InputChangedError, IntegrityError, StrewError
+from strew.mirrors.engine.content import Content, Verdict
+from strew.mirrors.engine.external import description_of
+from strew.mirrors.serving.resumes import Sent
+from strew.mirrors.sources.retries import ONCE
+from strew.mirrors.sources.web import Location
+
+HELD_BACK_BYTES = 64 << 10
+"""Lower: shorter pauses of the source are bridged; higher: small clients wait longer for it."""
+
+KEEP_ALIVE_S, KEEP_ALIVE_PARTS = 1.0, 1024
+"""After each such time without data, one of so many parts of what is held back is sent, at least a
+byte: that lasts for about an hour. huggingface_hub gives up after 10 s."""
+
+FIRST_BYTES = 8 << 10
+"""Relayed for a response that has nothing to send yet."""
+
+RESUMED_AFTER_S, FIRST_AFTER_S = 0.3, 5.0
+"""When they are relayed: for a range that begins within the file, and for its first byte. Lower:
+more nodes make a request of their own; higher: clients time out."""
+
+SMALL_RANGE_BYTES_MAX, SMALL_RANGE_AFTER_S = 256 << 10, 0.3
+"""A range up to this size is relayed whole if the fleet does not bring it in this time. The size is
+below the segments of parallel downloaders, which would have the source send a file twice."""
+
+RELAYED_BYTES_MAX = 4 << 20
+"""In small ranges of one content. Later ones wait for the fleet."""
+
+RELAYED_WITHIN_S = 6.0
+"""What the source has not sent by then comes from the fleet."""
+
+
+class Body:
+    """The `part` of a content; its end is -1 if the size is unknown. `record` is what the headers
+    said. It keeps `sent` up to date."""
+
+    def __init__(
+        self,
+        request: web.Request,
+        response: web.StreamResponse,
+        content: Content,
+        location: Location,
+        record: SourceRecord,
+        part: Part,
+        sent: Sent,
+    ) -> None:
+        self._request, self._response, self._sent = request, response, sent
+        self._content, self._location = content, location
+        self._size_bytes = record.size_bytes
+        self._has_digest = bool(location.expected.digest or description_of(record).sha256)
+        self._first, self._end = part.first, None if part.end < 0 else part.end
+        self._offset = part.first
+        """Of the first byte that is held back."""
+        self._held = b""
+        self._relayed = b""
+        """What came from the source, and was not compared with the content yet."""
+
+    async def send(self) -> None:
+        """Write all of it. StrewError, OSError."""
+        try:
+            await self._send_content()
+        except StrewError as error:
+            is_wrong = isinstance(error, IntegrityError | InputChangedError)
+            if is_wrong or self._end is None or not self._location.is_for_runtimes:
+                raise
+            await self._send_rest_from_source(self._end)
+
+    async def _send_rest_from_source(self, end: int) -> None:
+        """The fleet has failed, and podman does not resume a download."""
+        async with (
+            aclosing(self._location.source()) as source,
+            aclosing(source.read_range(self._offset, end, ONCE)) as pieces,
+        ):
+            async for piece in pieces:
+                self._held = piece
+                await self._write(len(piece))
+
+    async def _send_content(self) -> None:
+        filling = asyncio.ensure_future(self._fill())
+        try:
+            offset = self._offset
+            while not (await asyncio.wait({filling}, timeout=KEEP_ALIVE_S / 2))[0]:
+                self._content.raise_if_failed()
+                transport = self._request.transport
+                if transport is None or transport.is_closing():
+                    raise ConnectionResetError("the client has disconnected")
+                before, offset = offset, self._offset
+                if offset == before and not transport.get_write_buffer_size():
+                    count = len(self._held) // KEEP_ALIVE_PARTS or 1
+                    await self._write(min(len(self._held) - 1, count))
+            filling.result()
+        finally:
+            filling.cancel()
+            await asyncio.gather(filling, return_exceptions=True)
+        await self._write(len(self._held))
+
+    async def _fill(self) -> None:
+        """Send all but what is held back, and return when that may follow."""
+        content, is_last = self._content, self._end in (None, self._size_bytes)
+        if self._end is not None and await self._needs_whole_relay(self._end):
+            content.relayed_bytes += self._end - self._first
+            await self._relay(self._end)
+            if len(self._relayed) == self._end - self._first:
+                return
+        async with aclosing(content.read(self._first, self._end)) as pieces:
+            piece = await self._first_piece(anext(pieces, b""))
+            while piece:
+                await self._add(self._compared(piece))
+                piece = await anext(pieces, b"")
+        if self._relayed:
+            raise self._mismatch()
+        if is_last or self._has_digest:
+            await content.verified()
+            if self._size_bytes not in (None, (await content.described()).size_bytes):
+                raise InputChangedError("the content has another size than was announced")
+
+    async def _needs_whole_relay(self, end: int) -> bool:
+        """Whether this is a small range that the fleet does not bring in time."""
+        content, length = self._content, end - self._first
+        is_open = self._request.headers.get(hdrs.RANGE, "-").rstrip().endswith("-")
+        if (
+            is_open
+            or content.is_verified
+            or not 0 < length <= SMALL_RANGE_BYTES_MAX
+            or content.relayed_bytes + length > RELAYED_BYTES_MAX
+            or (end == self._size_bytes and (self._has_digest or not self._first))
+        ):
+            return False
+        try:
+            async with asyncio.timeout(SMALL_RANGE_AFTER_S):
+                if self._has_digest or end == self._size_bytes:
+                    await content.verified()
+                else:
+                    async with aclosing(content.read(end - 1, end)) as pieces:
+                        await anext(pieces, None)
+        except TimeoutError:
+            return True
+        return False
+
+    async def _first_piece(self, coming: Awaitable[bytes]) -> bytes:
+        """Wait for it, and relay the first bytes if that takes long."""
+        if self._relayed or self._content.is_stored or self._location.is_for_runtimes:
+            return await coming
+
+        async def relay_later() -> None:
+            await asyncio.sleep(RESUMED_AFTER_S if self._first else FIRST_AFTER_S)
+            end = self._first + FIRST_BYTES
+            await self._relay(end if self._end is None else min(end, self._end))
+
+        relaying = asyncio.create_task(relay_later())
+        try:
+            return await coming
+        finally:
+            relaying.cancel()
+            await asyncio.gather(relaying, return_exceptions=True)
+
+    async def _relay(self, end: int) -> None:
+        """Pass on bytes from the source itself, as many as it gives in time."""
+        record = self._content.record
+        source = self._location.source(description_of(record) if record is not None else None)
+        with contextlib.suppress(StrewError, TimeoutError):
+            async with (
+                asyncio.timeout(RELAYED_WITHIN_S),
+                aclosing(source),
+                aclosing(source.read_range(self._first, end, ONCE)) as pieces,
+            ):
+                async for piece in pieces:
+                    self._relayed += piece
+                    await self._add(piece)
+
+    def _compared(self, piece: bytes) -> bytes:
+        """What a piece has beyond the relayed bytes. IntegrityError."""
+        count = min(len(self._relayed), len(piece))
+        if self._relayed[:count] != piece[:count]:
+            raise self._mismatch()
+        self._relayed = self._relayed[count:]
+        return piece[count:]
+
+    def _mismatch(self) -> IntegrityError:
+        self._sent.verdict = Verdict(is_wrong=True)
+        return IntegrityError("the source sent other bytes than the fleet has")
+
+    async def _add(self, piece: bytes) -> None:
+        self._held += piece
+        await self._write(len(self._held) - HELD_BACK_BYTES)
+
+    async def _write(self, count: int) -> None:
+        if count > 0:
+            piece, self._held = memoryview(self._held)[:count], self._held[count:]
+            self._offset += count
+            self._sent.end_bytes = max(self._sent.end_bytes, self._offset)
+            await self._response.write(piece)

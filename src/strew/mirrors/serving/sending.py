@@ -1,0 +1,218 @@
+"""Answers a request with a content that is still arriving: status, headers, conditions and ranges.
+
+Headers go out as soon as size and type are known, the body as parts arrive
+(strew.mirrors.serving.body). If the content is wrong, or cannot be had, the connection is cut: the
+client sees a broken download, never a wrong file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import struct
+from contextlib import aclosing
+from http import HTTPStatus
+
+from aiohttp import HttpVersion11, hdrs, web
+from msgspec import structs
+
+from strew.api.files import POSITION_MAX, Part, part_asked_for
+from strew.api.gate import source_of
+from strew.api.mirror_values import SourceRecord
+from strew.api.problem import Refusal
+from strew.api.responses import condition_status
+from strew.errors import (
+    InputChangedError,
+    IntegrityError,
+    ProtocolError,
+    StrewError,
+    UnavailableError,
+)
+from strew.mirrors.engine.content import Content
+from strew.mirrors.serving.body import Body
+from strew.mirrors.serving.resumes import Resumes
+from strew.mirrors.sources.description import Description, unix_s
+from strew.mirrors.sources.retries import SourceRefused
+from strew.mirrors.sources.upstream import status_of
+from strew.mirrors.sources.urls import without_signature
+from strew.mirrors.sources.web import DESCRIBING, REFUSING, Location
+
+DESCRIBED_WITHIN_S = 4.0
+"""Headers that are known already wait so long for the source: if it refuses, the client can still
+be told why. A range of a content without a length waits as long for its size."""
+
+INERT = {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}
+"""A page from outside must not act in the name of the dashboard, which has the same address."""
+
+
+class Sender:
+    """One for each process."""
+
+    def __init__(self, resumes: Resumes) -> None:
+        self._resumes = resumes
+
+    def check(self, request: web.Request, location: Location) -> None:
+        """Refuse a range that continues wrong bytes, before the source is read for it. Refusal."""
+        if request.method == hdrs.METH_GET and hdrs.IF_RANGE not in request.headers:
+            self._may_resume(request, _name_of(request, location), None, None)
+
+    async def send(
+        self,
+        request: web.Request,
+        content: Content,
+        location: Location,
+        record: SourceRecord | None = None,
+    ) -> web.StreamResponse:
+        """Serve a whole content or the one range that was requested. A `record` has size and
+        headers where these are known already. Refusal; StrewError if it cannot be had."""
+        if record is None:
+            record = await _record_for(request, content)
+        else:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(DESCRIBED_WITHIN_S):
+                    await content.described()
+        name, version = _name_of(request, location), location.expected.digest or record.version
+        response, part = response_to(request, record)
+        has_body = request.method == hdrs.METH_GET and response.status not in (304, 412)
+        if has_body and not self._may_resume(request, name, version, record.size_bytes):
+            response, part = response_to(request, record, has_ranges=False)
+        await response.prepare(request)
+        if not has_body or part is None:
+            return response
+        sent = self._resumes.begin(name, version, content.verdict, part)
+        is_complete = False
+        try:
+            await Body(request, response, content, location, record, part, sent).send()
+            await response.write_eof()
+            is_complete = True
+        except (StrewError, OSError) as error:
+            raise cut(request, error) from None
+        finally:
+            self._resumes.end(sent, is_complete=is_complete)
+        return response
+
+    def _may_resume(
+        self, request: web.Request, name: str, version: str | None, size_bytes: int | None
+    ) -> bool:
+        """False if the client is to get the whole file instead, as it has allowed by If-Range.
+        Refusal if it has not. That goes by the request: clients also resume after 200 and 416."""
+        header = request.headers.get(hdrs.RANGE, "")
+        wanted = part_asked_for(header, POSITION_MAX)
+        if wanted is None or header.partition("=")[2].strip().startswith("-"):
+            return True  # the last bytes of the file, not those that follow others
+        to_end = wanted.end >= (size_bytes or POSITION_MAX)
+        conflict = self._resumes.conflict(name, version, wanted.first, to_end=to_end)
+        is_named = hdrs.IF_RANGE in request.headers or hdrs.IF_MATCH in request.headers
+        if conflict is None or (is_named and conflict.version != version):
+            return True
+        if hdrs.IF_RANGE in request.headers:
+            return False
+        raise Refusal(
+            412,
+            InputChangedError.code,
+            "the part of this file that was downloaded before is wrong, or of another version",
+            "delete the partial file, and download it again; with hf: --force-download",
+        )
+
+
+def _name_of(request: web.Request, location: Location) -> str:
+    """Stands for the client and the file, whatever its version."""
+    file = request.path if location.expected.digest else without_signature(location.url)
+    return f"{source_of(request)} {file}"
+
+
+async def _record_for(request: web.Request, content: Content) -> SourceRecord:
+    """What the source said. Another node may have passed that on, so it has no other headers."""
+    record = await content.described()
+    if record.size_bytes is None and hdrs.RANGE in request.headers:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(DESCRIBED_WITHIN_S):
+                await content.verified()
+        record = await content.described()
+    return structs.replace(record, headers=_only(record.headers, DESCRIBING))
+
+
+def _only(headers: dict[str, str], names: tuple[str, ...]) -> dict[str, str]:
+    return {name: text for name, text in headers.items() if name in names}
+
+
+async def read_all(content: Content, bytes_max: int) -> bytes:
+    """All of a small content. StrewError."""
+    body = bytearray()
+    async with aclosing(content.read()) as pieces:
+        async for piece in pieces:
+            body += piece
+            if len(body) > bytes_max:
+                raise UnavailableError("the source sent more than expected")
+    await content.verified()
+    return bytes(body)
+
+
+def cut(request: web.Request, error: Exception) -> ConnectionResetError:
+    """Break off a response that has begun. Returns the error that ends its handler."""
+    transport = request.transport
+    if transport is not None:
+        if request.version < HttpVersion11:  # a body may end with its connection: reset that
+            with contextlib.suppress(OSError):
+                no_linger = struct.pack("ii", 1, 0)
+                connection = transport.get_extra_info("socket")
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, no_linger)
+        transport.abort()
+    return ConnectionResetError(str(error))
+
+
+def refusal_of(error: StrewError) -> Refusal:
+    """The answer for a content that its source did not give."""
+    if isinstance(error, SourceRefused):
+        status = error.status if error.status in list(HTTPStatus) else 502
+        return Refusal(status, error.code, error.message, headers=_only(error.headers, REFUSING))
+    status = (
+        502
+        if isinstance(error, IntegrityError | InputChangedError | ProtocolError)
+        else status_of(error)
+    )
+    return Refusal(status, error.code, error.message, error.hint)
+
+
+def response_to(
+    request: web.Request, record: SourceRecord, *, has_ranges: bool = True
+) -> tuple[web.StreamResponse, Part | None]:
+    """A response with its status and headers, and what is to follow."""
+    headers = {
+        hdrs.CONTENT_TYPE: "application/octet-stream",
+        **record.headers,
+        hdrs.ACCEPT_RANGES: "bytes",
+        **INERT,
+    }
+    for name in (hdrs.DATE, hdrs.LINK):
+        headers.pop(name, None)
+    response = web.StreamResponse(headers=headers)
+    found = Description(record.version, record.size_bytes, record.headers)
+    etag = found.etag.removeprefix("W/").strip('"')
+    is_weak = found.etag.startswith("W/")
+    status = condition_status(request, etag, is_weak=is_weak, modified_s=unix_s(found.modified))
+    if status is not None:
+        response.set_status(status)
+        return response, None
+    size_bytes = record.size_bytes
+    if size_bytes is None:
+        del response.headers[hdrs.ACCEPT_RANGES]
+        return response, Part(0, -1)
+    part: Part | None = None
+    condition = request.headers.get(hdrs.IF_RANGE)
+    is_same = condition is None or found.is_named_by(condition)
+    if request.method == hdrs.METH_GET and has_ranges and is_same:
+        part = part_asked_for(request.headers.get(hdrs.RANGE, ""), size_bytes)
+    if part is None:
+        response.content_length = size_bytes
+        return response, Part(0, size_bytes)
+    if part.empty:
+        response.set_status(416)
+        response.headers[hdrs.CONTENT_RANGE] = f"bytes */{size_bytes}"
+        response.content_length = 0
+        return response, None
+    response.set_status(206)
+    response.headers[hdrs.CONTENT_RANGE] = f"bytes {part.first}-{part.end - 1}/{size_bytes}"
+    response.content_length = part.end - part.first
+    return response, part

@@ -1,0 +1,108 @@
+"""A file that is written in order without a manifest, and then becomes a cached artifact."""
+
+import contextlib
+import itertools
+import os
+import secrets
+from array import array
+from pathlib import Path
+
+from strew.content.chunker import cut, params_for
+from strew.content.digest import digest_of
+from strew.content.listing import Entry
+from strew.content.manifest import READER_KEY_BYTES, Manifest
+from strew.store.chunks.placement import Placement, write_all
+from strew.store.index import collection as retention
+from strew.store.index.catalogue import Catalogue
+from strew.store.system.folders import OPEN_SAFELY, give_open_mode, kind_at
+from strew.store.system.posix import as_disk_errors
+from strew.store.target import parts
+
+_PREFIX = "spool-"
+_OWN_PREFIX = f"{_PREFIX}{secrets.token_hex(4)}-"
+"""Not the process id, which is the same at each start of a container."""
+
+_numbers = itertools.count()
+
+
+class Spool:
+    """Must be closed. One thread may write, and any may read. All methods raise DiskError."""
+
+    def __init__(
+        self, catalogue: Catalogue, name: str, mode: int, taken: Path | None = None
+    ) -> None:
+        """A file that is `taken` is moved here, and is what was written so far."""
+        self._catalogue = catalogue
+        self._name = name
+        self._mode = mode
+        self._path = f"{catalogue.cache_folder}/{_OWN_PREFIX}{next(_numbers)}"
+        self.size_bytes = 0
+        """What was written so far."""
+        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
+        with as_disk_errors("write", self._path):
+            retention.make_held_folder(self._path)
+            if taken is not None:
+                os.rename(taken, self._path)
+                flags, self.size_bytes = os.O_RDWR | OPEN_SAFELY, os.lstat(self._path).st_size
+            self._file = open(os.open(self._path, flags, 0o600), "rb", buffering=0)  # noqa: SIM115
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        """Append data."""
+        with as_disk_errors("write", self._path):
+            write_all(self._file.fileno(), memoryview(data), self.size_bytes)
+        self.size_bytes += len(data)
+
+    def read(self, offset_bytes: int, length_bytes: int) -> bytes:
+        """What was written of a range; also after `commit`."""
+        length_bytes = max(0, min(length_bytes, self.size_bytes - offset_bytes))
+        with as_disk_errors("read", self._path):
+            return os.pread(self._file.fileno(), length_bytes, offset_bytes)
+
+    def commit(self) -> Manifest:
+        """Make it a complete artifact, with the id that a push of this file has. It is cached.
+        If the store has that artifact at another place, even a partial one, that stays as it is.
+        UsageError for a name that no file can have."""
+        catalogue = self._catalogue
+        with as_disk_errors("write", self._path):
+            manifest = self._read_manifest()
+            with catalogue.lock_for(manifest.id):
+                known = catalogue.known(manifest.id)
+                if known is None or known.is_cached or not kind_at(known.root):
+                    self._record(manifest)
+        return manifest
+
+    def close(self) -> None:
+        """Close the file, and delete it unless it became an artifact."""
+        self._file.close()
+        with contextlib.suppress(OSError):  # the next start deletes it
+            os.unlink(self._path)
+
+    def _read_manifest(self) -> Manifest:
+        """How content is cut depends on its size, so that is not done while it is written."""
+        lengths, digests = array("I"), bytearray()
+        for _, chunk in cut(self._file, params_for(self.size_bytes)):
+            lengths.append(len(chunk))
+            digests += digest_of(chunk)
+        root = Entry(self._name, "file", self._mode, self.size_bytes)
+        return Manifest.provisional(root, (), bytes(READER_KEY_BYTES)).final(lengths, digests)
+
+    def _record(self, manifest: Manifest) -> None:
+        catalogue, artifact = self._catalogue, manifest.id
+        row = catalogue.index.get(artifact)
+        if row is not None and not row.is_cached:  # its download goes on, or is done again
+            return
+        root = catalogue.cache_root(artifact)
+        if row is not None and row.state == "partial":
+            catalogue.drop_download(artifact)
+            parts.remove_part(root, artifact)  # of an earlier process
+        give_open_mode(self._file.fileno(), self._mode)
+        os.rename(self._path, root)
+        catalogue.manifest_files.keep(manifest)
+        placement = Placement(catalogue.pool, root, is_tree=False)
+        signatures = placement.signatures(manifest)
+        catalogue.record_complete(catalogue.open_complete(manifest, placement, "held", signatures))
+
+
+def is_left_over(name: str) -> bool:
+    """Whether a name in the cache's folder is that of a spool of an earlier process."""
+    return name.startswith(_PREFIX) and not name.startswith(_OWN_PREFIX)

@@ -1,0 +1,477 @@
+"""The files of an artifact at one place: which chunks they have, and the only ways to add, read and
+lose one. `have` only ever names chunks whose bytes were verified and written. See also `states`.
+
+At most one writer streams a chunk into its place (`_writers`). Whole verified chunks may come at
+any time: they mark the place (None), tell that writer to stop, write, and have it. So no unverified
+byte can land on a verified one.
+
+A complete copy lies where others may write to it. Its files are signed (mtime, inode, size), and a
+file whose signature changed has its chunks hashed again before any of them is sent.
+"""
+
+import os
+import threading
+import time
+from array import array
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import NamedTuple
+
+from strew.content.bitfield import Bitfield
+from strew.content.digest import ArtifactId, Digest, digest_of
+from strew.content.listing import Span
+from strew.content.manifest import Manifest
+from strew.errors import DiskError, NotFoundError, UsageError
+from strew.store.chunks.claims import Claims
+from strew.store.chunks.comparing import GONE, compare
+from strew.store.chunks.placement import Placement, doubt, is_signed, sign
+from strew.store.chunks.reader import FileReader
+from strew.store.chunks.states import STATES, CopyState, Event
+from strew.store.chunks.writers import PlaceWriter, SpareWriter, wrong_bytes
+from strew.store.store import ChunkWriter, Kind
+from strew.store.system.posix import can_send, disk_error, free_bytes_at, is_no_room, no_room_error
+
+SPANS_MAX = 8
+"""A chunk in more files than this is sent from memory: one of 64 KiB may span hundreds of small
+files, and each span costs a descriptor and a sendfile call."""
+
+_READER_TRIES = 3
+"""A file that goes on changing while its chunk is checked is not worth a fourth look."""
+
+
+class OldVersion(NamedTuple):
+    """A replaced version beside its target. `name`: the hidden one; `shared`: sorted inodes of the
+    files that the next version has too."""
+
+    name: str
+    entry_count: int = 0
+    shared: "array[int] | None" = None
+
+
+class LocalCopy:
+    """`root` is the place, `kind` says whose it is; `placement.root` is where the files are now."""
+
+    def __init__(
+        self,
+        manifest: Manifest,
+        placement: Placement,
+        *,
+        root: str,
+        kind: Kind,
+        state: CopyState,
+        load_manifest: Callable[[ArtifactId], Manifest],
+        on_loss: Callable[["LocalCopy"], None],
+    ) -> None:
+        """`on_loss` is called after chunks were lost."""
+        self.artifact = manifest.id
+        self.placement = placement
+        self.root = root
+        self.kind: Kind = kind
+        self.is_cached = False
+        """Whether the place is in the cache, where nothing is flushed."""
+        self.state = state
+        count = manifest.chunk_count
+        self.have = Bitfield(count) if self.is_hidden else Bitfield.full(count)
+        self.unsure = Bitfield(count)
+        """Chunks of `have` that are hashed again before they are sent."""
+        self.signatures: array[int] | None = None
+        """How the files looked when they were last hashed; None until the copy is verified."""
+        self.notes: list[str] = []
+        """What a person should know of how it came to its place."""
+        self.write_s = 0.0
+        """What writing its chunks took so far, in this process."""
+        self.claims: Claims | None = None
+        """The list of chunks of its `.part`."""
+        self.part_inode = 0
+        self.shares_with: ArtifactId | None = None
+        """The version to whose files its `.part` has links."""
+        self.replaced: OldVersion | None = None
+        """While it is placed: what is deleted once it is recorded."""
+        self.repair_lock = -1
+        """While it is repaired: the descriptor from `repair.lock`."""
+        self.rewritten: set[int] = set()
+        """While it is repaired: entries that were written to, and have kept their times."""
+        self.lock = threading.Lock()
+        self._signed_anew: set[int] = set()
+        """Entries whose signature is that of a file which changed after the installation."""
+        self._sends_files: bool | None = None
+        """Whether sendfile(2) can read from its disk; None if that was not tried."""
+        self._writers: dict[int, PlaceWriter | None] = {}
+        self._load_manifest = load_manifest
+        self._on_loss = on_loss
+        self._manifest = manifest if self.is_hidden else None
+
+    @property
+    def manifest(self) -> Manifest:
+        """Its manifest, not kept in memory while it is complete: of those there may be hundreds."""
+        manifest = self._manifest
+        return manifest if manifest is not None else self._load_manifest(self.artifact)
+
+    @property
+    def is_hidden(self) -> bool:
+        """Whether its files are in a `.part`."""
+        return STATES[self.state].is_hidden
+
+    def advance(self, event: Event) -> None:
+        """Change the state. KeyError if the table has no such transition."""
+        manifest = self.manifest
+        with self.lock:
+            self.state = STATES[self.state].transitions[event]
+            self._manifest = None if self.state is CopyState.COMPLETE else manifest
+
+    def on_error(self, error: OSError) -> None:
+        """A call on its files failed. If one was missing, a download must be opened anew."""
+        with self.lock:
+            if error.errno in GONE:
+                self.state = STATES[self.state].transitions.get(Event.FILE_MISSED, self.state)
+
+    def put(self, index: int, data: bytes | bytearray | memoryview) -> bool:
+        """See ChunkStore.put."""
+        if not self._is_wanted(index, len(data)):
+            return False
+        self.accept(index, digest_of(data), b"")
+        return self.put_verified(index, memoryview(data))
+
+    def _is_wanted(self, index: int, length_bytes: int) -> bool:
+        manifest = self.manifest
+        if not 0 <= index < manifest.chunk_count:
+            raise NotFoundError(f"{self.artifact} has no chunk {index}")
+        if index in self.have:
+            return False
+        if length_bytes != manifest.wire_length(index):
+            raise wrong_bytes(self.artifact, index)
+        return True
+
+    def accept(self, index: int, digest: Digest, seal: bytes) -> None:
+        """IntegrityError unless data with this digest, followed by `seal`, is the chunk."""
+        if digest != self.manifest.digest(index):
+            raise wrong_bytes(self.artifact, index)
+
+    def put_verified(self, index: int, data: memoryview) -> bool:
+        """Write a chunk whose digest the caller has just compared."""
+        manifest = self.manifest
+        return self._fill(index, partial(self.write, manifest, manifest.offset(index), data))
+
+    def _fill(self, index: int, write: Callable[[], None]) -> bool:
+        """Have a chunk after `write` has put its verified bytes in their place."""
+        while True:
+            with self.lock:
+                if index in self.have:
+                    return False
+                self._require_writable()
+                streaming = self._writers.get(index)
+                self._writers[index] = None
+            if streaming is not None:
+                streaming.supersede()
+            try:
+                write()
+                if self.claims is not None:
+                    self.claims.claim(index)
+            except OSError as error:
+                with self.lock:
+                    self._writers.pop(index, None)
+                raise self.write_error(error) from None
+            with self.lock:
+                # A writer can only be here if another `put` failed and freed the place meanwhile.
+                if self._writers.pop(index, None) is None:
+                    return self.have.add(index)
+
+    def borrow(self, index: int, number: int, offset_bytes: int, buffer: memoryview) -> bool:
+        """Have a chunk if it is at this offset behind a link of `Placement.loans`."""
+        placement = self.placement
+        try:
+            file = placement.acquire_lender(number)
+            is_whole = placement.read_released(file, offset_bytes, buffer)
+        except OSError:
+            return False
+        if not is_whole or digest_of(buffer) != self.manifest.digest(index):
+            return False
+        with self.lock:
+            if index in self.have or placement.loans is None:
+                return False
+            placement.loans.chunks[index] = number, offset_bytes
+            return self.have.add(index)
+
+    def write(self, manifest: Manifest, offset_bytes: int, data: memoryview) -> None:
+        """Write bytes at their place, and count the time. OSError."""
+        began_s = time.perf_counter()
+        repairs = self.state is CopyState.REPAIRING
+        try:
+            self.placement.write(manifest, offset_bytes, data, keeps_times=repairs)
+        finally:
+            spent_s = time.perf_counter() - began_s
+            with self.lock:
+                self.write_s += spent_s
+                if repairs:
+                    spans = manifest.spans_of(offset_bytes, len(data))
+                    self.rewritten.update(span[0] for span in spans)
+
+    def write_error(self, error: OSError) -> DiskError:
+        """The error for a chunk that could not be written; it says how much space is needed."""
+        self.on_error(error)
+        if not is_no_room(error):
+            return disk_error(error, "write", self.placement.root)
+        lengths = self.manifest.lengths
+        need_bytes = sum(lengths[index] for index in self.have.missing())
+        return no_room_error(self.root, need_bytes, free_bytes_at(os.path.dirname(self.root)))
+
+    def open_writer(self, index: int, spare_folder: str) -> ChunkWriter:
+        """See ChunkStore.open_writer. `spare_folder`: for a second writer's temporary file."""
+        manifest = self.manifest
+        if not 0 <= index < manifest.chunk_count:
+            raise NotFoundError(f"{self.artifact} has no chunk {index}")
+        with self.lock:
+            if index not in self.have:
+                self._require_writable()
+            # A repaired file is visible: what is not verified yet may not be written there.
+            if index not in self.have and index not in self._writers and self.is_hidden:
+                writer = self._writers[index] = PlaceWriter(self, manifest, index)
+                return writer
+        return SpareWriter(self, manifest, index, spare_folder)
+
+    def end_writer(self, index: int, writer: PlaceWriter, *, verified: bool) -> bool:
+        """Called by a PlaceWriter when it is done; True if that made the chunk had."""
+        if verified and self.claims is not None:
+            self.claims.claim(index)
+        with self.lock:
+            if self._writers.get(index) is writer:
+                del self._writers[index]
+            return verified and self.have.add(index)
+
+    def reader(self, index: int) -> FileReader:
+        """See ChunkStore.reader."""
+        return self.data_reader(index)
+
+    def data_reader(self, index: int) -> FileReader:
+        """A reader of a chunk without its seal."""
+        manifest = self.manifest
+        for _ in range(_READER_TRIES):
+            self._require(index)
+            if index in self.unsure and not self.recheck(index):
+                break
+            spans = manifest.spans(index)
+            is_sent = len(spans) <= SPANS_MAX and self.placement.shared is None
+            if not is_sent or self._sends_files is False:
+                return FileReader.from_bytes(self.read(index))
+            reader = FileReader(self.placement)
+            if self._open_borrowed(index, reader) or self._open_spans(manifest, spans, reader):
+                if self._sends_files is None:
+                    self._sends_files = can_send(reader.spans[0][0])
+                if self._sends_files:
+                    return reader
+            reader.close()
+        raise lost_chunk(self.artifact, index)
+
+    def intact_file(self, entry_index: int) -> os.stat_result | None:
+        """See ChunkStore.intact_file."""
+        manifest = self.manifest
+        try:
+            status = self.placement.stat(manifest.entries[entry_index].path)
+        except OSError:
+            return None
+        chunks = manifest.chunks_of_file(entry_index)
+        with self.lock:
+            is_intact = (
+                self.state is CopyState.COMPLETE
+                and self.placement.loans is None
+                and self.signatures is not None
+                and is_signed(self.signatures, entry_index, status)
+                and entry_index not in self._signed_anew
+                and all(index in self.have and index not in self.unsure for index in chunks)
+            )
+        return status if is_intact else None
+
+    def _open_borrowed(self, index: int, reader: FileReader) -> bool:
+        """Open the file that lends a chunk; False if it is not borrowed."""
+        try:
+            borrowed = self.placement.acquire_borrowed(index)
+        except OSError as error:
+            if error.errno not in GONE:
+                raise disk_error(error, "open", self.placement.root) from None
+            self.lose([index])
+            raise lost_chunk(self.artifact, index) from None
+        if borrowed is not None:
+            reader.add(*borrowed, self.manifest.lengths[index])
+        return borrowed is not None
+
+    def _open_spans(self, manifest: Manifest, spans: list[Span], reader: FileReader) -> bool:
+        """Open a chunk's files; False if one is gone or changed (its chunks are lost or unsure)."""
+        for entry_index, offset_bytes, length_bytes in spans:
+            try:
+                file = self.placement.acquire(manifest, entry_index)
+            except OSError as error:
+                if error.errno not in GONE:
+                    reader.close()
+                    raise disk_error(error, "open", self.placement.root) from None
+                self._lose_file(manifest, entry_index)
+                return False
+            reader.add(file, offset_bytes, length_bytes)
+            # a file with loans is still written to, which changes its signature
+            if self.signatures is not None and self.placement.loans is None:
+                status = os.fstat(file.fd)
+                if not is_signed(self.signatures, entry_index, status):
+                    self._recheck_file_later(manifest, entry_index, status)
+                    return False
+        return True
+
+    def read(self, index: int) -> bytes:
+        """See ChunkStore.read. The bytes are verified if they lie where others may write."""
+        is_private = self.is_hidden and self.placement.shared is None
+        self._require(index)
+        manifest = self.manifest
+        buffer = bytearray(manifest.lengths[index])
+        if not self.read_into(index, memoryview(buffer)) or (
+            not is_private and digest_of(buffer) != manifest.digest(index)
+        ):
+            self.lose([index])
+            raise lost_chunk(self.artifact, index)
+        return bytes(buffer)
+
+    def recheck(self, index: int) -> bool:
+        """See ChunkStore.recheck."""
+        return not self.recheck_all([index]) and index in self.have
+
+    def recheck_all(
+        self, indexes: Iterable[int], on_progress: Callable[[int], None] | None = None
+    ) -> list[int]:
+        """Hash chunks anew; those that are wrong are lost and returned."""
+        manifest = self.manifest
+        wrong = []
+        for index, good in self.check(manifest, indexes):
+            if not good:
+                wrong.append(index)
+            elif index in self.unsure:
+                with self.lock:
+                    self.unsure.discard(index)
+            if on_progress is not None:
+                on_progress(manifest.lengths[index])
+        if wrong:
+            self.lose(wrong)
+        return wrong
+
+    def check(
+        self, manifest: Manifest, indexes: Iterable[int]
+    ) -> Iterator[tuple[int, bool | None]]:
+        """Compare chunks on disk with their digests; see `compare`."""
+        return compare(self.placement, manifest, indexes)
+
+    def lose(self, indexes: Iterable[int]) -> None:
+        """Quarantine: these chunks are no longer had, until they are written again."""
+        with self.lock:
+            for index in indexes:
+                if self.have.discard(index) and self.claims is not None:
+                    self.claims.withdraw(index)
+                self.unsure.discard(index)
+                if (loans := self.placement.loans) is not None:
+                    loans.chunks.pop(index, None)
+        self._on_loss(self)
+
+    def recheck_changed_files(self) -> list[int]:
+        """Hash again all chunks of files that no longer look as signed; returns the lost ones."""
+        if self.signatures is None:
+            return []
+        manifest = self.manifest
+        self.placement.close_files()  # users may have replaced those that are open
+        for entry_index, entry in enumerate(manifest.entries):
+            if entry.kind != "file":
+                continue
+            try:
+                status = self.placement.stat(entry.path)
+            except OSError:
+                self._lose_file(manifest, entry_index)
+                continue
+            if not is_signed(self.signatures, entry_index, status):
+                self._recheck_file_later(manifest, entry_index, status)
+        return self.recheck_unsure()
+
+    def lose_missing_files(self, paths: Iterable[str]) -> None:
+        """Lose the chunks of those of these files that are not there."""
+        for path in paths:
+            try:
+                self.placement.stat(path)
+            except OSError:
+                self._lose_file(self.manifest, self.manifest.find(path))
+
+    def lacks(self, entry_index: int) -> bool:
+        """Whether a chunk of a file is missing."""
+        return any(index not in self.have for index in self.manifest.chunks_of_file(entry_index))
+
+    def set_signatures(self, signatures: "array[int]") -> None:
+        """Take the signatures of files that were just verified."""
+        self.signatures = signatures
+        self._signed_anew.clear()
+        self.rewritten.clear()
+
+    def note(self, line: str) -> None:
+        """Remember what a person should know, once."""
+        if line not in self.notes:
+            self.notes.append(line)
+
+    def recheck_unsure(self) -> list[int]:
+        """Hash all chunks that are unsure; returns the lost ones."""
+        return self.recheck_all(list(self.unsure))
+
+    def signatures_to_save(self) -> bytes:
+        """The signatures, but none that fits a file with unsure chunks, or with lost ones since it
+        changed, or with borrowed ones: they are to be hashed again."""
+        if self.signatures is None:
+            return b""
+        has_loans = self.placement.loans is not None
+        if not self.unsure and not self._signed_anew and not has_loans:
+            return self.signatures.tobytes()
+        words = self.signatures[:]
+        manifest = self.manifest
+        for entry_index, entry in enumerate(manifest.entries):
+            if entry.kind == "file" and any(
+                has_loans
+                or index in self.unsure
+                or (entry_index in self._signed_anew and index not in self.have)
+                for index in manifest.chunks_of_file(entry_index)
+            ):
+                doubt(words, entry_index)
+        return words.tobytes()
+
+    def _require_writable(self) -> None:
+        if not STATES[self.state].takes_chunks:
+            raise UsageError(f"{self.artifact} is complete: it takes no chunks")
+
+    def _require(self, index: int) -> None:
+        if index not in self.have:
+            raise NotFoundError(f"chunk {index} of {self.artifact} is not here")
+
+    def read_into(self, index: int, buffer: memoryview) -> bool:
+        """Read what is in the place of a chunk, unverified; False if that is not possible."""
+        try:
+            return self.placement.read_into(self.manifest, index, buffer)
+        except OSError:  # vanished, became a folder, unreadable sector: not there, in any case
+            return False
+
+    def _recheck_file_later(
+        self, manifest: Manifest, entry_index: int, status: os.stat_result
+    ) -> None:
+        assert self.signatures is not None
+        with self.lock:
+            sign(self.signatures, entry_index, status)
+            self._signed_anew.add(entry_index)
+            chunks = manifest.chunks_of_file(entry_index)
+            self.unsure.update(index for index in chunks if index in self.have)
+
+    def _lose_file(self, manifest: Manifest, entry_index: int) -> None:
+        self.lose(manifest.chunks_of_file(entry_index))
+
+    def close(self) -> None:
+        """Close its files; a partial one can be resumed."""
+        self.placement.close_files()
+        if self.repair_lock >= 0:
+            os.close(self.repair_lock)
+            self.repair_lock = -1
+        if self.claims is not None:
+            self.claims.close()
+            self.claims = None
+
+
+def lost_chunk(artifact: ArtifactId, index: int) -> NotFoundError:
+    """The error for a chunk that is damaged on disk."""
+    return NotFoundError(
+        f"chunk {index} of {artifact} was changed on disk", hint="repair it: strew verify --repair"
+    )

@@ -1,0 +1,467 @@
+"""The files of an artifact on disk: a single file, or a folder whose files are the content in
+order.
+
+A placement opens the files below its root without following links. It does not verify content.
+"""
+
+import contextlib
+import itertools
+import os
+import stat
+import threading
+from array import array
+from collections.abc import Callable, Iterator
+
+from strew.content.listing import Entry
+from strew.content.manifest import MODE_MASK, Manifest
+from strew.store.chunks.loans import Loans
+from strew.store.system.folders import (
+    OPEN_FOLDER,
+    OPEN_SAFELY,
+    OpenFolders,
+    folder_of,
+    give_open_mode,
+    open_below,
+)
+from strew.store.system.linking import copy_range, have_same_content
+from strew.store.system.pool import FilePool, OpenFile
+
+_owners = itertools.count()
+
+_READ = os.O_RDONLY | OPEN_SAFELY
+_WRITE = os.O_RDWR | OPEN_SAFELY
+_CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
+
+SIGNATURE_WORDS = 3
+"""Words per entry in an array of signatures: modification time in ns, inode, size in bytes."""
+
+_NO_SIGNATURE = (0,) * SIGNATURE_WORDS
+
+_WORD = (1 << 64) - 1  # times before 1970 are negative
+
+
+class Placement:
+    """Reads and writes ranges of an artifact's content. OSError.
+
+    `root` is the absolute path of the file or folder, without links. Open descriptors stay valid
+    when it is renamed, see `moving`."""
+
+    __slots__ = (
+        "_follows_links",
+        "_moving",
+        "_owner",
+        "_pool",
+        "awaited",
+        "is_tree",
+        "loans",
+        "root",
+        "shared",
+    )
+
+    def __init__(
+        self, pool: FilePool, root: str, is_tree: bool, *, follows_links: bool = False
+    ) -> None:
+        """`follows_links`: a published folder may have links where its manifest has files."""
+        self._follows_links = follows_links
+        self._pool = pool
+        self._owner = next(_owners)
+        self._moving = threading.RLock()
+        self.root = root
+        self.is_tree = is_tree
+        self.shared: array[int] | None = None
+        """Signatures of the files that it shares with another version, see `Sharing`."""
+        self.awaited: bytearray | None = None
+        """1 for each file of a `.part` that is created when its content comes."""
+        self.loans: Loans | None = None
+        """Chunks that are read from other files."""
+
+    def acquire(self, manifest: Manifest, entry_index: int, *, writing: bool = False) -> OpenFile:
+        """Open a regular file of the manifest. Must be followed by `release`."""
+        return self._pool.acquire(
+            self._owner,
+            (entry_index, writing),
+            lambda: self._open(manifest.entries[entry_index].path, _WRITE if writing else _READ),
+        )
+
+    def acquire_lender(self, number: int) -> OpenFile:
+        """Open a link of `loans`. Must be followed by `release`."""
+        assert self.loans is not None
+        path = self.loans.path(number)
+        return self._pool.acquire(self._owner, ("loan", number), lambda: _open_file(path, _READ))
+
+    def acquire_borrowed(self, index: int) -> tuple[OpenFile, int] | None:
+        """The other file that has a chunk, and the offset there; None if it is not borrowed."""
+        if self.loans is None:
+            return None
+        with self._moving:
+            loan = self.loans.chunks.get(index) if self.loans is not None else None
+            return (self.acquire_lender(loan[0]), loan[1]) if loan is not None else None
+
+    def read_released(self, file: OpenFile, offset_bytes: int, buffer: memoryview) -> bool:
+        """Fill the buffer from an open file, and release that; False if it is too short."""
+        try:
+            return _read_all(file.fd, buffer, offset_bytes)
+        finally:
+            self._pool.release(file)
+
+    def release(self, file: OpenFile) -> None:
+        """Give back a file from `acquire`."""
+        self._pool.release(file)
+
+    def close_files(self) -> None:
+        """Close all files, or as soon as they are released."""
+        self._pool.forget(self._owner)
+
+    @contextlib.contextmanager
+    def moving(self) -> Iterator[None]:
+        """Prevent opening files, so that the caller can change `root`."""
+        with self._moving:
+            yield
+
+    def write(
+        self,
+        manifest: Manifest,
+        offset_bytes: int,
+        data: memoryview,
+        *,
+        keeps_times: bool = False,
+    ) -> None:
+        """Write a range of the content. `keeps_times`: see `keeping_time`."""
+        position = 0
+        with self._parents() as parents:
+            for span in manifest.spans_of(offset_bytes, len(data)):
+                entry_index, inside_bytes, length_bytes = span
+                piece = data[position : position + length_bytes]
+                position += length_bytes
+                if self.is_shared(entry_index):
+                    if self._has(manifest, entry_index, piece, inside_bytes):
+                        continue
+                    self.copy_shared(manifest, entry_index)
+                if self.awaited is not None and self.awaited[entry_index]:
+                    entry = manifest.entries[entry_index]
+                    if self._create(parents, entry, entry_index, piece, inside_bytes):
+                        continue
+                file = self.acquire(manifest, entry_index, writing=True)
+                try:
+                    with keeping_time(file.fd) if keeps_times else contextlib.nullcontext():
+                        write_all(file.fd, piece, inside_bytes)
+                    self._pool.wrote(file, length_bytes)
+                finally:
+                    self._pool.release(file)
+
+    def _create(
+        self,
+        parents: "_Parents",
+        entry: Entry,
+        entry_index: int,
+        piece: memoryview,
+        inside_bytes: int,
+    ) -> bool:
+        """Create an awaited file with a piece of its content; False if it is there by now."""
+        folder, _, name = entry.path.rpartition("/")
+        mode = entry.mode & MODE_MASK | 0o600
+        try:
+            fd = os.open(name, _CREATE, mode, dir_fd=parents.fd(folder))
+        except FileExistsError:
+            return False
+        try:
+            assert self.awaited is not None
+            self.awaited[entry_index] = 0
+            if stat.S_IMODE(os.fstat(fd).st_mode) != mode:  # because of the umask
+                give_open_mode(fd, mode)
+            write_all(fd, piece, inside_bytes)
+        finally:
+            os.close(fd)
+        return True
+
+    def read_into(self, manifest: Manifest, index: int, buffer: memoryview) -> bool:
+        """Read a chunk into the buffer; False if a file is too short."""
+        if (borrowed := self.acquire_borrowed(index)) is not None:
+            return self.read_released(*borrowed, buffer)
+        position = 0
+        spans = manifest.spans(index)
+        first, last = spans[0].entry_index, spans[-1].entry_index
+        with self._parents() as parents:
+            for number, (entry_index, inside_bytes, length_bytes) in enumerate(spans):
+                piece = buffer[position : position + length_bytes]
+                position += length_bytes
+                is_inside = 0 < number < len(spans) - 1 and entry_index not in (first, last)
+                if is_inside and not self._follows_links:  # no other chunk needs this file
+                    folder, _, name = manifest.entries[entry_index].path.rpartition("/")
+                    fd = os.open(name, _READ, dir_fd=parents.fd(folder))
+                    try:
+                        is_whole = _read_all(fd, piece, inside_bytes)
+                    finally:
+                        os.close(fd)
+                else:
+                    file = self.acquire(manifest, entry_index)
+                    is_whole = self.read_released(file, inside_bytes, piece)
+                if not is_whole:
+                    return False
+        return True
+
+    @contextlib.contextmanager
+    def _parents(self) -> Iterator["_Parents"]:
+        parents = _Parents(self._acquire_folder_locked, self._pool.release)
+        try:
+            yield parents
+        finally:
+            parents.close()
+
+    def _acquire_folder_locked(self, path: str) -> OpenFile:
+        with self._moving:
+            return self._acquire_folder(path)
+
+    def shared_inodes(self) -> "array[int]":
+        """Inodes of all shared files, in order."""
+        return array("Q", sorted(filter(None, (self.shared or ())[1::SIGNATURE_WORDS])))
+
+    def _has(
+        self, manifest: Manifest, entry_index: int, piece: memoryview, inside_bytes: int
+    ) -> bool:
+        """Whether a shared file has this content already."""
+        file = self.acquire(manifest, entry_index)
+        try:
+            return os.pread(file.fd, len(piece), inside_bytes) == piece
+        finally:
+            self._pool.release(file)
+
+    def copy_shared(self, manifest: Manifest, entry_index: int) -> None:
+        """Replace a shared file by a copy. One that was edited still counts as shared, so that
+        `installing.verify` finds it."""
+        entry = manifest.entries[entry_index]
+        folder, _, name = entry.path.rpartition("/")
+        with self._moving:  # nobody may miss it meanwhile
+            if self.shared is None or not self.is_shared(entry_index):
+                return
+            old = self._open(entry.path, _READ)
+            parent = self._acquire_folder(folder)
+            try:
+                os.unlink(name, dir_fd=parent.fd)
+                try:
+                    new = os.open(name, _WRITE | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent.fd)
+                    try:
+                        give_open_mode(new, entry.mode & MODE_MASK | 0o600)
+                        os.ftruncate(new, entry.size_bytes)
+                        for offset, length in entry.extents or ((0, entry.size_bytes),):
+                            copy_range(old, new, offset, length)
+                    finally:
+                        os.close(new)
+                except OSError:  # such as a full disk: the next attempt needs the whole file
+                    with contextlib.suppress(OSError):
+                        os.unlink(name, dir_fd=parent.fd)
+                    with contextlib.suppress(OSError):
+                        os.link(f"/proc/self/fd/{old}", name, dst_dir_fd=parent.fd)
+                    raise
+                if is_signed(self.shared, entry_index, os.fstat(old)):
+                    unsign(self.shared, entry_index)
+            finally:
+                self._pool.release(parent)
+                os.close(old)
+            for writing in (False, True):
+                self._pool.forget(self._owner, (entry_index, writing))
+
+    def is_shared(self, entry_index: int) -> bool:
+        """Whether another version has the same file, so that nothing may be written to it."""
+        return self.shared is not None and self.shared[entry_index * SIGNATURE_WORDS + 1] != 0
+
+    def stat(self, path: str) -> os.stat_result:
+        """lstat(2) of an entry."""
+        if not self.is_tree:
+            return self.stat_root()
+        if self._follows_links:
+            return os.stat(f"{self.root}/{path}")
+        folder, _, name = path.rpartition("/")
+        parent = self._acquire_folder(folder)
+        try:
+            return os.stat(name, dir_fd=parent.fd, follow_symlinks=False)
+        finally:
+            self._pool.release(parent)
+
+    @contextlib.contextmanager
+    def folder_of(self, path: str) -> Iterator[tuple[int, str]]:
+        """The open folder of an entry, and its name there."""
+        if not self.is_tree:
+            with folder_of(self.root) as found:
+                yield found
+            return
+        folder, _, name = path.rpartition("/")
+        parent = self._acquire_folder(folder)
+        try:
+            yield parent.fd, name
+        finally:
+            self._pool.release(parent)
+
+    def link_target(self, path: str) -> str:
+        """readlink(2) of an entry."""
+        with self.folder_of(path) as (folder_fd, name):
+            return os.readlink(name, dir_fd=folder_fd)
+
+    def is_same_file(self, path: str, other: str) -> bool:
+        """Whether two entries are one file, or as on a disk without hard links, equal copies.
+        OSError."""
+        if os.path.samestat(self.stat(path), self.stat(other)):
+            return True
+        one = self._open(path, _READ)
+        try:
+            two = self._open(other, _READ)
+            try:
+                return have_same_content(one, two)
+            finally:
+                os.close(two)
+        finally:
+            os.close(one)
+
+    def stat_root(self) -> os.stat_result:
+        """lstat(2) of the file or folder itself."""
+        with folder_of(self.root) as (folder_fd, name):
+            return os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+
+    def signatures(self, manifest: Manifest) -> "array[int]":
+        """The current signatures of all files, to detect later changes."""
+        if not self.is_tree:
+            return array("Q", _signature_of(self.stat_root()))
+        words = array("Q")
+        root_fd = self.open_folder("")
+        folders = OpenFolders(root_fd)
+        try:
+            for entry in manifest.entries:
+                if entry.kind in ("file", "hard"):
+                    folder, _, name = entry.path.rpartition("/")
+                    folder_fd = folders.open(folder)
+                    status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+                    words.extend(_signature_of(status))
+                else:
+                    words.extend(_NO_SIGNATURE)
+        finally:
+            folders.close()
+            os.close(root_fd)
+        return words
+
+    def open_folder(self, path: str) -> int:
+        """Open a folder below the root ('' is the root). The caller must close the descriptor."""
+        with folder_of(self.root) as (folder_fd, name):
+            root_fd = os.open(name, OPEN_FOLDER, dir_fd=folder_fd)
+        try:
+            return open_below(root_fd, path)
+        finally:
+            os.close(root_fd)
+
+    def _acquire_folder(self, path: str) -> OpenFile:
+        return self._pool.acquire(self._owner, path, lambda: self.open_folder(path))
+
+    def _open(self, path: str, flags: int) -> int:
+        with self._moving:
+            if not self.is_tree:
+                return _open_file(self.root, flags)
+            if self._follows_links:
+                return _checked(os.open(f"{self.root}/{path}", flags & ~os.O_NOFOLLOW))
+            folder, _, name = path.rpartition("/")
+            parent = self._acquire_folder(folder)
+            try:
+                return _checked(os.open(name, flags, dir_fd=parent.fd))
+            finally:
+                self._pool.release(parent)
+
+
+class _Parents:
+    """The open folder of a file. Consecutive files mostly lie in the same."""
+
+    def __init__(
+        self, acquire: Callable[[str], OpenFile], release: Callable[[OpenFile], None]
+    ) -> None:
+        self._acquire = acquire
+        self._release = release
+        self._path = ""
+        self._folder: OpenFile | None = None
+
+    def fd(self, path: str) -> int:
+        """A folder's descriptor, good until the next call."""
+        if self._folder is None or path != self._path:
+            self.close()
+            self._folder = self._acquire(path)
+            self._path = path
+        return self._folder.fd
+
+    def close(self) -> None:
+        if self._folder is not None:
+            self._release(self._folder)
+            self._folder = None
+
+
+def _signature_of(status: os.stat_result) -> tuple[int, int, int]:
+    return status.st_mtime_ns & _WORD, status.st_ino, status.st_size
+
+
+def sign(words: "array[int]", entry_index: int, status: os.stat_result) -> None:
+    """Store the signature of a file."""
+    start = entry_index * SIGNATURE_WORDS
+    words[start : start + SIGNATURE_WORDS] = array("Q", _signature_of(status))
+
+
+def unsign(words: "array[int]", entry_index: int) -> None:
+    """Clear the signature of a file, so that it counts as changed."""
+    start = entry_index * SIGNATURE_WORDS
+    words[start : start + SIGNATURE_WORDS] = array("Q", bytes(8 * SIGNATURE_WORDS))
+
+
+def doubt(words: "array[int]", entry_index: int) -> None:
+    """Let a file count as changed, but keep its inode, by which `keeping` knows it."""
+    words[entry_index * SIGNATURE_WORDS + 2] = _WORD  # no file has this size
+
+
+def signature(words: "array[int]", entry_index: int) -> "array[int]":
+    """The signature of a file."""
+    start = entry_index * SIGNATURE_WORDS
+    return words[start : start + SIGNATURE_WORDS]
+
+
+def is_signed(words: "array[int]", entry_index: int, status: os.stat_result) -> bool:
+    """Whether a file still has its signature."""
+    start = entry_index * SIGNATURE_WORDS
+    return (
+        words[start] == status.st_mtime_ns & _WORD
+        and words[start + 1] == status.st_ino
+        and words[start + 2] == status.st_size
+    )
+
+
+@contextlib.contextmanager
+def keeping_time(fd: int) -> Iterator[None]:
+    """Keep the modification time of an installed file that is written to: if its repair is
+    interrupted, it does not count as edited."""
+    status = os.fstat(fd)
+    try:
+        yield
+    finally:
+        with contextlib.suppress(OSError):  # the file belongs to another user
+            os.utime(fd, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+def _open_file(path: str, flags: int) -> int:
+    with folder_of(path) as (folder_fd, name):
+        return _checked(os.open(name, flags, dir_fd=folder_fd))
+
+
+def _checked(fd: int) -> int:
+    if not stat.S_ISREG(os.fstat(fd).st_mode):
+        os.close(fd)
+        raise FileNotFoundError(2, "not a regular file")
+    return fd
+
+
+def write_all(fd: int, data: memoryview, offset_bytes: int) -> None:
+    """pwrite(2) of all the data. OSError."""
+    written = os.pwrite(fd, data, offset_bytes)
+    while written < len(data):  # interrupted by a signal, or the disk is almost full
+        written += os.pwrite(fd, data[written:], offset_bytes + written)
+
+
+def _read_all(fd: int, buffer: memoryview, offset_bytes: int) -> bool:
+    done = 0
+    while done < len(buffer):
+        count = os.preadv(fd, [buffer[done:]], offset_bytes + done)
+        if count == 0:
+            return False
+        done += count
+    return True

@@ -1,0 +1,93 @@
+"""The `.part` of a provisional artifact, whose chunks are verified by their seals.
+
+Seals and digests are kept in memory only, so the next process deletes such a `.part`. It is never
+installed and its chunks never enter the index: an ordinary download takes it over."""
+
+import threading
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from strew.content.digest import ArtifactId, Digest, digest_of
+from strew.content.manifest import SEAL_BYTES, Manifest
+from strew.errors import NotFoundError
+from strew.store.chunks.comparing import compare
+from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.reader import FileReader
+from strew.store.chunks.seals import UnknownReaderError, signer_of
+from strew.store.chunks.writers import wrong_bytes
+
+
+class ProvisionalCopy(LocalCopy):
+    """Takes and sends chunks with their seals; `read` gives the data alone."""
+
+    def __init__(self, manifest: Manifest, *arguments: Any, **options: Any) -> None:
+        super().__init__(manifest, *arguments, **options)
+        self.readers = {manifest.reader_key}
+        """The keys whose seals are accepted."""
+        self.digests: dict[int, Digest] = {}
+        """Of the chunks that are here, or were."""
+        self.final: ArtifactId | None = None
+        """What this machine found when it cut and hashed all the content itself."""
+        self._seals: dict[int, bytes] = {}
+        self._putting = threading.Lock()
+        """Two readers may have sealed different data for a chunk, which must not be mixed."""
+        self._writing = threading.Lock()
+        self._is_frozen = False
+
+    def put(self, index: int, data: bytes | bytearray | memoryview) -> bool:
+        """See ChunkStore.put."""
+        if not self._is_wanted(index, len(data)):
+            return False
+        content, seal = memoryview(data)[:-SEAL_BYTES], bytes(data[-SEAL_BYTES:])
+        digest = digest_of(content)
+        self._require_valid(index, digest, seal)
+        return self.put_sealed(index, content, digest, seal)
+
+    def put_sealed(self, index: int, data: memoryview, digest: Digest, seal: bytes) -> bool:
+        """Write a chunk whose seal the caller has just made or verified."""
+        manifest = self.manifest
+
+        def write() -> None:
+            self.write(manifest, manifest.offset(index), data)
+            self.digests[index], self._seals[index] = digest, seal
+
+        with self._putting:
+            return self._fill(index, write)
+
+    def accept(self, index: int, digest: Digest, seal: bytes) -> None:
+        """See LocalCopy.accept."""
+        self._require_valid(index, digest, seal)
+        self.digests[index], self._seals[index] = digest, seal
+
+    def _require_valid(self, index: int, digest: Digest, seal: bytes) -> None:
+        key = signer_of(seal, self.artifact, index, digest)
+        if key is None:
+            raise wrong_bytes(self.artifact, index)
+        if key not in self.readers:
+            raise UnknownReaderError(
+                f"chunk {index} of {self.artifact} was sealed by an unknown reader"
+            )
+
+    def write(self, manifest: Manifest, offset_bytes: int, data: memoryview) -> None:
+        """See LocalCopy.write. NotFoundError after `freeze`."""
+        with self._writing:
+            if self._is_frozen:
+                raise NotFoundError(f"{self.artifact} was replaced by its final artifact")
+            super().write(manifest, offset_bytes, data)
+
+    def freeze(self) -> None:
+        """Take no more chunks: when this returns, no byte can reach the files any more."""
+        with self._writing:
+            self._is_frozen = True
+
+    def reader(self, index: int) -> FileReader:
+        """See ChunkStore.reader."""
+        reader = super().reader(index)
+        reader.add_bytes(self._seals[index])
+        return reader
+
+    def check(
+        self, manifest: Manifest, indexes: Iterable[int]
+    ) -> Iterator[tuple[int, bool | None]]:
+        """Compare chunks on disk with the digests that were sealed."""
+        return compare(self.placement, manifest, indexes, self.digests.get)

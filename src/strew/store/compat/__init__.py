@@ -1,0 +1,1 @@
+"""Code that only serves data folders of released versions."""

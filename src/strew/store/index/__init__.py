@@ -1,0 +1,1 @@
+"""Which artifacts a store has: the SQLite index, the manifests, and the catalogue over both."""

@@ -1,0 +1,532 @@
+"""The artifacts of a DiskStore: its index on disk, and their places that are open in memory.
+
+An artifact has one place in the index. While it is downloaded to a second one, the first stays
+there and is served. The second takes over when it is recorded; only then is the first given up."""
+
+import contextlib
+import os
+import shlex
+import threading
+import weakref
+from array import array
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import TypeVar
+
+from strew.content.bitfield import Bitfield
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.errors import NoRoomError, NotFoundError, PeerError, StrewError
+from strew.store.chunks.copy import LocalCopy, OldVersion
+from strew.store.chunks.loans import Loans
+from strew.store.chunks.placement import SIGNATURE_WORDS, Placement
+from strew.store.chunks.provisional import ProvisionalCopy
+from strew.store.chunks.states import CopyState
+from strew.store.index import collection as retention
+from strew.store.index.database import (
+    CACHE_FOLDER,
+    STATE_FILE,
+    Index,
+    Row,
+    cache_root,
+    held_folder_in,
+    held_root,
+)
+from strew.store.index.manifests import ManifestFiles
+from strew.store.store import Kind, StoredArtifact
+from strew.store.system import mounts
+from strew.store.system.folders import remove
+from strew.store.system.pool import FilePool
+from strew.store.system.posix import as_disk_errors
+from strew.store.system.private import name_of
+from strew.store.target import hidden, parts
+from strew.store.target.deletion import Deletion
+from strew.store.target.leftovers import Leftovers
+from strew.store.target.sharing import Sharing
+
+OPEN_CACHED_MAX = 1024
+"""Cached artifacts that stay open in memory. Others are hashed again when they are read."""
+
+_REUSABLE_CACHED_BYTES_MIN = 64 * 1024
+"""Chunks of smaller cached artifacts are not indexed: thousands of them may be equal."""
+
+Chunk = TypeVar("Chunk")
+
+
+class Catalogue:
+    """Thread-safe, but the caller must not change one artifact from two threads."""
+
+    def __init__(self, folder: Path) -> None:
+        self.held_folder = held_folder_in(folder)
+        self.cache_folder = f"{self.held_folder}/{CACHE_FOLDER}"
+        self.copies: dict[ArtifactId, LocalCopy] = {}
+        """Copies that are in their place, as far as they were used."""
+        self.downloads: dict[ArtifactId, LocalCopy] = {}
+        """Copies in a `.part`."""
+        self.placing = threading.Lock()
+        """Held while files and their index entries change together; taken after `lock_for`."""
+        self._lock = threading.Lock()
+        self._locks: weakref.WeakValueDictionary[ArtifactId, threading.Lock] = (
+            weakref.WeakValueDictionary()
+        )
+        self._open_cached: deque[LocalCopy] = deque()
+        self.index = Index(folder / STATE_FILE)
+        self.pool = FilePool()
+        self.manifest_files = ManifestFiles(folder / "manifests", self.index.cached_manifest)
+        self.deletion = Deletion(self.add_note)
+        self.leftovers = Leftovers(self.deletion)
+
+    def lock_for(self, artifact: ArtifactId) -> threading.Lock:
+        """Lock for starting, finishing or deleting an artifact. Chunks need no lock."""
+        with self._lock:
+            return self._locks.setdefault(artifact, threading.Lock())
+
+    @contextlib.contextmanager
+    def idle(self, artifact: ArtifactId) -> Iterator[bool]:
+        """Lock an artifact; False if another thread has, which may be adding it, or if it is being
+        downloaded."""
+        lock = self.lock_for(artifact)
+        is_locked = lock.acquire(blocking=False)
+        try:
+            yield is_locked and artifact not in self.downloads
+        finally:
+            if is_locked:
+                lock.release()
+
+    def cache_root(self, artifact: ArtifactId) -> str:
+        """The place of an artifact in the cache."""
+        return cache_root(str(self.held_folder), artifact)
+
+    def is_in_cache(self, root: str) -> bool:
+        """Whether a place is one of the cache."""
+        return root.rpartition("/")[0] == self.cache_folder
+
+    def held_root(self, artifact: ArtifactId, name: str) -> str:
+        """The place of an artifact in the store's own folder."""
+        return held_root(str(self.held_folder), artifact, name)
+
+    def open_complete(
+        self, manifest: Manifest, placement: Placement, kind: Kind, signatures: "array[int]"
+    ) -> LocalCopy:
+        """A copy of files that are in their place; it is not recorded yet."""
+        copy = self._open(manifest, placement, placement.root, kind, CopyState.COMPLETE)
+        copy.set_signatures(signatures)
+        return copy
+
+    def open_part(
+        self, manifest: Manifest, root: str, kind: Kind, sharing: Sharing | None = None
+    ) -> LocalCopy:
+        """Open or resume a `.part`; it is not recorded yet. Chunks claimed by an earlier run are
+        verified first, those of files that are shared were."""
+        if kind == "held":
+            with as_disk_errors("use store folder", root):
+                retention.make_held_folder(root)
+                if (earlier := Loans.load(root, manifest)) is not None:
+                    earlier.delete_table()
+        part = parts.open_part(self.pool, manifest, root, sharing, is_cached=self.is_in_cache(root))
+        return self.open_download(manifest, part, root, kind, sharing)
+
+    def open_download(
+        self,
+        manifest: Manifest,
+        part: parts.Part,
+        root: str,
+        kind: Kind,
+        sharing: Sharing | None,
+        verified: Iterable[int] = (),
+    ) -> LocalCopy:
+        """The copy in an open `.part`. `verified`: chunks that the caller has compared there."""
+        copy = self._open(manifest, part.placement, root, kind, CopyState.FILLING)
+        copy.claims, copy.part_inode = part.claims, part.inode
+        if sharing is not None:
+            part.placement.shared = sharing.signatures
+            copy.shares_with = sharing.old_artifact
+            copy.have.update(sharing.chunks())
+        copy.have.update(verified := list(verified))
+        with contextlib.suppress(OSError):  # a full disk: only the next process would miss them
+            for index in verified:
+                part.claims.claim(index)
+        have = copy.have.copy()
+        claimed = (index for index, claim in enumerate(part.claimed) if claim and index not in have)
+        for index, good in copy.check(manifest, claimed):
+            if good:
+                copy.have.add(index)
+            else:
+                part.claims.withdraw(index)
+        return copy
+
+    def _open(
+        self, manifest: Manifest, placement: Placement, root: str, kind: Kind, state: CopyState
+    ) -> LocalCopy:
+        copy = (ProvisionalCopy if manifest.is_provisional else LocalCopy)(
+            manifest,
+            placement,
+            root=root,
+            kind=kind,
+            state=state,
+            load_manifest=self.manifest_files.get,
+            on_loss=self._save_loss,
+        )
+        copy.is_cached = self.is_in_cache(root)
+        return copy
+
+    def known(self, artifact: ArtifactId) -> LocalCopy | None:
+        """The copy that is in its place. One from the index is then kept in memory."""
+        copy = self.copies.get(artifact)
+        if copy is not None:
+            return copy
+        row = self.index.get(artifact)
+        if row is None or row.state != "complete":
+            return None
+        try:
+            manifest = self.manifest_files.get(artifact)
+        except (NotFoundError, PeerError):  # without a valid manifest nothing can be verified
+            return None
+        saved, lost = self.index.marks(artifact)
+        if not saved and self.index.get(artifact) != row:  # another thread has just deleted it
+            return self.known(artifact)
+        signatures = array("Q", bytes(len(saved)) if row.is_cached else saved)  # see `cache`
+        assert len(signatures) == SIGNATURE_WORDS * len(manifest.entries), len(signatures)
+        placement = Placement(self.pool, row.root, row.is_tree)
+        copy = self.open_complete(manifest, placement, row.kind, signatures)
+        if lost:
+            count = row.chunk_count
+            copy.have = Bitfield(count, copy.have.bits & ~Bitfield.from_wire(lost, count).bits)
+        if row.kind == "held":
+            with as_disk_errors("read", row.root):
+                placement.loans = Loans.load(row.root, manifest)
+            if placement.loans is not None:  # instead of a comparison with the signature
+                # also chunks that a released version, which knows no loans, has marked as lost
+                copy.have.update(placement.loans.chunks)
+                copy.unsure = copy.have.copy()
+        with self._lock:
+            if artifact in self.downloads:  # it began because these files are gone
+                return self.copies.get(artifact)
+            copy = self.copies.setdefault(artifact, copy)
+        self._limit_open_cached(copy)
+        return copy
+
+    def _limit_open_cached(self, opened: LocalCopy) -> None:
+        if not opened.is_cached:
+            return
+        with self._lock:
+            self._open_cached.append(opened)
+            if len(self._open_cached) <= OPEN_CACHED_MAX:
+                return
+            oldest = self._open_cached.popleft()
+        with self.idle(oldest.artifact) as is_idle:
+            is_open = self.copies.get(oldest.artifact) is oldest and oldest.is_cached
+            if is_open and is_idle and oldest.state is CopyState.COMPLETE:
+                self.close_copy(oldest.artifact)
+
+    def copy_at(self, row: Row) -> LocalCopy | None:
+        """The copy at the place of a row, unless the artifact has just got another one."""
+        copy = self.known(row.artifact)
+        return copy if copy is not None and copy.root == row.root else None
+
+    def places(self, artifact: ArtifactId) -> tuple[LocalCopy, ...]:
+        """The one or two open places of an artifact; a download comes last. NotFoundError."""
+        download = self.downloads.get(artifact)
+        copy = self.known(artifact) if download is None else self.copies.get(artifact)
+        if copy is None:
+            if download is None:
+                raise unknown(artifact)
+            return (download,)
+        return (copy,) if download is None or download is copy else (copy, download)
+
+    def holder(self, artifact: ArtifactId, index: int) -> LocalCopy:
+        """The place from which a chunk is read. NotFoundError."""
+        places = self.places(artifact)
+        return places[-1] if index in places[-1].have else places[0]
+
+    def read(
+        self, artifact: ArtifactId, index: int, read: Callable[[LocalCopy, int], Chunk]
+    ) -> Chunk:
+        """Call `read` for the place that has a chunk. NotFoundError."""
+        copy = self.holder(artifact, index)
+        try:
+            return read(copy, index)
+        except NotFoundError:
+            successor = self.holder(artifact, index)
+            if successor is copy:
+                raise
+            return read(successor, index)  # the place was given up meanwhile
+
+    def row(self, artifact: ArtifactId) -> Row:
+        """The entry in the index. NotFoundError."""
+        row = self.index.get(artifact)
+        if row is None:
+            raise unknown(artifact)
+        return row
+
+    def installed_at(self, root: str, *, other_than: ArtifactId) -> Row | None:
+        """The version that an artifact replaces at a target."""
+        rows = [row for row in self.index.rooted_at(root) if row.artifact != other_than]
+        return next((row for row in reversed(rows) if row.is_installed), None)
+
+    def record_download(self, copy: LocalCopy, *, is_only_place: bool) -> None:
+        """Add a download. If the artifact has no other place, it is saved in the index, so that it
+        can be resumed or deleted after a restart."""
+        with self._lock:
+            self.downloads[copy.artifact] = copy
+        if is_only_place:
+            self._save_as_only_place(copy)
+
+    def _save_as_only_place(self, download: LocalCopy) -> None:
+        self.close_copy(download.artifact)
+        self.save_download(download.manifest, download.kind, download.root)
+
+    def save_download(self, manifest: Manifest, kind: Kind, root: str) -> None:
+        """Save in the index that the only place of an artifact is a `.part`."""
+        row = self.index.get(manifest.id)
+        if row is None or (row.state, row.root) != ("partial", root):
+            is_cached = self.is_in_cache(root)
+            row = Row.from_manifest(manifest, "partial", kind, root, is_cached=is_cached)
+            self.index.save(row, manifest=manifest.raw if is_cached else b"")
+
+    def serve(self, copy: LocalCopy) -> None:
+        """Serve an artifact from a copy that is in its place, and from no other."""
+        with self._lock:
+            earlier = self.copies.get(copy.artifact)
+            self.copies[copy.artifact] = copy
+        if earlier is not None and earlier is not copy:
+            earlier.close()
+        if self.downloads.get(copy.artifact) is copy:
+            self.downloads.pop(copy.artifact, None)
+
+    def record_complete(self, copy: LocalCopy, *, pinned: bool = False) -> None:
+        """Save a copy that is in its place in the index. A pin remains; with `pinned` it gets one.
+
+        Then what it replaces is given up: a place of the artifact that was strew's own, and entries
+        and interrupted downloads of other artifacts at its path."""
+        if copy.is_cached:
+            self._record_cached(copy)
+            return
+        artifact = copy.artifact
+        for row in self.index.rooted_at(copy.root):
+            if row.artifact != artifact and row.state == "complete" and not row.kept_name:
+                if (download := self.downloads.get(row.artifact)) is not None:
+                    self._save_as_only_place(download)
+                else:
+                    self.forget(row, keep_files=True)
+        self.drop_replaced(copy.root, artifact)
+        self.serve(copy)
+        earlier = self.index.get(artifact)
+        row = Row.from_manifest(copy.manifest, "complete", copy.kind, copy.root, pinned=pinned)
+        self.index.save(row, signatures=copy.signatures_to_save(), lost=_lost(copy))
+        if earlier is not None and earlier.is_beside_target and earlier.root != copy.root:
+            self._delete_beside_target(earlier, len(copy.manifest.entries))
+        if earlier is not None and earlier.is_cached:
+            with contextlib.suppress(OSError):  # the next start deletes it
+                remove(earlier.root)
+        held = self.held_root(artifact, row.name)
+        if copy.root != held and os.path.lexists(os.path.dirname(held)):
+            retention.remove_held(self.held_folder, artifact)
+        self.index.add_chunks(copy.manifest)
+        if copy.kind == "installed":
+            self.leftovers.replaced(copy.root)
+            folder = os.path.dirname(copy.root)
+            mount = mounts.mount_of(folder)
+            if mount is not None and self.index.mount_of(folder) != (mount.point, mount.source):
+                self.index.set_mount(folder, mount.point, mount.source)
+
+    def _record_cached(self, copy: LocalCopy) -> None:
+        manifest = copy.manifest
+        row = Row.from_manifest(manifest, "complete", "held", copy.root, is_cached=True)
+        signatures = copy.signatures_to_save()
+        self.index.save(row, signatures=signatures, lost=_lost(copy), manifest=manifest.raw)
+        self.serve(copy)
+        self._limit_open_cached(copy)
+        if manifest.size_bytes >= _REUSABLE_CACHED_BYTES_MIN:
+            self.index.add_chunks(manifest)
+
+    def move(self, copy: LocalCopy, kind: Kind, root: str) -> None:
+        """Record that the files of a copy were renamed."""
+        copy.placement.close_files()
+        copy.kind, copy.is_cached = kind, False
+        copy.root = copy.placement.root = root
+        self.index.set_place(copy.artifact, kind, root)
+
+    def clean_beside(self, root: str, artifact: ArtifactId) -> None:
+        """See `Leftovers.clean`; called before an artifact is downloaded to a path."""
+        known = {parts.part_name(row.root, row.artifact) for row in self.index.unfinished()}
+        self.leftovers.clean(root, known | {parts.part_name(root, artifact)})
+
+    def drop_replaced(self, root: str, artifact: ArtifactId) -> bool:
+        """Delete partial downloads of other artifacts to that path, left by an earlier process.
+        Returns whether there were any."""
+        replaced_rows = [
+            row
+            for row in self.index.rooted_at(root)
+            if row.artifact != artifact
+            and row.state == "partial"
+            and not self.is_being_written(row.artifact)
+        ]
+        for row in replaced_rows:
+            self.forget(row)
+        return bool(replaced_rows)
+
+    def forget(self, row: Row, *, keep_files: bool = False) -> None:
+        """Remove from memory and index; also delete `.part`s and held files, unless
+        `keep_files`."""
+        self.close_copy(row.artifact)
+        self.drop_download(row.artifact)
+        if row.is_cached:  # first: a full disk may refuse the change of the index
+            remove(row.root)
+        elif row.kind == "held" and not keep_files:  # first: otherwise the next start finds them
+            with contextlib.suppress(NoRoomError):  # the deletion makes room
+                self.index.set_pinned(row.artifact, False)  # or, after a kill, fetches them again
+            retention.remove_held(self.held_folder, row.artifact)
+        self.index.delete(row.artifact)
+        if not keep_files:
+            if row.state == "partial":
+                parts.remove_part(row.root, row.artifact)
+            if row.is_beside_target:
+                self._delete_beside_target(row, 0)
+        retention.remove_rest(self.manifest_files, self.held_folder, row.artifact)
+
+    def _delete_beside_target(self, row: Row, entry_count: int) -> None:
+        old = OldVersion(os.path.basename(row.root), entry_count)
+        self.deletion.remove(hidden.target_of(row.root), old)
+
+    def close_copy(self, artifact: ArtifactId) -> None:
+        """Remove the copy that is in its place from memory."""
+        with self._lock:
+            copy = self.copies.pop(artifact, None)
+        if copy is not None:
+            copy.close()
+
+    def drop_download(self, artifact: ArtifactId) -> None:
+        """Delete the `.part` that this process has open for an artifact, if there is one."""
+        if (copy := self.downloads.pop(artifact, None)) is not None:
+            copy.close()
+            parts.remove_part(copy.root, artifact)
+
+    def is_being_written(self, artifact: ArtifactId) -> bool:
+        """Whether this process downloads, installs or repairs the artifact."""
+        copy = self.downloads.get(artifact) or self.copies.get(artifact)
+        return copy is not None and copy.state is not CopyState.COMPLETE
+
+    def is_repairing_at(self, root: str) -> bool:
+        """Whether this process holds the lock of a repair at a path."""
+        copies = (self.copies.get(row.artifact) for row in self.index.rooted_at(root))
+        return any(copy is not None and copy.repair_lock >= 0 for copy in copies)
+
+    def stored(self, rows: Sequence[Row]) -> list[StoredArtifact]:
+        """Convert index rows."""
+        lost = self.index.lost()
+        return [self._stored(row, lost.get(row.artifact, b"")) for row in rows]
+
+    def _stored(self, row: Row, lost: bytes) -> StoredArtifact:
+        copy = self.copies.get(row.artifact) or self.downloads.get(row.artifact)
+        if copy is not None:
+            have_chunks = copy.have.count
+        elif row.state == "partial":
+            have_chunks = parts.claimed_count(row.root, row.artifact)
+        else:
+            lost_chunks = Bitfield.from_wire(lost, row.chunk_count).count if lost else 0
+            have_chunks = row.chunk_count - lost_chunks
+        return StoredArtifact(
+            artifact=row.artifact,
+            name=row.name,
+            is_tree=row.is_tree,
+            size_bytes=row.size_bytes,
+            chunk_count=row.chunk_count,
+            have_chunks=have_chunks,
+            state=row.state,
+            kind=row.kind,
+            path=Path(row.root) if copy is None or copy.placement.loans is None else None,
+            pinned=row.pinned,
+            added_unix_s=row.added_unix_s,
+            kept=row.kept,
+            cached=row.is_cached,
+            provisional=isinstance(copy, ProvisionalCopy),
+        )
+
+    def disk_problem(self, folder: str) -> str:
+        """See ChunkStore.disk_problem; takes an absolute path without links."""
+        known = self.index.mount_of(folder)
+        if known is None:
+            return ""
+        point, source = known
+        mount = mounts.mount_of(folder)
+        if mount is None or (mount.point, mount.source) == known:
+            return ""
+        if _has_content(folder):
+            self._accept_mount(folder, known, mount)
+            return ""
+        if mount.point == point and any((m.point, m.source) == known for m in mounts.mounts()):
+            return ""  # releases saved the first of several mounts on one point
+        way_out = f"mount it; or, to go on without it: {_command_to_accept(folder)}"
+        if mount.point != point:
+            return f"the disk of {folder!r} is not mounted at {point!r} ({way_out})"
+        return f"another disk is mounted at {point!r}: {mount.source}, not {source} ({way_out})"
+
+    def _accept_mount(self, folder: str, known: tuple[str, str], mount: mounts.Mount) -> None:
+        """A user put a file into a folder on another disk: that counts for the versions beside it,
+        too."""
+        with contextlib.suppress(StrewError):  # the next question repeats it
+            for other in self.index.output_folders():
+                is_beside = os.path.dirname(other) == os.path.dirname(folder)
+                if is_beside and self.index.mount_of(other) == known:
+                    self.index.set_mount(other, mount.point, mount.source)
+
+    def is_unmounted(self, row: Row) -> bool:
+        """Whether a file is missing only because its disk is not mounted."""
+        return retention.vanished(row) and bool(self.disk_problem(os.path.dirname(row.root)))
+
+    def add_note(self, root: str, line: str) -> None:
+        """Save a message for the user about the artifact at a path."""
+        for row in self.index.rooted_at(root):
+            if row.state == "complete":
+                self.index.set_notes(row.artifact, (*self.index.notes(row.artifact), line))
+
+    def manifest_at(self, root: str) -> Manifest | None:
+        """The manifest of what is installed at a path, if it is known."""
+        for row in self.index.rooted_at(root):
+            if row.state == "complete":
+                try:
+                    return self.manifest_files.get(row.artifact)
+                except (NotFoundError, PeerError):
+                    return None
+        return None
+
+    def close(self, within_s: float | None) -> None:
+        """Finish deletions, for at most `within_s`, and close all files."""
+        self.deletion.close(within_s)
+        for copies in (self.copies, self.downloads):
+            while copies:
+                copies.popitem()[1].close()
+        self.pool.close()
+        self.index.close()
+
+    def _save_loss(self, copy: LocalCopy) -> None:
+        if self.copies.get(copy.artifact) is copy and copy.state is not CopyState.PLACED:
+            self.index.save_marks(copy.artifact, copy.signatures_to_save(), _lost(copy))
+
+
+def _command_to_accept(folder: str) -> str:
+    """A command that creates a file in a folder, which may not exist yet, for this user."""
+    path = shlex.quote(folder)
+    return f"install -d -o {name_of(os.geteuid())} {path} && touch {path}/new-disk"
+
+
+def _has_content(folder: str) -> bool:
+    try:
+        with os.scandir(folder) as entries:
+            return next(entries, None) is not None
+    except OSError:
+        return False
+
+
+def unknown(artifact: ArtifactId) -> NotFoundError:
+    """The error for an artifact that is not in the store."""
+    return NotFoundError(f"{artifact} is not in the store")
+
+
+def _lost(copy: LocalCopy) -> bytes:
+    """The lost chunks of a complete copy, encoded; empty if there are none."""
+    if copy.have.complete:
+        return b""
+    return Bitfield(copy.have.size, copy.have.bits ^ Bitfield.full(copy.have.size).bits).to_wire()

@@ -1,0 +1,597 @@
+"""The store's index in SQLite: artifacts, their paths and chunks.
+
+It can be rebuilt by publishing and downloading, so WAL with synchronous=NORMAL is sufficient: a
+power loss can lose the last commits, but not damage the file, and the artifacts are found again at
+their targets. Only the start of a download is flushed, because an unknown `.part` would never be
+deleted, and the hidden name of a version that stays (`keeping`)."""
+
+import contextlib
+import os
+import sqlite3
+import threading
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+
+import msgspec
+
+from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
+from strew.content.manifest import Manifest
+from strew.errors import DiskError
+from strew.store.store import CacheEntry, CacheUsage, Kind, State
+from strew.store.system.posix import full_disk_error
+from strew.store.system.private import keep_database_private
+from strew.store.target import hidden
+
+STATE_FILE = "index.sqlite"
+CACHE_FOLDER = "cache"
+SCHEMA_VERSION = 1
+_APPLICATION_ID = 0x73747265  # "stre": tells our file from any other SQLite file
+
+_BUSY_TIMEOUT_S = 5.0
+"""The folder is locked, so only a manually opened sqlite3 shell could be in the way."""
+
+_CACHE_KIB = 1024
+"""Page cache: half of SQLite's default, to save memory."""
+
+_FIND_AT_ONCE = 500
+"""Digests per query; old versions of SQLite allow 999 variables."""
+
+_OLDEST_AT_ONCE = 64
+"""Cached artifacts per query. Mostly few are deleted at a time."""
+
+CACHED_BYTES_MIN = 4096
+"""What a cached artifact counts at least: the smallest file takes a block of the disk."""
+
+_SCHEMA = f"""
+CREATE TABLE artifacts (
+    number INTEGER PRIMARY KEY AUTOINCREMENT,
+    artifact TEXT NOT NULL UNIQUE,
+    name TEXT NOT NULL,
+    is_tree INTEGER NOT NULL,
+    size_bytes INTEGER NOT NULL,
+    chunk_count INTEGER NOT NULL,
+    state TEXT NOT NULL,
+    kind TEXT NOT NULL,
+    root BLOB NOT NULL,
+    pinned INTEGER NOT NULL,
+    added_unix_s REAL NOT NULL,
+    signatures BLOB NOT NULL,
+    lost BLOB NOT NULL
+);
+CREATE INDEX artifacts_root ON artifacts (root);
+CREATE TABLE chunks (
+    prefix INTEGER NOT NULL,
+    number INTEGER NOT NULL,
+    chunk INTEGER NOT NULL,
+    PRIMARY KEY (prefix, number, chunk)
+) WITHOUT ROWID;
+CREATE INDEX chunks_number ON chunks (number);
+PRAGMA user_version = {SCHEMA_VERSION};
+PRAGMA application_id = {_APPLICATION_ID};
+"""
+
+_LATER_COLUMNS = {
+    "kept": "INTEGER NOT NULL DEFAULT 0",
+    "notes": "TEXT NOT NULL DEFAULT ''",
+    "kept_name": "BLOB NOT NULL DEFAULT x''",
+    "used_unix_s": "REAL NOT NULL DEFAULT 0",
+    "manifest": "BLOB NOT NULL DEFAULT x''",
+}
+"""Columns added since the first release, which can still open the file and add rows. The last two
+are set for cached artifacts only. Released versions do not find their files, and forget them."""
+
+_LATER_TABLE = """CREATE TABLE IF NOT EXISTS mounts (
+    folder BLOB PRIMARY KEY, point BLOB NOT NULL, source BLOB NOT NULL
+) WITHOUT ROWID"""
+
+_LATER_INDEXES = (
+    "CREATE INDEX IF NOT EXISTS artifacts_kind ON artifacts (kind, size_bytes)",
+    "CREATE INDEX IF NOT EXISTS artifacts_state ON artifacts (state) WHERE state='partial'",
+    "CREATE INDEX IF NOT EXISTS artifacts_used ON artifacts (used_unix_s, kind, size_bytes)",
+    "CREATE INDEX IF NOT EXISTS artifacts_lost ON artifacts (artifact) WHERE length(lost) > 0",
+)
+
+_COUNT = (
+    "UPDATE cache_usage SET count=count + ({0}), "
+    f"size_bytes=size_bytes + ({{0}}) * max({{1}}.size_bytes, {CACHED_BYTES_MIN})"
+)
+
+_CACHE_SCHEMA = f"""
+CREATE TABLE keys (key TEXT PRIMARY KEY, artifact TEXT NOT NULL, record BLOB NOT NULL);
+CREATE INDEX keys_artifact ON keys (artifact);
+CREATE TABLE cache_usage AS SELECT 0 AS count, 0 AS size_bytes;
+CREATE TRIGGER artifact_added AFTER INSERT ON artifacts WHEN new.used_unix_s > 0 BEGIN
+    {_COUNT.format("1", "new")};
+END;
+CREATE TRIGGER artifact_moved AFTER UPDATE OF used_unix_s ON artifacts
+WHEN (new.used_unix_s > 0) != (old.used_unix_s > 0) BEGIN
+    {_COUNT.format("(new.used_unix_s > 0) - (old.used_unix_s > 0)", "new")};
+END;
+CREATE TRIGGER artifact_deleted AFTER DELETE ON artifacts BEGIN
+    DELETE FROM keys WHERE artifact=old.artifact;
+    {_COUNT.format("-1", "old")} WHERE old.used_unix_s > 0;
+END;
+"""
+"""Triggers keep keys and sums right also while a released version uses the file."""
+
+_NOT_CACHED = "used_unix_s=0"
+_USE_TIME_MIN_S = 1.0
+
+_COLUMNS = (
+    "artifact, name, is_tree, size_bytes, chunk_count, state, kind, root, pinned, added_unix_s"
+)
+_ROW = f"{_COLUMNS}, kept, kept_name, used_unix_s"
+_NUMBER = "SELECT number FROM artifacts WHERE artifact=?"
+
+
+class Row(msgspec.Struct, frozen=True):
+    """An artifact and its place.
+
+    `root`: absolute path of the finished file or folder. In the store's own folder it is derived
+    from that folder, which may have been moved. `kept_name`: a second place, beside `root`, while
+    an installed version that stays is replaced (`keeping`). `used_unix_s`: when a cached artifact
+    was used last; 0 for all others."""
+
+    artifact: ArtifactId
+    name: str
+    is_tree: bool
+    size_bytes: int
+    chunk_count: int
+    state: State
+    kind: Kind
+    root: str
+    pinned: bool
+    added_unix_s: float
+    kept: bool = False
+    kept_name: str = ""
+    used_unix_s: float = 0.0
+
+    @classmethod
+    def from_manifest(
+        cls,
+        manifest: Manifest,
+        state: State,
+        kind: Kind,
+        root: str,
+        *,
+        pinned: bool = False,
+        is_cached: bool = False,
+    ) -> "Row":
+        """The row of an artifact that is added now."""
+        facts = manifest.name, manifest.is_tree, manifest.size_bytes, manifest.chunk_count
+        used_unix_s = _use_time() if is_cached else 0.0
+        return cls(
+            manifest.id, *facts, state, kind, root, pinned, time.time(), used_unix_s=used_unix_s
+        )
+
+    @property
+    def is_cached(self) -> bool:
+        """Whether its place is in the cache."""
+        return self.used_unix_s > 0
+
+    @property
+    def stays(self) -> bool:
+        """Whether neither gc nor the next version may delete it."""
+        return self.pinned or self.kept
+
+    @property
+    def is_installed(self) -> bool:
+        """Whether it is complete in an output folder."""
+        return self.state == "complete" and self.kind == "installed"
+
+    @property
+    def is_beside_target(self) -> bool:
+        """Whether it was replaced, and has a hidden name until it is copied into the store."""
+        return self.is_installed and hidden.is_old(os.path.basename(self.root))
+
+    @property
+    def is_published(self) -> bool:
+        """Whether the store has or had the content for others, who may still have it."""
+        return self.kind == "held" and self.pinned
+
+
+class Index:
+    """The open index; thread-safe. All errors of SQLite become DiskErrors."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._held_folder = str(held_folder_in(path.parent))
+        self._lock = threading.Lock()
+        keep_database_private(path)
+        try:
+            self._db = sqlite3.connect(
+                path, timeout=_BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False
+            )
+            try:
+                self._prepare()
+            except (sqlite3.Error, DiskError):
+                self._db.close()
+                raise
+        except sqlite3.Error as error:
+            raise self._error(error) from None
+
+    def save(
+        self, row: Row, *, signatures: bytes = b"", lost: bytes = b"", manifest: bytes = b""
+    ) -> None:
+        """Insert or update an artifact; its age, chunks and pin are kept. `manifest`: that of a
+        cached one."""
+        self._run(
+            f"""INSERT INTO artifacts ({_COLUMNS}, signatures, lost, used_unix_s, manifest)
+            VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?) ON CONFLICT (artifact) DO UPDATE SET
+            state=excluded.state, kind=excluded.kind, root=excluded.root,
+            pinned=MAX(pinned, excluded.pinned),
+            used_unix_s=excluded.used_unix_s, manifest=excluded.manifest,
+            signatures=excluded.signatures, lost=excluded.lost, kept_name=x''""",
+            (
+                row.artifact,
+                row.name,
+                row.is_tree,
+                row.size_bytes,
+                row.chunk_count,
+                row.state,
+                row.kind,
+                os.fsencode(row.root),
+                row.pinned,
+                row.added_unix_s,
+                signatures,
+                lost,
+                row.used_unix_s,
+                manifest,
+            ),
+            is_flushed=row.state == "partial" and not row.is_cached,
+        )
+
+    def get(self, artifact: ArtifactId) -> Row | None:
+        return next(iter(self._rows("WHERE artifact=?", artifact)), None)
+
+    def all(self) -> list[Row]:
+        """All artifacts, oldest first. Like `ids`, `named` and `below`, without cached ones."""
+        return self._rows(f"WHERE {_NOT_CACHED} ORDER BY added_unix_s, number")
+
+    def ids(self) -> set[ArtifactId]:
+        rows = self._run(f"SELECT artifact FROM artifacts WHERE {_NOT_CACHED}")
+        return {ArtifactId(artifact) for (artifact,) in rows}
+
+    def named(self, name: str) -> list[Row]:
+        """Artifacts with this file name, oldest first."""
+        return self._rows(f"WHERE name=? AND {_NOT_CACHED} ORDER BY added_unix_s, number", name)
+
+    def below(self, folder: str) -> list[Row]:
+        """Artifacts at a path below a folder."""
+        start = os.fsencode(folder.rstrip("/"))
+        condition = f"WHERE root>? AND root<? AND +{_NOT_CACHED}"  # +: by the index of roots
+        return self._rows(condition, start + b"/", start + b"0")  # follows "/"
+
+    def unfinished(self) -> list[Row]:
+        """Artifacts that are being downloaded, or whose download was interrupted."""
+        return self._rows("WHERE state='partial'")
+
+    def held_bytes(self) -> int:
+        """Size of all artifacts in the store's own folder, except cached ones."""
+        query = f"SELECT total(size_bytes) FROM artifacts WHERE {_NOT_CACHED} AND kind='held'"
+        return int(self._run(query)[0][0])
+
+    def cache_usage(self) -> CacheUsage:
+        return CacheUsage(*self._run("SELECT count, size_bytes FROM cache_usage")[0])
+
+    def cached_ids(self, state: State) -> set[ArtifactId]:
+        rows = self._run(
+            "SELECT artifact FROM artifacts WHERE +used_unix_s>0 AND state=?", (state,)
+        )
+        return {ArtifactId(artifact) for (artifact,) in rows}
+
+    def cached_manifest(self, artifact: ArtifactId) -> bytes:
+        """The bytes of a cached artifact's manifest; empty for others."""
+        rows = self._run("SELECT manifest FROM artifacts WHERE artifact=?", (artifact,))
+        return bytes(rows[0][0]) if rows else b""
+
+    def least_recently_used(self) -> Iterator[Row]:
+        """Cached artifacts in order of their last use. They may be deleted meanwhile."""
+        after: tuple[float, str] = (_USE_TIME_MIN_S, "")
+        condition = (
+            "WHERE used_unix_s>=?1 AND (used_unix_s, artifact) > (?1, ?2) "
+            f"ORDER BY used_unix_s, artifact LIMIT {_OLDEST_AT_ONCE}"
+        )
+        while rows := self._rows(condition, *after):
+            yield from rows
+            after = rows[-1].used_unix_s, rows[-1].artifact
+
+    def touch(self, artifact: ArtifactId) -> None:
+        """Set the time of last use, if the artifact is cached."""
+        statement = "UPDATE artifacts SET used_unix_s=? WHERE artifact=? AND used_unix_s>0"
+        self._run(statement, (_use_time(), artifact))
+
+    def key(self, key: str) -> CacheEntry | None:
+        rows = self._run("SELECT key, artifact, record FROM keys WHERE key=?", (key,))
+        return CacheEntry(*rows[0]) if rows else None
+
+    def recent_keys(self, count: int) -> list[CacheEntry]:
+        """See Cache.recent."""
+        rows = self._run(
+            """SELECT key, artifact, record FROM artifacts CROSS JOIN keys USING (artifact)
+            WHERE used_unix_s>0 AND state='complete' ORDER BY used_unix_s DESC LIMIT ?""",
+            (count,),
+        )
+        return [CacheEntry(*row) for row in rows]
+
+    def set_keys(self, entries: Iterable[CacheEntry]) -> None:
+        """Save keys, except those whose artifact has just been deleted."""
+        with self._transaction():
+            self._db.executemany(
+                "INSERT OR REPLACE INTO keys SELECT ?, artifact, ? FROM artifacts WHERE artifact=?",
+                ((entry.key, entry.record, entry.artifact) for entry in entries),
+            )
+
+    def delete_key(self, key: str) -> None:
+        self._run("DELETE FROM keys WHERE key=?", (key,))
+
+    def rooted_at(self, root: str) -> list[Row]:
+        """Artifacts at that path."""
+        return self._rows("WHERE root=? ORDER BY number", os.fsencode(root))
+
+    def marks(self, artifact: ArtifactId) -> tuple[bytes, bytes]:
+        """Signatures of the files, and the encoded bitfield of lost chunks ('' if there are
+        none)."""
+        rows = self._run("SELECT signatures, lost FROM artifacts WHERE artifact=?", (artifact,))
+        return (rows[0][0], rows[0][1]) if rows else (b"", b"")
+
+    def lost(self) -> dict[ArtifactId, bytes]:
+        """The encoded lost chunks of the artifacts that have any. SQLite does not read the long
+        signatures for that."""
+        rows = self._run("SELECT artifact, lost FROM artifacts WHERE length(lost) > 0")
+        return {ArtifactId(artifact): lost for artifact, lost in rows}
+
+    def save_marks(self, artifact: ArtifactId, signatures: bytes, lost: bytes) -> None:
+        """Set the values returned by `marks`."""
+        self._run(
+            "UPDATE artifacts SET signatures=?, lost=? WHERE artifact=?",
+            (signatures, lost, artifact),
+        )
+
+    def set_pinned(self, artifact: ArtifactId, pinned: bool) -> None:
+        """Set whether `gc` keeps the artifact because this machine is its origin."""
+        self._run("UPDATE artifacts SET pinned=? WHERE artifact=?", (pinned, artifact))
+
+    def set_kept(self, artifact: ArtifactId, kept: bool) -> None:
+        """Set whether `gc` keeps the artifact for other reasons."""
+        self._run("UPDATE artifacts SET kept=? WHERE artifact=?", (kept, artifact))
+
+    def notes(self, artifact: ArtifactId) -> tuple[str, ...]:
+        """Messages for the user about the installation."""
+        rows = self._run("SELECT notes FROM artifacts WHERE artifact=?", (artifact,))
+        return tuple(rows[0][0].splitlines()) if rows else ()
+
+    def set_notes(self, artifact: ArtifactId, notes: Sequence[str]) -> None:
+        """Set the messages; one line each."""
+        text = "\n".join(note.replace("\n", " ") for note in notes)
+        self._run("UPDATE artifacts SET notes=? WHERE artifact=?", (text, artifact))
+
+    def set_place(self, artifact: ArtifactId, kind: Kind, root: str) -> None:
+        """Set the only place of an artifact, which is not in the cache."""
+        self._run(
+            """UPDATE artifacts SET kind=?, root=?, kept_name=x'', used_unix_s=0, manifest=x''
+            WHERE artifact=?""",
+            (kind, os.fsencode(root), artifact),
+        )
+
+    def set_kept_name(self, artifact: ArtifactId, name: str) -> None:
+        """Set `Row.kept_name`. A name is on the disk when this returns."""
+        statement = "UPDATE artifacts SET kept_name=? WHERE artifact=?"
+        self._run(statement, (os.fsencode(name), artifact), is_flushed=bool(name))
+
+    def mount_of(self, folder: str) -> tuple[str, str] | None:
+        """Mount point and device of a folder when something was last installed there; None if
+        nothing was."""
+        rows = self._run("SELECT point, source FROM mounts WHERE folder=?", (os.fsencode(folder),))
+        return (os.fsdecode(rows[0][0]), os.fsdecode(rows[0][1])) if rows else None
+
+    def set_mount(self, folder: str, point: str, source: str) -> None:
+        """Set the values returned by `mount_of`."""
+        self._run(
+            "INSERT OR REPLACE INTO mounts VALUES (?,?,?)",
+            (os.fsencode(folder), os.fsencode(point), os.fsencode(source)),
+        )
+
+    def output_folders(self) -> set[str]:
+        """All folders where something is or was installed."""
+        roots = self._run("SELECT root FROM artifacts WHERE kind='installed'")
+        folders = {os.path.dirname(root) for (root,) in roots}
+        folders.update(folder for (folder,) in self._run("SELECT folder FROM mounts"))
+        return set(map(os.fsdecode, folders))
+
+    def set_root(self, artifact: ArtifactId, root: str) -> None:
+        """Set the path of an artifact."""
+        self._run("UPDATE artifacts SET root=? WHERE artifact=?", (os.fsencode(root), artifact))
+
+    def delete(self, artifact: ArtifactId) -> None:
+        """Delete an artifact and its chunks."""
+        with self._transaction():
+            self._db.execute(f"DELETE FROM chunks WHERE number=({_NUMBER})", (artifact,))
+            self._db.execute("DELETE FROM artifacts WHERE artifact=?", (artifact,))
+
+    def add_chunks(self, manifest: Manifest) -> None:
+        """Add the chunks of a complete artifact, for `find`."""
+        with self._transaction():
+            (number,) = self._db.execute(_NUMBER, (manifest.id,)).fetchone()
+            prefixes = map(prefix_of, manifest.digests())
+            self._db.executemany(
+                "INSERT OR IGNORE INTO chunks VALUES (?,?,?)",
+                ((prefix, number, index) for index, prefix in enumerate(prefixes)),
+            )
+
+    def find(self, prefixes: Sequence[int]) -> Iterable[tuple[int, ArtifactId, int]]:
+        """(prefix, artifact, chunk index) of matching chunks in complete artifacts, newest first.
+
+        A prefix is the first 8 bytes of a digest. The caller must verify the whole digest.
+        """
+        for start in range(0, len(prefixes), _FIND_AT_ONCE):
+            batch = prefixes[start : start + _FIND_AT_ONCE]
+            marks = ",".join("?" * len(batch))
+            yield from self._run(
+                f"""SELECT prefix, artifact, chunk FROM chunks JOIN artifacts USING (number)
+                WHERE prefix IN ({marks}) AND state='complete' ORDER BY number DESC, chunk""",
+                batch,
+            )
+
+    def close(self) -> None:
+        """Close the file; SQLite merges the log into it."""
+        with self._lock:
+            self._db.close()
+
+    def _prepare(self) -> None:
+        version = self._db.execute("PRAGMA user_version").fetchone()[0]
+        if version > SCHEMA_VERSION:
+            raise DiskError(
+                f"state file {str(self._path)!r} is from a newer strew (format {version})",
+                hint="update strew, or use another --data folder",
+            )
+        self._db.execute("PRAGMA journal_mode=WAL")
+        self._db.execute("PRAGMA synchronous=NORMAL")
+        self._db.execute(f"PRAGMA cache_size=-{_CACHE_KIB}")
+        if version == 0:
+            if self._db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
+                raise sqlite3.DatabaseError("not a state file of strew")
+            self._db.executescript(f"BEGIN;{_SCHEMA}COMMIT;")
+        elif self._db.execute("PRAGMA application_id").fetchone()[0] != _APPLICATION_ID:
+            raise sqlite3.DatabaseError("not a state file of strew")
+        pages = self._db.execute("PRAGMA page_count").fetchone()[0]
+        page_bytes = self._db.execute("PRAGMA page_size").fetchone()[0]
+        self._db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        if self._path.stat().st_size < pages * page_bytes:
+            raise sqlite3.DatabaseError("it is truncated")
+        problem = self._db.execute("PRAGMA quick_check(artifacts)").fetchone()[0]
+        if problem != "ok":
+            raise sqlite3.DatabaseError(problem)
+        columns = _column_names(self._db)
+        for name, kind in _LATER_COLUMNS.items():
+            if name not in columns:
+                self._db.execute(f"ALTER TABLE artifacts ADD COLUMN {name} {kind}")
+        self._db.execute(_LATER_TABLE)
+        for index in _LATER_INDEXES:
+            self._db.execute(index)
+        if not self._db.execute("SELECT 1 FROM sqlite_master WHERE name='keys'").fetchone():
+            self._db.executescript(f"BEGIN;{_CACHE_SCHEMA}COMMIT;")
+
+    def _run(
+        self, statement: str, values: Sequence[object] = (), *, is_flushed: bool = False
+    ) -> list[tuple]:  # type: ignore[type-arg]
+        """`is_flushed`: what it changes is on the disk when it returns."""
+        with self._lock:
+            try:
+                if not is_flushed:
+                    return self._db.execute(statement, values).fetchall()
+                self._db.execute("PRAGMA synchronous=FULL")
+                try:
+                    return self._db.execute(statement, values).fetchall()
+                finally:
+                    self._db.execute("PRAGMA synchronous=NORMAL")
+            except sqlite3.Error as error:
+                raise self._error(error) from None
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Iterator[None]:
+        with self._lock:
+            try:
+                with self._db:
+                    self._db.execute("BEGIN IMMEDIATE")
+                    yield
+            except sqlite3.Error as error:
+                raise self._error(error) from None
+
+    def _rows(self, condition: str, *values: object) -> list[Row]:
+        rows = self._run(f"SELECT {_ROW} FROM artifacts {condition}", values)
+        return [_row(row, self._held_folder) for row in rows]
+
+    def _error(self, error: sqlite3.Error) -> DiskError:
+        name = getattr(error, "sqlite_errorname", "")
+        is_io = name.startswith(("SQLITE_IOERR", "SQLITE_READONLY", "SQLITE_CANTOPEN"))
+        if is_io or name == "SQLITE_FULL":
+            full = full_disk_error(self._path, error)
+            if full is not None:
+                return full
+        if name.startswith(("SQLITE_IOERR_SHM", "SQLITE_IOERR_LOCK", "SQLITE_PROTOCOL")):
+            return DiskError(
+                f"cannot use state file {str(self._path)!r}: {error}",
+                hint="its file system, perhaps a network disk, has no shared memory or locks: "
+                "choose a --data folder on another one",
+            )
+        if is_io:
+            return DiskError(
+                f"cannot use state file {str(self._path)!r}: {error}",
+                hint="check space and permissions of its folder",
+            )
+        return DiskError(
+            f"state file {str(self._path)!r} is damaged: {error}",
+            hint="move it away: complete artifacts are found again when they are requested",
+        )
+
+
+def held_folder_in(folder: Path) -> Path:
+    """The store's own folder for artifacts, in a data folder. It may be a link to a larger disk;
+    while a process runs, links on the way to its files are not followed."""
+    return Path(os.path.realpath(folder / "held"))
+
+
+def held_root(held_folder: str, artifact: ArtifactId, name: str) -> str:
+    """The path of an artifact in the store's own folder."""
+    return f"{held_folder}/{artifact.removeprefix(ARTIFACT_ID_PREFIX)}/{name}"
+
+
+def cache_root(held_folder: str, artifact: ArtifactId) -> str:
+    """The path of a cached artifact."""
+    return f"{held_folder}/{CACHE_FOLDER}/{artifact.removeprefix(ARTIFACT_ID_PREFIX)}"
+
+
+def _use_time() -> float:
+    return max(time.time(), _USE_TIME_MIN_S)
+
+
+def cache_usage_of(connection: sqlite3.Connection) -> CacheUsage:
+    """`Index.cache_usage` from an index that was opened read-only. sqlite3.Error."""
+    if not connection.execute("SELECT 1 FROM sqlite_master WHERE name='keys'").fetchone():
+        return CacheUsage(0, 0)
+    return CacheUsage(*connection.execute("SELECT count, size_bytes FROM cache_usage").fetchone())
+
+
+def rows_of(connection: sqlite3.Connection, folder: Path) -> list[Row]:
+    """`Index.all` from an index that was opened read-only. sqlite3.Error."""
+    names = _column_names(connection)
+    columns = f"{_COLUMNS}, kept" if "kept" in names else _COLUMNS
+    condition = f"WHERE {_NOT_CACHED}" if "used_unix_s" in names else ""
+    query = f"SELECT {columns} FROM artifacts {condition} ORDER BY added_unix_s, number"
+    held_folder = str(held_folder_in(folder))
+    return [_row(row, held_folder) for row in connection.execute(query)]
+
+
+def _column_names(connection: sqlite3.Connection) -> set[str]:
+    return {column[1] for column in connection.execute("PRAGMA table_info(artifacts)")}
+
+
+def prefix_of(digest: bytes) -> int:
+    """The first 8 bytes of a digest as a signed integer for SQLite."""
+    return int.from_bytes(digest[:8], "little", signed=True)
+
+
+def _row(values: tuple, held_folder: str) -> Row:  # type: ignore[type-arg]
+    artifact, root = ArtifactId(values[0]), os.fsdecode(values[7])
+    used_unix_s = values[12] if len(values) > 12 else 0.0
+    if used_unix_s:
+        root = cache_root(held_folder, artifact)
+    elif values[6] == "held":
+        root = held_root(held_folder, artifact, root.rpartition("/")[2])
+    return Row(
+        artifact=artifact,
+        name=values[1],
+        is_tree=bool(values[2]),
+        size_bytes=values[3],
+        chunk_count=values[4],
+        state=values[5],
+        kind=values[6],
+        root=root,
+        pinned=bool(values[8]),
+        added_unix_s=values[9],
+        kept=len(values) > 10 and bool(values[10]),
+        kept_name=os.fsdecode(values[11]) if len(values) > 11 else "",
+        used_unix_s=used_unix_s,
+    )

@@ -1,0 +1,1 @@
+"""Reads what is to be published: finds its files, then cuts and hashes them."""

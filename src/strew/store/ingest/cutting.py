@@ -1,0 +1,126 @@
+"""Cuts and hashes content on all cores, with the result that one core would have.
+
+Where a chunk ends depends only on the bytes from its start. A cutter that begins anywhere therefore
+soon finds the same ends as one that began at the start of the content: after 4 chunks on average,
+20 at most in 200 trials. So each core takes a part. Where two parts meet, the chunks are cut anew
+from the last right end until one ends where the second part has an end too.
+"""
+
+import threading
+from array import array
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing
+from functools import partial
+
+from strew.content.chunker import ByteStream, ChunkerParams, cut
+from strew.content.digest import DIGEST_BYTES, Digest, digest_of
+from strew.store.system.cores import in_order, readers_for
+
+OpenAt = Callable[[int], AbstractContextManager[ByteStream]]
+"""Opens the content at an offset in bytes; called by several threads."""
+
+PART_MIN, PART_MAX = 16, 128
+"""Length of a part, in longest chunks. Shorter: more chunks are cut twice; longer: cores
+are idle at the end."""
+
+
+class Chunks:
+    """Consecutive chunks: where they end, after where the first begins, and their digests."""
+
+    def __init__(self, start_bytes: int) -> None:
+        self.ends = array("Q", (start_bytes,))
+        self.digests = bytearray()
+
+    def add(self, end_bytes: int, digest: Digest) -> None:
+        self.ends.append(end_bytes)
+        self.digests += digest
+
+    def join(self, following: "Chunks") -> bool:
+        """Add the chunks of a later part if one of them begins where these end."""
+        end_bytes = self.ends[-1]
+        index = bisect_left(following.ends, end_bytes)
+        if index == len(following.ends) or following.ends[index] != end_bytes:
+            return False
+        self.ends += following.ends[index + 1 :]
+        self.digests += following.digests[index * DIGEST_BYTES :]
+        return True
+
+    def lengths(self) -> "array[int]":
+        return array("I", (end - self.ends[i] for i, end in enumerate(self.ends[1:])))
+
+
+class Cutting:
+    """Cuts content of a known size. `on_bytes` gets the length of each chunk, from one thread at a
+    time; what it raises ends the work."""
+
+    def __init__(
+        self,
+        open_at: OpenAt,
+        size_bytes: int,
+        params: ChunkerParams,
+        on_bytes: Callable[[int], None],
+    ) -> None:
+        self._open_at = open_at
+        self._size_bytes = size_bytes
+        self._params = params
+        self._on_bytes = on_bytes
+        self._lock = threading.Lock()
+        self._stopped = False
+
+    def run(self) -> Chunks:
+        """All chunks of the content."""
+        found = Chunks(0)
+        threads = readers_for(2 * self._params.max_bytes)
+        part_bytes = self._part_bytes(threads)
+        while found.ends[-1] < self._size_bytes:
+            # In content without natural ends, such as zeros, all chunks are of the longest length.
+            # Parts that begin at a multiple of it from the last right end are right there too.
+            starts = range(found.ends[-1], self._size_bytes, part_bytes)
+            cut_part = partial(self._cut, part_bytes)
+            self._stopped = False
+            with closing(in_order(cut_part, starts, min(threads, len(starts)))) as parts:
+                try:
+                    for part in parts:
+                        if not self._mend(found, part):
+                            break
+                finally:
+                    self._stopped = True
+        return found
+
+    def _part_bytes(self, threads: int) -> int:
+        """Parts of about equal length, as many as a multiple of the threads."""
+        if threads == 1:
+            return self._size_bytes
+        longest = self._params.max_bytes
+        turns = max(1, -(-self._size_bytes // (threads * PART_MAX * longest)))
+        part_bytes = -(-self._size_bytes // (threads * turns))
+        return longest * max(PART_MIN, -(-part_bytes // longest))
+
+    def _cut(self, part_bytes: int, start_bytes: int) -> Chunks:
+        """The chunks from there until one ends in the next part."""
+        part = Chunks(start_bytes)
+        for end_bytes, digest in self._chunks_from(start_bytes):
+            part.add(end_bytes, digest)
+            with self._lock:
+                self._on_bytes(end_bytes - part.ends[-2])
+            if end_bytes >= start_bytes + part_bytes or self._stopped:
+                break
+        return part
+
+    def _mend(self, found: Chunks, part: Chunks) -> bool:
+        """Add a part to what was found before it; False if they did not meet in all of it."""
+        if found.join(part):
+            return True
+        for end_bytes, digest in self._chunks_from(found.ends[-1]):
+            found.add(end_bytes, digest)
+            if found.join(part):
+                return True
+            if end_bytes > part.ends[-1]:
+                return False
+        return True
+
+    def _chunks_from(self, start_bytes: int) -> Iterator[tuple[int, Digest]]:
+        with self._open_at(start_bytes) as stream:
+            for offset_bytes, chunk in cut(stream, self._params):
+                yield start_bytes + offset_bytes + len(chunk), digest_of(chunk)

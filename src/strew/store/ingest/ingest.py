@@ -1,0 +1,173 @@
+"""Reading what is to be published: stream, cut, hash. Memory stays flat at any size."""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+
+from strew.content.chunker import params_for
+from strew.content.listing import Span
+from strew.content.manifest import Manifest
+from strew.store.ingest.cutting import Cutting
+from strew.store.ingest.scanning import Source, changed
+from strew.store.store import ProgressCallback
+from strew.store.system.folders import OPEN_SAFELY, OpenFolders, open_folder
+from strew.store.system.posix import disk_error
+
+_PROGRESS_STEP_BYTES = 8 * 1024 * 1024
+"""Interval between progress updates."""
+
+_WATCHED_BYTES_MIN = 1024 * 1024
+"""Shorter files are compared only once, after all were read."""
+
+_LOOK_AHEAD_BYTES = 16 * 1024 * 1024
+"""So much of the content is looked up at once: some thousand small files."""
+
+
+def read_manifest(source: Source, on_progress: ProgressCallback | None) -> Manifest:
+    """Read, cut and hash everything that `scan` saw.
+
+    InputChangedError if a file is not as it was, before, while or after it is read.
+    """
+    params = params_for(source.size_bytes)
+    done_bytes = reported_bytes = 0
+
+    def on_bytes(count: int) -> None:
+        nonlocal done_bytes, reported_bytes
+        done_bytes += count
+        if on_progress is not None and done_bytes - reported_bytes >= _PROGRESS_STEP_BYTES:
+            reported_bytes = done_bytes
+            # where two parts of the content meet, some chunks are read twice
+            on_progress(min(done_bytes, source.size_bytes), source.size_bytes)
+
+    chunks = Cutting(partial(_reading, source), source.size_bytes, params, on_bytes).run()
+    source.check_unchanged()
+    if on_progress is not None:
+        on_progress(source.size_bytes, source.size_bytes)
+    if source.format == 2:
+        return Manifest.build_2(
+            root=source.entry,
+            blocks=source.blocks,
+            params=params,
+            lengths=chunks.lengths(),
+            digests=chunks.digests,
+            is_checked=True,  # by `scan`
+        )
+    return Manifest.build(
+        name=source.name,
+        is_tree=source.is_tree,
+        mode=source.entry.mode,
+        entries=source.entries,
+        params=params,
+        lengths=chunks.lengths(),
+        digests=chunks.digests,
+    )
+
+
+@contextmanager
+def _reading(source: Source, offset_bytes: int) -> Iterator["SourceStream"]:
+    """A stream from there on; DiskError instead of OSErrors."""
+    stream = SourceStream(source, offset_bytes)
+    try:
+        yield stream
+    except OSError as error:
+        raise disk_error(error, "read", stream.path) from None
+    finally:
+        stream.close()
+
+
+class SourceStream:
+    """The data of a source's files from an offset on. Long files are compared with their status
+    around reading, so that a change is found early; `Source.check_unchanged` finds all.
+
+    A ByteStream for `cut`; the caller must `close` it. InputChangedError; OSErrors pass.
+    """
+
+    def __init__(self, source: Source, offset_bytes: int = 0) -> None:
+        self._source = source
+        self._spans = _spans_from(source, offset_bytes)
+        self._span: Span | None = None
+        self._file = (-1, -1)
+        """Index of the open entry, and its descriptor."""
+        self._is_watched = False
+        self._root_fd = -1
+        self._folders: OpenFolders | None = None
+        self.path = source.root
+
+    def readinto(self, buffer: memoryview) -> int:
+        """Fill the buffer; fewer bytes only at the end of the last file."""
+        view, done = memoryview(buffer), 0
+        while done < len(view):
+            if self._span is None:
+                self._span = next(self._spans, None)
+                if self._span is None:
+                    self._close_file()
+                    break
+            index, offset_bytes, left_bytes = self._span
+            if self._file[0] != index:
+                self._close_file()
+                self._open_file(index)
+            count = os.preadv(self._file[1], [view[done : done + left_bytes]], offset_bytes)
+            if count == 0:
+                raise changed(self.path)
+            done += count
+            self._span = None
+            if count < left_bytes:
+                self._span = Span(index, offset_bytes + count, left_bytes - count)
+        return done
+
+    def close(self) -> None:
+        """Close what is open."""
+        if self._file[1] >= 0:
+            os.close(self._file[1])
+            self._file = (-1, -1)
+        if self._folders is not None:
+            self._folders.close()
+            os.close(self._root_fd)
+            self._folders = None
+
+    def _open_file(self, index: int) -> None:
+        source = self._source
+        entry = source.entries[index]
+        flags = os.O_RDONLY | OPEN_SAFELY
+        try:
+            if not source.is_tree:
+                fd = os.open(source.root, flags)
+            elif source.follows_links:
+                self.path = f"{source.root}/{entry.path}"
+                fd = os.open(self.path, flags & ~os.O_NOFOLLOW)
+            else:
+                self.path = f"{source.root}/{entry.path}"
+                folder, _, name = entry.path.rpartition("/")
+                fd = os.open(name, flags, dir_fd=self._folder_fd(folder))
+        except (FileNotFoundError, NotADirectoryError):
+            raise changed(self.path) from None
+        self._file = (index, fd)
+        self._is_watched = entry.size_bytes >= _WATCHED_BYTES_MIN
+        if self._is_watched:
+            if not source.is_unchanged(index, os.fstat(fd)):
+                raise changed(self.path)
+            os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_SEQUENTIAL)
+
+    def _close_file(self) -> None:
+        index, fd = self._file
+        if fd < 0:
+            return
+        status = os.fstat(fd) if self._is_watched else None
+        os.close(fd)
+        self._file = (-1, -1)
+        if status is not None and not self._source.is_unchanged(index, status):
+            raise changed(self.path)
+
+    def _folder_fd(self, folder: str) -> int:
+        if self._folders is None:
+            self._root_fd = open_folder(self._source.root)
+            self._folders = OpenFolders(self._root_fd)
+        return self._folders.open(folder)
+
+
+def _spans_from(source: Source, offset_bytes: int) -> Iterator[Span]:
+    while offset_bytes < source.size_bytes:
+        length_bytes = min(_LOOK_AHEAD_BYTES, source.size_bytes - offset_bytes)
+        yield from source.listing.spans_of(offset_bytes, length_bytes)
+        offset_bytes += length_bytes

@@ -1,0 +1,416 @@
+"""Looking at what is to be published: which files, folders and links there are, before any is read.
+
+Entries come in the order of format 2 (strew.content.listing), and are packed while they come, so
+that large trees need little memory. A tree that format 1 can describe is brought into the order of
+that.
+"""
+
+import errno
+import os
+import stat
+from array import array
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise
+from pathlib import Path
+
+import msgspec
+
+from strew.content import paths
+from strew.content.listing import (
+    ENTRIES_MAX,
+    EXTENTS_MAX,
+    Block,
+    BlockListing,
+    Entry,
+    EntryRules,
+    order_of,
+    pack,
+)
+from strew.content.manifest import (
+    FORMAT_1_ENTRIES_MAX,
+    MODE_MASK,
+    SIZE_BYTES_MAX,
+    Format,
+    MemoryListing,
+    rule_against_format_1,
+    unpublishable,
+)
+from strew.errors import CallerError, InputChangedError, NotFoundError, UsageError
+from strew.store.chunks.placement import SIGNATURE_WORDS
+from strew.store.system import owners
+from strew.store.system.linux import SEEK_DATA, SEEK_HOLE
+from strew.store.system.posix import disk_error
+
+HOLE_BYTES_MIN = 64 * 1024
+"""Shorter holes are sent as zeros: a piece of data costs more than it saves."""
+
+LISTED_MAX = 20
+"""Paths that an error names."""
+
+_WORDS = 4
+"""Of a file's identity: times of change, inode, size."""
+
+_WORD = (1 << 64) - 1
+
+
+@dataclass(frozen=True, slots=True)
+class Kept:
+    """What is kept of files beside names, content, permissions and links.
+
+    `times`: of the last modification, or one time for all files (in ns), or none. `owners`: owner,
+    group, set-uid bits, capabilities and extended attributes. `follows_links`: what links lead to
+    is published instead of them. `any_name`: also names with what no terminal shows, which are
+    mostly accidents. `format`: the newest that all machines read which will get it.
+    """
+
+    times: bool | int = False
+    owners: bool = False
+    follows_links: bool = False
+    any_name: bool = False
+    format: Format = 2
+
+
+PLAIN = Kept()
+
+
+class Source:
+    """A file or folder as it was when `scan` looked at it.
+
+    `root` is its real path. `notes` say what of it is not kept.
+    """
+
+    def __init__(
+        self,
+        path: str,
+        root: Entry,
+        blocks: Sequence[Block],
+        identities: "array[int]",
+        kept: Kept,
+        special: int = 0,
+    ) -> None:
+        """`special`: files with what only `Kept.owners` keeps."""
+        self.root = path
+        self.entry = root
+        self.is_tree = root.kind == "dir"
+        self.follows_links = kept.follows_links
+        self.blocks = blocks
+        self.notes: list[str] = []
+        if special:
+            self.notes.append(
+                f"set-uid bits and capabilities are not kept ({special} files): see --keep-owners"
+            )
+        self._identities = identities
+        self.listing: BlockListing | MemoryListing
+        self.listing = BlockListing(blocks if self.is_tree else list(pack([root])))
+        self.format: Format = 2
+        if len(self.listing) <= FORMAT_1_ENTRIES_MAX:
+            self._take_format_1(kept)
+        self.size_bytes = self.listing.data_bytes
+
+    @property
+    def name(self) -> str:
+        """The published name."""
+        return self.entry.path
+
+    @property
+    def entries(self) -> Sequence[Entry]:
+        """What is in the folder, or the single file."""
+        return self.listing.entries
+
+    def _take_format_1(self, kept: Kept) -> None:
+        """Describe it in format 1 if that has all that is wanted; without times, if some machine
+        reads no other format. Machines that do not read format 2 are named by `push --wait`."""
+        entries = list(self.listing.entries)
+        if rule_against_format_1(self.entry, entries):
+            if kept.format == 2:
+                return
+            entries = [_without_times(entry) for entry in entries]
+            root = _without_times(self.entry)
+            if rule_against_format_1(root, entries):
+                return
+            self.entry = root
+            self.notes.append(
+                "modification times are not kept: a machine that may get it reads only the format "
+                "of version 0.1.0"
+            )
+        order = sorted(range(len(entries)), key=lambda index: entries[index].path)
+        self._identities = array(
+            "Q", (w for i in order for w in self._identities[i * _WORDS : (i + 1) * _WORDS])
+        )
+        self.listing = MemoryListing(entries[index] for index in order)
+        self.format = 1
+
+    def signatures(self) -> "array[int]":
+        """The files as they were read, for Placement's later comparison."""
+        words = array("Q", bytes(8 * SIGNATURE_WORDS * len(self.entries)))
+        for word in range(SIGNATURE_WORDS):
+            words[word::SIGNATURE_WORDS] = self._identities[word::_WORDS]
+        return words
+
+    def is_unchanged(self, entry_index: int, status: os.stat_result) -> bool:
+        """Whether a file is as `scan` saw it."""
+        start = entry_index * _WORDS
+        return self._identities[start : start + _WORDS] == array("Q", _identity(status))
+
+    def check_unchanged(self) -> None:
+        """Compare all once more: a file read first may have changed while the last was read.
+        InputChangedError."""
+        for index, entry in enumerate(self.entries):
+            path = f"{self.root}/{entry.path}" if self.is_tree else self.root
+            try:
+                # links that lead nowhere are published as links
+                follows = self.follows_links and entry.kind != "link"
+                status = os.stat(path, follow_symlinks=follows)
+            except OSError:
+                raise changed(path) from None
+            start = index * _WORDS
+            if entry.kind == "dir":
+                known = self._identities[start], self._identities[start + 1]
+                same = known == (status.st_mtime_ns & _WORD, status.st_ino)
+            else:
+                same = self.is_unchanged(index, status)
+            if not same:
+                raise changed(path)
+
+
+def scan(path: Path, name: str | None, kept: Kept = PLAIN) -> Source:
+    """Look at all that would be published, before anything is read.
+
+    A link given as `path` itself is followed; links below are entries. UsageError, NotFoundError,
+    DiskError.
+    """
+    name = name if name is not None else Path(os.path.abspath(path)).name
+    try:
+        real = os.path.realpath(path, strict=True)
+        status = os.stat(real)
+        if not (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)):
+            raise UsageError(
+                f"cannot publish {os.fspath(path)!r}: it is {_kind_name(status.st_mode)}",
+                hint="publish a regular file or a folder",
+            )
+        if not kept.any_name and paths.hides_something(name):
+            raise UsageError(
+                f"cannot publish {name!r}: {_HIDES}",
+                hint="rename it, or publish it all the same with --any-name",
+            )
+        looking = _Looking(real, kept)
+        root = looking.entry_of(name, real, status)
+        blocks = list(pack(looking.entries())) if root.kind == "dir" else []
+        looking.refuse()
+        identities = looking.identities
+        if root.kind == "file":
+            identities = array("Q", _identity(status))
+        source = Source(real, root, blocks, identities, kept, looking.special)
+    except (FileNotFoundError, NotADirectoryError):
+        raise NotFoundError(f"no such file or folder: {os.fspath(path)!r}") from None
+    except OSError as error:
+        raise disk_error(error, "read", path) from None
+    if source.size_bytes > SIZE_BYTES_MAX:
+        raise unpublishable(source.name, f"larger than {SIZE_BYTES_MAX} bytes")
+    return source
+
+
+@dataclass(slots=True)
+class _Looking:
+    """One walk through a folder."""
+
+    root: str
+    kept: Kept
+    identities: "array[int]" = field(default_factory=lambda: array("Q"))
+    refused: dict[str, list[str]] = field(default_factory=dict)
+    """Paths that cannot be published, by the reason."""
+    first_names: dict[tuple[int, int], str] = field(default_factory=dict)
+    """Of files with several names."""
+    special: int = 0
+    """Files with rights that are not kept."""
+
+    def entries(self) -> Iterator[Entry]:
+        """All that is in the folder, in order."""
+        rules = EntryRules()
+        for entry, status in self._walk("", self.root, ()):
+            if len(self.identities) // _WORDS == ENTRIES_MAX:
+                raise UsageError(
+                    f"cannot publish {self.root!r}: more than {ENTRIES_MAX} files",
+                    hint="publish an archive of them, or parts",
+                )
+            if rule := rules.broken(entry):
+                self._refuse(rule, entry.path)
+                continue
+            self.identities.extend(_identity(status))
+            yield entry
+
+    def refuse(self) -> None:
+        """UsageError that lists what cannot be published."""
+        if not self.refused:
+            return
+        count = sum(map(len, self.refused.values()))
+        lines = [
+            f"{rule}: {', '.join(map(repr, found[:LISTED_MAX]))}"
+            + (f" and {len(found) - LISTED_MAX} more" if len(found) > LISTED_MAX else "")
+            for rule, found in self.refused.items()
+        ]
+        hint = "remove it, or publish a folder without it"
+        if _LEADS_OUT in self.refused:
+            hint = "--follow-links publishes what links lead to"
+        elif _HIDES in self.refused:
+            hint = "rename it, or publish it all the same with --any-name"
+        raise UsageError(
+            f"cannot publish {self.root!r}, for {count} of its entries: {'; '.join(lines)}",
+            hint=hint,
+        )
+
+    def entry_of(self, path: str, real: str, status: os.stat_result) -> Entry:
+        """The entry of a file or folder, or of a link."""
+        kept = self.kept
+        if kept.times is False:
+            time_ns = None
+        else:
+            time_ns = status.st_mtime_ns if kept.times is True else int(kept.times)
+        is_link = stat.S_ISLNK(status.st_mode)
+        mode = MODE_MASK if is_link else status.st_mode & (0o7777 if kept.owners else MODE_MASK)
+        owner = owners.owner_of(status) if kept.owners else None
+        attributes = owners.attributes_of(real) if kept.owners and not is_link else None
+        if stat.S_ISDIR(status.st_mode):
+            return Entry(path, "dir", mode, 0, "", time_ns, None, owner, attributes)
+        if is_link:
+            return Entry(path, "link", mode, 0, os.readlink(real), time_ns, None, owner)
+        if not kept.owners and owners.has_rights(real, status):
+            self.special += 1
+        extents = _extents_of(real, status)
+        return Entry(path, "file", mode, status.st_size, "", time_ns, extents, owner, attributes)
+
+    def _walk(
+        self, path: str, real: str, above: tuple[tuple[int, int], ...]
+    ) -> Iterator[tuple[Entry, os.stat_result]]:
+        with os.scandir(real) as found:
+            names = sorted((entry.name for entry in found), key=order_of)
+        for name in names:
+            below, real_below = f"{path}/{name}" if path else name, f"{real}/{name}"
+            if not self.kept.any_name and paths.hides_something(name):
+                self._refuse(_HIDES, below)
+                continue
+            status = os.lstat(real_below)
+            if stat.S_ISLNK(status.st_mode):
+                if self.kept.follows_links:
+                    status = self._followed(below, real_below, status)
+                elif _leads_out(below, os.readlink(real_below)):
+                    self._refuse(_LEADS_OUT, below)
+                    continue
+            key = (status.st_dev, status.st_ino)
+            if stat.S_ISDIR(status.st_mode):
+                if key in above:
+                    self._refuse("a link to a folder that it is in", below)
+                    continue
+                if below.count("/") >= paths.LINUX_DEPTH_MAX:
+                    self._refuse(f"more than {paths.LINUX_DEPTH_MAX} folders deep", below)
+                    continue
+                yield self.entry_of(below, real_below, status), status
+                yield from self._walk(below, real_below, (*above, key))
+            elif not stat.S_ISREG(status.st_mode) and not stat.S_ISLNK(status.st_mode):
+                self._refuse(_kind_name(status.st_mode), below)
+            elif status.st_nlink > 1 and stat.S_ISREG(status.st_mode) and key in self.first_names:
+                yield Entry(below, "hard", 0, 0, self.first_names[key]), status
+            else:
+                if status.st_nlink > 1 and stat.S_ISREG(status.st_mode):
+                    self.first_names[key] = below
+                yield self.entry_of(below, real_below, status), status
+
+    def _followed(self, path: str, real: str, link: os.stat_result) -> os.stat_result:
+        """What a link leads to; the link itself if that is nothing."""
+        try:
+            return os.stat(real)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ELOOP, errno.ENOTDIR):
+                raise
+            return link
+
+    def _refuse(self, rule: str, path: str) -> None:
+        self.refused.setdefault(rule, []).append(path)
+
+
+_HIDES = "control characters, direction marks or bytes that are not UTF-8 in the name"
+
+_LEADS_OUT = "links out of the folder, to what other machines do not have"
+
+
+def _leads_out(path: str, target: str) -> bool:
+    """Whether a relative link leads out of the published folder. An absolute one names something of
+    the machine, such as /usr/bin/python3, and is kept."""
+    if target.startswith("/"):
+        return False
+    depth = path.count("/")
+    for step in target.split("/"):
+        depth += {"..": -1, ".": 0, "": 0}.get(step, 1)
+        if depth < 0:
+            return True
+    return False
+
+
+def _extents_of(real: str, status: os.stat_result) -> tuple[tuple[int, int], ...] | None:
+    """Where the data of a file with holes lies; None if it has none that count."""
+    size_bytes = status.st_size
+    if status.st_blocks * 512 + HOLE_BYTES_MIN > size_bytes:
+        return None
+    fd = os.open(real, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
+    try:
+        found: list[tuple[int, int]] = []
+        end = 0
+        while end < size_bytes:
+            try:
+                start = os.lseek(fd, end, SEEK_DATA)
+            except OSError as error:
+                if error.errno == errno.ENXIO:  # nothing but a hole up to the end
+                    break
+                return None  # the file system does not say
+            end = min(os.lseek(fd, start, SEEK_HOLE), size_bytes)
+            if found and start - sum(found[-1]) < HOLE_BYTES_MIN:
+                start = found.pop()[0]
+            found.append((start, end - start))
+            if len(found) == 2 * EXTENTS_MAX:
+                found = _with_largest_holes(found)
+    finally:
+        os.close(fd)
+    found = _with_largest_holes(found)
+    if size_bytes - sum(length for _, length in found) < HOLE_BYTES_MIN:
+        return None
+    return tuple(found)
+
+
+def _with_largest_holes(pieces: list[tuple[int, int]]) -> list[tuple[int, int]]:
+    """Merge the nearest pieces of data until there are as many as a manifest may have."""
+    surplus = len(pieces) - EXTENTS_MAX
+    if surplus <= 0:
+        return pieces
+    holes = [start - sum(last) for last, (start, _) in pairwise(pieces)]
+    filled = set(sorted(range(len(holes)), key=holes.__getitem__)[:surplus])
+    merged = pieces[:1]
+    for number, (start, length) in enumerate(pieces[1:]):
+        if number in filled:
+            start = merged.pop()[0]
+            length = sum(pieces[number + 1]) - start
+        merged.append((start, length))
+    return merged
+
+
+def _without_times(entry: Entry) -> Entry:
+    return msgspec.structs.replace(entry, time_ns=None) if entry.time_ns is not None else entry
+
+
+def _identity(status: os.stat_result) -> tuple[int, int, int, int]:
+    return status.st_mtime_ns & _WORD, status.st_ino, status.st_size, status.st_ctime_ns & _WORD
+
+
+def changed(path: str) -> CallerError:
+    """What a publisher hears whose file is not as it was."""
+    return InputChangedError(
+        f"{path!r} changed while it was read", hint="publish it when no program writes to it"
+    )
+
+
+def _kind_name(mode: int) -> str:
+    if stat.S_ISFIFO(mode):
+        return "a FIFO"
+    if stat.S_ISSOCK(mode):
+        return "a socket"
+    return "a device" if stat.S_ISCHR(mode) or stat.S_ISBLK(mode) else "no regular file"

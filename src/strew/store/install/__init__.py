@@ -1,0 +1,1 @@
+"""Puts a finished download in its place, and completes that after a kill."""

@@ -1,0 +1,260 @@
+"""Ends a download or a repair: the copy is verified, swapped into its place, and recorded.
+
+After an error the next call continues from the copy's state (`states`): nothing is swapped twice,
+so an error never restores the old version. The old version is deleted last, unless it stays
+(`keeping`)."""
+
+import contextlib
+import os
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from strew.content.digest import ArtifactId
+from strew.errors import DiskError, NotFoundError, StrewError, UsageError
+from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.placement import signature, unsign
+from strew.store.chunks.states import CopyState, Event
+from strew.store.index.catalogue import Catalogue
+from strew.store.install import keeping
+from strew.store.system.folders import folder_of, opened_folder, remove_in
+from strew.store.system.posix import disk_error, sync_folder
+from strew.store.target import parts, repair, shape
+from strew.store.target.mark import Mark
+from strew.store.target.swap import take_place
+from strew.store.target.user_files import delete_links_in_part
+
+
+def install(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool = False) -> None:
+    """Make a copy that has all its chunks complete. DiskError."""
+    if copy.state is not CopyState.PLACED:
+        verify(copy, keeps_owners=keeps_owners)
+    is_repair = copy.state is CopyState.REPAIRING
+    has_lock = catalogue.is_repairing_at(copy.root)
+    waiting = contextlib.nullcontext() if has_lock else repair.excluded(copy.root, repair.WAIT_S)
+    with waiting, catalogue.placing:
+        if copy.is_hidden:
+            _swap(catalogue, copy, keeps_owners=keeps_owners)
+        with _as_disk_errors(copy, "install"):
+            settle_at(catalogue, copy.root)
+            _flush_folder(copy)
+        earlier_notes = catalogue.index.notes(copy.artifact) if is_repair else ()
+        catalogue.record_complete(copy)
+        catalogue.index.set_notes(
+            copy.artifact, tuple(dict.fromkeys((*earlier_notes, *copy.notes)))
+        )
+        copy.advance(Event.RECORDED)
+        copy.close()
+    old, copy.replaced = copy.replaced, None
+    if old is not None:
+        catalogue.deletion.remove(copy.root, old)
+
+
+def verify(copy: LocalCopy, *, keeps_owners: bool = False) -> None:
+    """Set modes, links and the mark of a copy that has all its chunks, and flush it. DiskError."""
+    manifest, placement = copy.manifest, copy.placement
+    target_name = os.path.basename(copy.root)
+    with _as_disk_errors(copy, "write"):
+        if copy.is_hidden:
+            parts.require_same_part(copy)
+        with folder_of(placement.root) as (folder_fd, name):
+            earlier_mark = Mark.read(folder_fd, name, target_name)
+            if copy.is_hidden and manifest.is_tree and earlier_mark is not None:
+                with opened_folder(folder_fd, name) as part_fd:
+                    delete_links_in_part(part_fd, manifest)
+        repair.touch_rewritten(copy)
+        not_kept = shape.apply_metadata(placement, manifest, keeps_owners=keeps_owners)
+        if "permissions" in not_kept:
+            copy.note("the file system stores no permissions: files have those of the mount")
+        if others := sorted(not_kept - {"permissions"}):
+            copy.note(f"the file system does not keep {' and '.join(others)} of files")
+    flush(copy)
+    with _as_disk_errors(copy, "write"):
+        signatures = placement.signatures(manifest)
+        if not copy.is_hidden:
+            repair.require_unedited(copy)
+        copy.set_signatures(signatures)
+        _unshare_edited(copy)
+        # an empty mark stays: the files were found at their place, not installed by strew
+        if not copy.is_cached and (copy.is_hidden or earlier_mark is None or earlier_mark):
+            # the index has the same information
+            with contextlib.suppress(OSError), folder_of(placement.root) as (folder_fd, name):
+                Mark.from_signatures(manifest, signatures).write(folder_fd, name, target_name)
+
+
+def flush(copy: LocalCopy) -> None:
+    """Bring a copy that has all its chunks to the disk, unless it is cached. DiskError.
+
+    After a failed fsync everything is read from disk and hashed again: the kernel marks pages as
+    clean even if they were not written (Rebello et al., "Can Applications Recover from fsync
+    Failures?", ATC 2020)."""
+    if copy.is_cached:
+        return
+    with _as_disk_errors(copy, "flush"):
+        try:
+            shape.flush(copy.placement, copy.manifest)
+        except OSError:
+            _verify_from_disk(copy)
+            raise
+        if (loans := copy.placement.loans) is not None:
+            loans.save()
+            shape.flush_folder_at(os.path.dirname(loans.folder))
+
+
+def _unshare_edited(copy: LocalCopy) -> None:
+    """Give up files that were shared with the installed version and edited there meanwhile.
+    DiskError: their chunks are missing then."""
+    shared, found = copy.placement.shared, copy.signatures
+    if shared is None or found is None:
+        return
+    edited = [
+        index
+        for index in range(len(copy.manifest.entries))
+        if copy.placement.is_shared(index) and signature(shared, index) != signature(found, index)
+    ]
+    if edited:
+        shape.unshare(copy.placement, copy.manifest, edited)
+        for index in edited:
+            unsign(shared, index)
+        copy.lose([chunk for index in edited for chunk in copy.manifest.chunks_of_file(index)])
+        raise DiskError(
+            f"files of {copy.root!r} were edited while its next version was prepared",
+            hint="it is tried again",
+        )
+
+
+def _verify_from_disk(copy: LocalCopy) -> None:
+    """Drop the page cache of the files and hash everything from disk. Lost chunks can be written
+    again."""
+    manifest, placement = copy.manifest, copy.placement
+    with contextlib.suppress(OSError):  # writing will fail with a better error
+        shape.make_writable(placement, manifest)
+    for index, entry in enumerate(manifest.entries):
+        if entry.kind != "file":
+            continue
+        try:
+            file = placement.acquire(manifest, index)
+        except OSError:
+            continue  # its chunks fail the following check
+        try:
+            os.posix_fadvise(file.fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        finally:
+            placement.release(file)
+    copy.recheck_all(list(copy.have))
+
+
+def _swap(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool) -> None:
+    """Give a verified copy its place. DiskError."""
+    with _as_disk_errors(copy, "install"):
+        settle_at(catalogue, copy.root)
+    row = catalogue.installed_at(copy.root, other_than=copy.artifact)
+    former = catalogue.copy_at(row) if row is not None else None
+    if _shares_with_one_that_stays(catalogue, copy):
+        with _as_disk_errors(copy, "install"):
+            shape.unshare(copy.placement, copy.manifest, range(len(copy.manifest.entries)))
+        verify(copy, keeps_owners=keeps_owners)  # finds what was edited before it was copied
+    if row is None or former is None or not row.stays:
+        _place(catalogue, copy, former, None)
+        return
+    with former.placement.moving():
+        try:
+            _place(catalogue, copy, former, partial(catalogue.index.set_kept_name, row.artifact))
+        except StrewError:
+            with contextlib.suppress(OSError, StrewError):  # otherwise at the next attempt
+                settle_at(catalogue, copy.root)
+            raise
+        copy.replaced = None
+        with _as_disk_errors(copy, "install"):
+            settle_at(catalogue, copy.root, may_rename=True)
+
+
+def _shares_with_one_that_stays(catalogue: Catalogue, copy: LocalCopy) -> bool:
+    """Whether edits at a target would also change a version that is kept. That was not to stay when
+    the download began, or it was installed while the download waited, with the same files."""
+    if copy.kind != "installed" or copy.placement.shared is None or copy.shares_with is None:
+        return False
+    replaced = catalogue.installed_at(copy.root, other_than=copy.artifact)
+    if replaced is not None and (replaced.stays or replaced.artifact == copy.shares_with):
+        return replaced.stays
+    return catalogue.index.get(copy.shares_with) is not None
+
+
+def _place(
+    catalogue: Catalogue,
+    copy: LocalCopy,
+    former: LocalCopy | None,
+    keep: Callable[[str], None] | None,
+) -> None:
+    # a file that is open for writing cannot be executed ("text file busy")
+    copy.placement.close_files()
+    with _as_disk_errors(copy, "install"), copy.placement.moving():
+        copy.replaced = take_place(copy, former, keep)
+        copy.placement.root = copy.root
+        copy.placement.shared = copy.placement.awaited = None
+        copy.advance(Event.SWAPPED)
+    catalogue.serve(copy)
+
+
+def _flush_folder(copy: LocalCopy) -> None:
+    """Bring the name of a copy to the disk, without the list of its chunks. OSError."""
+    with folder_of(copy.root) as (folder_fd, _):
+        if copy.state is CopyState.PLACED:  # during a repair, a list is another process's
+            remove_in(folder_fd, parts.claims_name(copy.root, copy.artifact))
+        if not copy.is_cached and not sync_folder(folder_fd):
+            copy.note("the file system cannot flush folders: run 'strew verify' after a power loss")
+
+
+def settle_at(catalogue: Catalogue, root: str, *, may_rename: bool = False) -> None:
+    """Call `keeping.settle` for the versions at a target that were about to be replaced. The caller
+    holds `Catalogue.placing`. OSError."""
+    for row in catalogue.index.rooted_at(root):
+        if row.kept_name:
+            keeping.settle(catalogue, row, may_rename=may_rename)
+            if catalogue.row(row.artifact).is_beside_target:
+                catalogue.deletion.later(partial(copy_into_store, catalogue, row.artifact))
+
+
+def copy_into_store(catalogue: Catalogue, artifact: ArtifactId) -> None:
+    """Give a version that lies beside its former target a place in the store, then delete it there.
+    It stays there if it is damaged or there is no space."""
+    with contextlib.suppress(StrewError, InterruptedError), catalogue.lock_for(artifact):
+        row = catalogue.row(artifact)
+        source = catalogue.copy_at(row)
+        if source is None or not row.is_beside_target or artifact in catalogue.downloads:
+            return
+        held = catalogue.held_root(artifact, row.name)
+        copy = catalogue.open_part(source.manifest, held, "held")
+        with contextlib.closing(copy):
+            copy_chunks(source, copy, catalogue.deletion.is_over)
+            require_all_chunks(copy)
+            install(catalogue, copy)
+
+
+def copy_chunks(
+    source: LocalCopy, copy: LocalCopy, is_over: Callable[[], bool] = lambda: False
+) -> None:
+    """Copy missing chunks from another place of the same artifact, as far as they are intact there.
+    DiskError; InterruptedError when `is_over` returns true."""
+    for index in source.have.minus(copy.have):
+        if is_over():
+            raise InterruptedError
+        with contextlib.suppress(NotFoundError):
+            copy.put_verified(index, memoryview(source.read(index)))
+
+
+def require_all_chunks(copy: LocalCopy) -> None:
+    """UsageError if a copy lacks chunks."""
+    copy.recheck_unsure()
+    if missing := copy.have.size - copy.have.count:
+        raise UsageError(
+            f"{copy.artifact} is not complete: {missing} chunks are missing",
+            hint="download them first",
+        )
+
+
+@contextlib.contextmanager
+def _as_disk_errors(copy: LocalCopy, doing: str) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        copy.on_error(error)
+        raise disk_error(error, doing, copy.root) from None

@@ -1,0 +1,148 @@
+"""Makes index and disk agree again, after a kill, a restored backup or what users did.
+
+Published content is never forgotten, and files on a disk that is not mounted are not gone."""
+
+import contextlib
+import os
+from array import array
+from collections import defaultdict
+from functools import cache, partial
+
+from strew.content.manifest import Manifest
+from strew.errors import DiskError, StrewError
+from strew.logs import Logger
+from strew.store.chunks.placement import SIGNATURE_WORDS, Placement
+from strew.store.compat.earlier_names import rename_earlier
+from strew.store.index import collection as retention
+from strew.store.index.catalogue import Catalogue
+from strew.store.index.database import Row
+from strew.store.install import installing, keeping
+from strew.store.system.folders import kind_at
+from strew.store.system.posix import as_disk_errors
+from strew.store.target import hidden, parts
+from strew.store.target.swap import restore_old
+
+_log = Logger(__name__)
+
+
+def recover(catalogue: Catalogue) -> None:
+    """Called when a store is opened. OSError if its own folder cannot be read."""
+    _resolve_roots(catalogue)
+    _find_held(catalogue)
+    _delete_provisional(catalogue)
+    targets = defaultdict(set)
+    for row in catalogue.index.all():
+        targets[os.path.dirname(row.root)].add(os.path.basename(row.root))
+    for folder in catalogue.index.output_folders():
+        restore_old(folder, targets[folder])
+        catalogue.leftovers.cleaned.add(folder)
+    keeping.find_without_name(catalogue)
+    clean_up(catalogue)
+
+
+def clean_up(catalogue: Catalogue) -> list[DiskError]:
+    """Remove entries whose files are gone, and files without an entry; also called by gc.
+
+    Returns errors for files beside targets, which are tried again the next time. OSError if the
+    store's own folder cannot be read."""
+    index, errors = catalogue.index, []
+    folders = index.output_folders()
+    for row in index.all():
+        if row.kept_name and not catalogue.disk_problem(os.path.dirname(row.root)):
+            with contextlib.suppress(OSError, StrewError):
+                keeping.settle(catalogue, row, may_rename=False)
+    for row in index.all():
+        if row.state == "complete" and retention.vanished(row):
+            if not row.is_published and not catalogue.is_unmounted(row):
+                with catalogue.idle(row.artifact) as is_idle:
+                    if is_idle and index.get(row.artifact) == row:
+                        index.delete(row.artifact)
+        elif row.state == "complete" or (
+            retention.vanished(row) and not parts.restore_part(row.root, row.artifact)
+        ):
+            try:  # a kill during the swap can leave the old version and a list of chunks
+                parts.remove_part(row.root, row.artifact)
+            except DiskError as error:
+                errors.append(error)
+    retention.finish_deletions(catalogue.held_folder)
+    rows = index.all()
+    on_disk = retention.held_in(catalogue.held_folder) | catalogue.manifest_files.artifacts()
+    for artifact in on_disk - {row.artifact for row in rows}:
+        with catalogue.idle(artifact) as is_idle:
+            if is_idle and index.get(artifact) is None:
+                retention.remove_rest(catalogue.manifest_files, catalogue.held_folder, artifact)
+    kept = {hidden.kept_as_old(row.kept_name) for row in rows if row.kept_name}
+    for row in rows:
+        if row.is_beside_target:
+            kept.add(hidden.kept_as_old(os.path.basename(row.root)))
+            catalogue.deletion.later(partial(installing.copy_into_store, catalogue, row.artifact))
+    for folder in folders:
+        catalogue.deletion.find(folder, kept)
+    return errors
+
+
+def _delete_provisional(catalogue: Catalogue) -> None:
+    """Delete provisional artifacts: their seals were in the memory of an earlier process."""
+    for row in catalogue.index.unfinished():
+        with contextlib.suppress(OSError, StrewError):  # then it ends as any other partial one
+            is_provisional = catalogue.manifest_files.get(row.artifact).is_provisional
+            if is_provisional and not catalogue.is_unmounted(row):
+                catalogue.forget(row)
+
+
+def _resolve_roots(catalogue: Catalogue) -> None:
+    """Resolve symbolic links that an administrator created since the last run, for example after
+    moving a folder. While a process runs, links on the way to its files are not followed."""
+    rename_once = cache(rename_earlier)
+    for row in catalogue.index.all():
+        parent, name = os.path.split(row.root)
+        parent = os.path.realpath(parent)
+        if hidden.is_long(name):
+            rename_once(parent)
+        if hidden.is_old(name) and not os.path.lexists(os.path.join(parent, name)):
+            name = hidden.today(name)
+        root = os.path.join(parent, name)
+        if root != row.root:
+            catalogue.index.set_root(row.artifact, root)
+
+
+def _find_held(catalogue: Catalogue) -> None:
+    """Enter what lies in the store's own folder but not in the index: that may be older, from a
+    backup or after a power loss, or new, because the one before was damaged. These may be the only
+    copies. They are hashed when somebody reads them."""
+    rows = {row.artifact: row for row in catalogue.index.all()}
+    for artifact in retention.held_in(catalogue.held_folder):
+        row = rows.get(artifact)
+        if row is not None and not retention.vanished(row):
+            continue
+        try:
+            with as_disk_errors("read", catalogue.held_folder):
+                _enter_held(catalogue, catalogue.manifest_files.get(artifact), row)
+        except DiskError as error:
+            _log.warning(
+                "cannot serve a stored artifact before the next start",
+                artifact=artifact,
+                reason=str(error),
+            )
+        except StrewError as error:
+            _log.warning(
+                "cannot serve what is in this folder: push it again, then delete the folder",
+                folder=os.path.dirname(catalogue.held_root(artifact, "_")),
+                reason=str(error),
+            )
+
+
+def _enter_held(catalogue: Catalogue, manifest: Manifest, row: Row | None) -> None:
+    root = catalogue.held_root(manifest.id, manifest.name)
+    if hidden.is_long(manifest.name):
+        rename_earlier(os.path.dirname(root))
+    if kind_at(root) == ("dir" if manifest.is_tree else "file"):
+        placement = Placement(catalogue.pool, root, manifest.is_tree)
+        unsigned = array("Q", bytes(8 * SIGNATURE_WORDS * len(manifest.entries)))
+        copy = catalogue.open_complete(manifest, placement, "held", unsigned)
+        try:
+            catalogue.record_complete(copy, pinned=row is None or row.kind == "held")
+        finally:
+            catalogue.close_copy(manifest.id)
+    elif row is None and kind_at(parts.part_path(root, manifest.id)):
+        catalogue.index.save(Row.from_manifest(manifest, "partial", "held", root))

@@ -1,0 +1,1 @@
+"""Fills a download with bytes that are on this machine already."""

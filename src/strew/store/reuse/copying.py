@@ -1,0 +1,233 @@
+"""Fills a download with data from this machine: chunks of other artifacts, and the old content of
+the target.
+
+All chunks are verified, so outdated or damaged sources do no harm. That is why the kernel does
+not copy them: a file that has rotted keeps its signature, and nobody else would hash these chunks.
+"""
+
+from array import array
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from itertools import chain, groupby
+from pathlib import Path
+from typing import NamedTuple
+
+from strew.content.chunker import cut
+from strew.content.digest import ArtifactId, digest_of
+from strew.content.manifest import Manifest
+from strew.errors import CallerError, DiskError, NotFoundError, PeerError
+from strew.store.chunks.comparing import runs_of
+from strew.store.chunks.copy import LocalCopy
+from strew.store.index.database import Index, prefix_of
+from strew.store.ingest.ingest import SourceStream
+from strew.store.ingest.scanning import scan
+from strew.store.reuse.borrowing import Borrower, can_borrow
+from strew.store.system.cores import in_order, readers_for
+from strew.store.system.folders import kind_at
+
+OnChunk = Callable[[int], None]
+OpenCopy = Callable[[ArtifactId], LocalCopy]
+
+THREADS_MAX = 4
+"""Only one at a time can write to a file, which takes about half of the work."""
+
+SOURCES_TRIED_MAX = 3
+"""Damaged copies of a chunk that are read before it is left to the download."""
+
+
+class _Source(NamedTuple):
+    """A chunk of a complete artifact. The reference keeps its manifest in memory."""
+
+    copy: LocalCopy
+    manifest: Manifest
+    chunk: int
+
+
+def reuse(
+    copy: LocalCopy, index: Index, open_copy: OpenCopy, on_chunk: OnChunk, *, borrows: bool
+) -> int:
+    """See ChunkStore.reuse."""
+    filling = _Filling(copy, on_chunk)
+    if not copy.have.complete:
+        filling.from_index(
+            index, open_copy, Borrower(copy) if borrows and can_borrow(copy) else None
+        )
+    if not copy.have.complete:
+        for root in _roots_to_cut(copy, index, open_copy):
+            filling.from_content(root)
+    return filling.filled_bytes
+
+
+class _Filling:
+    """One run, with the missing chunks by digest."""
+
+    def __init__(self, copy: LocalCopy, on_chunk: OnChunk) -> None:
+        self._copy = copy
+        self._manifest = copy.manifest
+        self._missing = _DigestTable(self._manifest, copy.have.missing())
+        self._filled: set[int] = set()
+        """Prefixes of which no chunk is missing: a disk image may have thousands of equal chunks,
+        and so may its source."""
+        self._on_chunk = on_chunk
+        self.filled_bytes = 0
+
+    def from_index(self, index: Index, open_copy: OpenCopy, borrower: Borrower | None) -> None:
+        """Copy chunks of complete artifacts, also of this one at another place."""
+        for _ in range(SOURCES_TRIED_MAX):
+            sources = self._find_sources(index, open_copy)
+            self._copy_all(sources, borrower)
+            if all(wanted in self._copy.have for wanted in sources):
+                return
+
+    def _find_sources(self, index: Index, open_copy: OpenCopy) -> dict[int, _Source]:
+        """A source for each missing chunk that has one, from the newest artifact."""
+        sources: dict[int, _Source] = {}
+        found: set[int] = set()
+        opened: dict[ArtifactId, tuple[LocalCopy, Manifest] | None] = {}
+        for prefix, artifact, source_index in index.find(self._missing.different()):
+            if prefix in found or not self._is_wanted(prefix):
+                continue
+            if artifact not in opened:
+                try:
+                    opened[artifact] = (copy := open_copy(artifact)), copy.manifest
+                except (NotFoundError, DiskError, PeerError):
+                    opened[artifact] = None
+            if (known := opened[artifact]) is None or source_index not in known[0].have:
+                continue
+            found.add(prefix)
+            source, digest = _Source(*known, source_index), known[1].digest(source_index)
+            length_bytes = source.manifest.lengths[source_index]
+            for wanted in self._missing.indexes(prefix):
+                if wanted not in self._copy.have and self._is_chunk(wanted, digest, length_bytes):
+                    sources[wanted] = source
+        return sources
+
+    def _copy_all(self, sources: dict[int, _Source], borrower: Borrower | None) -> None:
+        """In the order of the content, so that disks read ahead and write long pieces while the
+        copying goes on. One thread hashes while another writes."""
+        lengths = self._manifest.lengths
+        runs = list(runs_of(self._manifest, sorted(sources)))
+        longest_bytes = max((lengths[index] for index in sources), default=0)
+        threads = min(readers_for(longest_bytes), THREADS_MAX, len(runs))
+        buffers = [memoryview(bytearray(longest_bytes)) for _ in range(threads)]
+
+        def copy_run(run: list[int]) -> list[int]:
+            buffer = buffers.pop()
+            try:
+                return self._copy_run(run, sources, buffer, borrower)
+            finally:
+                buffers.append(buffer)
+
+        with closing(in_order(copy_run, runs, threads)) as results:
+            for index in chain.from_iterable(results):
+                self.filled_bytes += lengths[index]
+                self._on_chunk(index)
+
+    def _copy_run(
+        self,
+        run: list[int],
+        sources: dict[int, _Source],
+        buffer: memoryview,
+        borrower: Borrower | None,
+    ) -> list[int]:
+        """Returns the chunks that it added. A source loses those that are damaged there."""
+        added = []
+        damaged: dict[LocalCopy, list[int]] = {}
+        for index in run:
+            source, data = sources[index], buffer[: self._manifest.lengths[index]]
+            if index in self._copy.have or source.chunk not in source.copy.have:
+                continue
+            if borrower is not None and borrower.borrow(index, source.copy, source.chunk, data):
+                added.append(index)
+            elif not source.copy.read_into(source.chunk, data) or (
+                digest_of(data) != self._manifest.digest(index)
+            ):
+                damaged.setdefault(source.copy, []).append(source.chunk)
+            elif self._copy.put_verified(index, data):
+                added.append(index)
+        for copy, indexes in damaged.items():
+            with suppress(DiskError):  # the index is on a full disk
+                copy.lose(indexes)
+        return added
+
+    def from_content(self, root: str) -> None:
+        """Cut a file or folder with the manifest's parameters, and copy matching chunks."""
+        try:
+            stream = SourceStream(scan(Path(root), None))
+        except (CallerError, DiskError):
+            return
+        try:
+            for _, chunk in cut(stream, self._manifest.params):
+                self._fill(digest_of(chunk), chunk)
+                if self._copy.have.complete:
+                    return
+        except (CallerError, OSError):
+            return  # the file changed or cannot be read; the chunks copied so far are verified
+        finally:
+            stream.close()
+
+    def _is_chunk(self, index: int, digest: bytes, length_bytes: int) -> bool:
+        """A manifest may give a chunk's digest with another length."""
+        manifest = self._manifest
+        return manifest.digest(index) == digest and manifest.lengths[index] == length_bytes
+
+    def _is_wanted(self, prefix: int) -> bool:
+        if prefix in self._filled:
+            return False
+        if any(index not in self._copy.have for index in self._missing.indexes(prefix)):
+            return True
+        self._filled.add(prefix)
+        return False
+
+    def _fill(self, digest: bytes, data: memoryview) -> None:
+        """Write a chunk to all places where it is missing."""
+        prefix = prefix_of(digest)
+        if self._is_wanted(prefix):
+            for index in self._missing.indexes(prefix):
+                if index not in self._copy.have and self._is_chunk(index, digest, len(data)):
+                    self._keep(index, data)
+
+    def _keep(self, index: int, data: memoryview) -> None:
+        if self._copy.put_verified(index, data):
+            self.filled_bytes += len(data)
+            self._on_chunk(index)
+
+
+class _DigestTable:
+    """Chunk indexes by 8 bytes of their digest. Takes 12 bytes per chunk, a dict would take 100."""
+
+    def __init__(self, manifest: Manifest, indexes: Iterator[int]) -> None:
+        pairs = sorted((prefix_of(manifest.digest(index)), index) for index in indexes)
+        self._prefixes = array("q", (prefix for prefix, _ in pairs))
+        self._indexes = array("I", (index for _, index in pairs))
+
+    def different(self) -> "array[int]":
+        """Each prefix once."""
+        return array("q", (prefix for prefix, _ in groupby(self._prefixes)))
+
+    def indexes(self, prefix: int) -> Iterator[int]:
+        """All indexes whose digest starts with this prefix."""
+        position = bisect_left(self._prefixes, prefix)
+        while position < len(self._prefixes) and self._prefixes[position] == prefix:
+            yield self._indexes[position]
+            position += 1
+
+
+def _roots_to_cut(copy: LocalCopy, index: Index, open_copy: OpenCopy) -> Iterator[str]:
+    """Paths with old content that the index cannot search by digest.
+
+    Either the target itself, if it is unknown, or the newest artifact of the same name, if it was
+    cut with other parameters."""
+    params = copy.manifest.params
+    candidates = [row for row in index.rooted_at(copy.root) if row.state == "complete"]
+    if not candidates and kind_at(copy.root) in ("file", "dir"):
+        yield copy.root
+    same_name = [row for row in index.named(copy.manifest.name) if row.state == "complete"]
+    for row in (candidates + same_name[::-1])[:1]:
+        try:
+            known = open_copy(row.artifact)
+            if known.manifest.params != params and kind_at(row.root) in ("file", "dir"):
+                yield row.root
+        except (NotFoundError, DiskError, PeerError):
+            continue

@@ -1,0 +1,225 @@
+"""System calls that `os` lacks, and conversion of OSErrors to DiskErrors."""
+
+import contextlib
+import ctypes
+import errno
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from strew.content.sizes import format_size
+from strew.errors import DiskError, NoRoomError
+from strew.store.system.private import keep_private
+
+libc = ctypes.CDLL(None, use_errno=True)
+
+_NO_ROOM = (errno.ENOSPC, errno.EDQUOT)
+NEED_BYTES_MIN = 16 * 1024 * 1024
+"""Required free space to report when a call fails without saying how much it needs."""
+
+_UNSUPPORTED = (errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP)
+_REFUSED = (*_UNSUPPORTED, errno.EPERM, errno.EACCES, errno.EBADF)
+"""Errors of fsync(2) on file systems that cannot flush folders."""
+
+_TMPFS_MAGIC = 0x01021994
+_NO_MODES_MAGICS = (0x4D44, 0x2011BAB0, 0xFF534D42, 0xFE534D42)
+"""FAT, exFAT, CIFS, SMB 2 and 3; from linux/magic.h."""
+
+_STATFS_BYTES_MAX = 256
+"""Larger than struct statfs, which has 120 bytes on common platforms."""
+
+_UNKNOWN_BYTES = 1 << 60
+
+_OPENED_BYTES = 64 * 1024
+"""More than SQLite writes when it opens a file."""
+
+_NO_ROOM_HINT = "free some space or choose another folder"
+
+_HINTS = {
+    errno.EROFS: "the file system is read-only: remount it or choose another folder",
+    errno.EACCES: "check owner and permissions of the folder",
+    errno.EPERM: "check owner and permissions of the folder",
+    errno.EIO: "the device reports errors: see the kernel log",
+    errno.EMFILE: "too many open files: raise the limit (ulimit -n)",
+    errno.ENFILE: "too many open files in the system: raise fs.file-max",
+    errno.EBUSY: "it is a mount point or in use: choose another target",
+}
+
+
+def disk_error(error: OSError, doing: str, path: str | os.PathLike[str]) -> DiskError:
+    """Convert a failed system call to one line: action, file, reason and remedy."""
+    reason = os.strerror(error.errno) if error.errno else str(error)
+    message = f"cannot {doing} {os.fspath(path)!r}: {reason}"
+    if error.errno in _NO_ROOM:
+        folder = os.path.dirname(os.fspath(path))
+        return NoRoomError(message, hint=_NO_ROOM_HINT, need_bytes=NEED_BYTES_MIN, folder=folder)
+    return DiskError(message, hint=_HINTS.get(error.errno or 0, ""))
+
+
+@contextlib.contextmanager
+def as_disk_errors(doing: str, path: str | os.PathLike[str]) -> Iterator[None]:
+    """Convert OSErrors to DiskErrors."""
+    try:
+        yield
+    except OSError as error:
+        raise disk_error(error, doing, path) from None
+
+
+def no_room_error(path: str, need_bytes: int, free_bytes: int) -> NoRoomError:
+    """The error for a download that cannot fit."""
+    need, free = format_size(need_bytes), format_size(free_bytes)
+    return NoRoomError(
+        f"not enough space for {path!r}: {need} needed, {free} free",
+        hint=_NO_ROOM_HINT,
+        need_bytes=need_bytes,
+        folder=os.path.dirname(path),
+    )
+
+
+def is_no_room(error: OSError) -> bool:
+    """Whether a system call failed because of space or quota."""
+    return error.errno in _NO_ROOM
+
+
+def free_bytes_at(path: str) -> int:
+    """Free space for unprivileged users on the file system of `path`."""
+    numbers = os.statvfs(path)
+    if numbers.f_blocks == 0:  # some FUSE and network file systems do not say
+        return _UNKNOWN_BYTES
+    return numbers.f_bavail * numbers.f_frsize
+
+
+def full_disk_error(database: Path, error: Exception) -> NoRoomError | None:
+    """The error for a database if its disk or quota is full, which SQLite may report as an I/O
+    error. None if it has another cause."""
+    folder = str(database.parent)
+    if getattr(error, "sqlite_errorname", "") != "SQLITE_FULL":
+        try:
+            if free_bytes_at(folder) >= _OPENED_BYTES:
+                return None
+        except OSError:
+            return None
+    return NoRoomError(
+        f"the disk of the data folder is full: cannot use {str(database)!r}",
+        hint="free some space on its disk",
+        need_bytes=NEED_BYTES_MIN,
+        folder=folder,
+    )
+
+
+def can_send(fd: int) -> bool:
+    """Whether sendfile(2) can read from an open file: not on some FUSE file systems."""
+    sink = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
+    try:
+        os.sendfile(sink, fd, 0, 1)
+    except OSError as error:
+        return error.errno not in _UNSUPPORTED
+    finally:
+        os.close(sink)
+    return True
+
+
+def sync_folder(fd: int) -> bool:
+    """Flush an open folder; False if the file system does not support that (SMB, some FUSE).
+    OSError."""
+    try:
+        os.fsync(fd)
+    except OSError as error:
+        if error.errno not in _REFUSED:
+            raise
+        return False
+    return True
+
+
+def write_whole(path: Path, content: bytes, *, durable: bool = True) -> None:
+    """Replace a file in a data folder atomically. With `durable` this includes power losses, and
+    takes 8 ms more on a typical disk; otherwise the file can be truncated then. It is readable only
+    for the user whose process uses the folder (strew.store.system.private).
+
+    Only for one writer at a time; a partial file left by an earlier one is deleted. OSError.
+    """
+    partial = path.with_name(f"{path.name}.new")
+    partial.unlink(missing_ok=True)
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+    with open(os.open(partial, flags, 0o600), "wb") as file:
+        try:
+            keep_private(file.fileno(), path.parent)
+        except PermissionError:
+            partial.unlink()
+            raise
+        file.write(content)
+        file.flush()
+        if durable:
+            os.fsync(file.fileno())
+    partial.replace(path)
+    if not durable:
+        return
+    folder_fd = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        sync_folder(folder_fd)
+    finally:
+        os.close(folder_fd)
+
+
+def call(number_returned: int) -> None:
+    """Raise OSError if a function of `libc` has failed."""
+    if number_returned != 0:
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
+
+
+def preallocate(fd: int, size_bytes: int, *, in_memory: bool = False) -> None:
+    """Reserve blocks, so that a full disk is detected early. Does nothing where that is not
+    supported, and on tmpfs only with `in_memory`: there it writes zeros, 0.4 s per GiB.
+
+    Uses fallocate(2), because the emulation in posix_fallocate(3) writes every block.
+    """
+    if not in_memory and is_in_memory(fd):
+        return
+    try:
+        call(libc.fallocate(fd, 0, ctypes.c_int64(0), ctypes.c_int64(size_bytes)))
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise
+
+
+def is_in_memory(fd: int) -> bool:
+    """Whether a file is on a tmpfs, according to fstatfs(2)."""
+    statfs = ctypes.create_string_buffer(_STATFS_BYTES_MAX)
+    return libc.fstatfs(fd, statfs) == 0 and ctypes.c_long.from_buffer(statfs).value == _TMPFS_MAGIC
+
+
+def is_folder_in_memory(path: str) -> bool:
+    """The same for a folder. OSError."""
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        return is_in_memory(fd)
+    finally:
+        os.close(fd)
+
+
+def keeps_modes(path: str) -> bool:
+    """Whether the file system of a path has permissions, according to statfs(2); True if that is
+    not known."""
+    statfs = ctypes.create_string_buffer(_STATFS_BYTES_MAX)
+    if libc.statfs(os.fsencode(path), statfs) != 0:
+        return True
+    return ctypes.c_ulong.from_buffer(statfs).value & 0xFFFFFFFF not in _NO_MODES_MAGICS
+
+
+def syncfs_reports_errors() -> bool:
+    """Whether syncfs(2) reports write errors: since Linux 5.8."""
+    major, minor = re.findall(r"\d+", os.uname().release)[:2]
+    return (int(major), int(minor)) >= (5, 8)
+
+
+def sync_file_system(fd: int) -> None:
+    """syncfs(2): one flush for all files of a tree, instead of a journal commit per file."""
+    call(libc.syncfs(fd))
+
+
+def start_writing(fd: int) -> None:
+    """sync_file_range(2) with SYNC_FILE_RANGE_WRITE: start writing all dirty pages."""
+    zero = ctypes.c_int64(0)
+    call(libc.sync_file_range(fd, zero, zero, ctypes.c_uint(2)))

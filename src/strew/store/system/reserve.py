@@ -1,0 +1,51 @@
+"""Space in a data folder that lets a process start while its disk is full.
+
+SQLite cannot even read without some space for its own files. So a running process keeps a file of
+RESERVE_BYTES, which the next start deletes if other programs have filled the disk. The process then
+answers, shares what it has, and says what is missing.
+"""
+
+import contextlib
+import os
+from pathlib import Path
+from typing import Final
+
+from strew.logs import Logger
+from strew.store.system.posix import free_bytes_at
+
+FILE: Final = "reserve"
+
+RESERVE_BYTES: Final = 4 << 20
+"""Databases of 10,000 names and artifacts open with a quarter of it. Lower: a process that is
+restarted several times on a full disk does not start; higher: disk space."""
+
+SPARE_RATIO: Final = 8
+"""The file is made only where so many times as much is free."""
+
+_log = Logger(__name__)
+
+
+def use(folder: Path) -> None:
+    """Delete the file if its disk is full. OSError."""
+    free_bytes = free_bytes_at(str(folder))
+    if free_bytes >= RESERVE_BYTES:
+        return
+    with contextlib.suppress(FileNotFoundError):
+        (folder / FILE).unlink()
+        _log.error(
+            "the disk of the data folder is full, starting with what was reserved",
+            folder=str(folder),
+            missing_bytes=SPARE_RATIO * RESERVE_BYTES - free_bytes,
+        )
+
+
+def make(folder: Path) -> None:
+    """Make the file if it is missing and there is room."""
+    path = folder / FILE
+    try:
+        if not path.exists() and free_bytes_at(str(folder)) >= SPARE_RATIO * RESERVE_BYTES:
+            # random: some file systems compress, and store no zeros
+            path.write_bytes(os.urandom(RESERVE_BYTES))
+    except OSError:  # that the disk fails is said by whoever writes something of use
+        with contextlib.suppress(OSError):
+            path.unlink()

@@ -1,0 +1,165 @@
+"""Compares files with how strew left them. That alone decides which are a user's.
+
+    verdict      the file                                  update, deletion   repair
+    ours         fits the mark, or has published content   deleted            written to
+    cut off      has the mark's time, but another length   kept               written to
+    unreadable   has another time; the disk cannot read    kept               a copy is kept
+    user's       anything else: edited, replaced, added    kept               a copy is kept
+
+Nothing about edits is stored. Content is hashed only if the mark does not fit."""
+
+import contextlib
+import os
+import stat
+from enum import Enum, auto
+from functools import cached_property
+
+from strew.content.bitfield import Bitfield
+from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.placement import is_signed
+from strew.store.system.folders import folder_of, kind_in, opened_folder, walk
+from strew.store.target.mark import Mark
+
+
+class Verdict(Enum):
+    """Whose a file is; see the table above."""
+
+    OURS = auto()
+    CUT_OFF = auto()
+    UNREADABLE = auto()
+    USERS = auto()
+
+
+class Changes:
+    """The comparison for one installed file or folder. It is false if strew did not install that:
+    then everything is a user's. Paths are relative to the folder; that of a single file is ''."""
+
+    def __init__(self, mark: Mark | None, copy: LocalCopy | None = None) -> None:
+        """`mark`: the one found with the files. `copy`: what the index knows of them. Without it
+        content cannot be compared, and a file that was only touched is a user's."""
+        self._found = mark
+        self._copy = copy
+        self._is_amended = False
+        if copy is not None:
+            self._manifest = copy.manifest
+            copy.placement.close_files()  # users may have replaced those that are open
+
+    @classmethod
+    def from_copy(cls, copy: LocalCopy) -> "Changes":
+        """The comparison for a repair, which also covers files that strew only found."""
+        return cls(mark_at(copy.root) or None, copy)
+
+    def __bool__(self) -> bool:
+        return bool(self._found) if self._found is not None else self._copy is not None
+
+    @cached_property
+    def mark(self) -> Mark:
+        """The mark that counts. It is made from the index if none was found, or if times were
+        published and the found one has no inodes: it was copied, or written by an early version."""
+        found, copy = self._found, self._copy
+        if copy is None or copy.signatures is None:
+            return found or Mark()
+        manifest = self._manifest
+        if found is not None:
+            file = next((entry for entry in manifest.entries if entry.kind == "file"), None)
+            if found.needs_inodes or file is None or file.time_ns is None:
+                return found
+            path = file.path if manifest.is_tree else ""
+            if not found.has_published_time(path, file.size_bytes, file.time_ns):
+                return found
+        # With published times no file is sure: a user's may have the same time, and the inode of
+        # one that was deleted.
+        sure = copy.have.bits & ~copy.unsure.bits if manifest.root.time_ns is None else 0
+        return Mark.from_signatures(manifest, copy.signatures, Bitfield(copy.have.size, sure))
+
+    def by_mark_only(self) -> "Changes":
+        """A comparison with what this one has learnt, which hashes nothing. It is for files that
+        have another path now, and for a last look right before a file is deleted."""
+        return Changes(self.mark)
+
+    def save(self, folder_fd: int, name: str) -> None:
+        """Write what was learnt into the mark, for a process that finds the files after a kill.
+        OSError."""
+        if self.mark is not self._found:
+            self.mark.write(folder_fd, name, name)
+        elif self._is_amended:
+            with contextlib.suppress(OSError):  # then touched files are kept
+                self.mark.write(folder_fd, name, name)
+
+    def judge(self, path: str, status: os.stat_result, link_target: str = "") -> Verdict:
+        """The verdict on a file, folder or link."""
+        if stat.S_ISREG(status.st_mode):
+            if self.mark.has_file(path, status):
+                return Verdict.OURS
+            return self.judge_content(path, status)
+        if stat.S_ISDIR(status.st_mode):
+            is_ours = self.mark.has_folder(path)
+        else:
+            is_ours = stat.S_ISLNK(status.st_mode) and self.mark.has_link(path, link_target)
+        return Verdict.OURS if is_ours else Verdict.USERS
+
+    def judge_content(self, path: str, status: os.stat_result) -> Verdict:
+        """The verdict on a file by its content. If that is the published one, the mark gets the
+        `status` from before it was read: an edit since then does not fit."""
+        copy = self._copy
+        if copy is None or not self or not stat.S_ISREG(status.st_mode):
+            return Verdict.USERS
+        manifest = self._manifest
+        try:
+            index = manifest.find(path) if manifest.is_tree else 0
+            entry = manifest.entries[index]
+            if entry.kind == "hard" and copy.placement.is_same_file(path, entry.target):
+                index = manifest.find(entry.target)
+                entry = manifest.entries[index]
+        except (KeyError, OSError):
+            return Verdict.USERS
+        if entry.kind != "file" or bool(path) != manifest.is_tree:
+            return Verdict.USERS
+        if status.st_size != entry.size_bytes:
+            is_cut_off = self.mark.has_time(path, entry.size_bytes, status)
+            return Verdict.CUT_OFF if is_cut_off else Verdict.USERS
+        verdict = Verdict.OURS
+        for _, is_good in copy.check(manifest, manifest.chunks_of_file(index)):
+            if is_good is None:
+                verdict = Verdict.UNREADABLE
+            elif not is_good:
+                return Verdict.USERS
+        if verdict is Verdict.OURS:
+            self.mark.accept(path, status)
+            self._is_amended = True
+        return verdict
+
+    def is_known_intact(self, entry_index: int, size_bytes: int, status: os.stat_result) -> bool:
+        """Whether a file is ours by what was hashed before, for a copy that has all its chunks for
+        sure. `size_bytes`: the published length; no chunk covers what was appended."""
+        signatures = self._copy.signatures if self._copy is not None else None
+        if signatures is None or not self or status.st_size != size_bytes:
+            return False
+        return is_signed(signatures, entry_index, status)
+
+    def is_ours(self, folder_fd: int, name: str, path: str) -> bool:
+        """Whether strew may delete what has this name in an open folder. OSError."""
+        status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+        link_target = os.readlink(name, dir_fd=folder_fd) if stat.S_ISLNK(status.st_mode) else ""
+        return self.judge(path, status, link_target) is Verdict.OURS
+
+    def users_paths(self, folder_fd: int, name: str) -> list[str]:
+        """The paths of all that is not ours in an installed file or folder, sorted. OSError."""
+        if kind_in(folder_fd, name) != "dir":
+            return [] if self.is_ours(folder_fd, name, "") else [""]
+        paths = []
+        with opened_folder(folder_fd, name) as root_fd:
+            for parent_fd, entry, path in walk(root_fd):
+                with contextlib.suppress(FileNotFoundError):
+                    if not self.is_ours(parent_fd, entry.name, path):
+                        paths.append(path)
+        return sorted(paths)
+
+
+def mark_at(root: str) -> Mark | None:
+    """The mark of the file or folder at a target; None if there is none that can be read."""
+    try:
+        with folder_of(root) as (folder_fd, name):
+            return Mark.read(folder_fd, name, name)
+    except OSError:
+        return None

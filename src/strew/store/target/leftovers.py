@@ -1,0 +1,155 @@
+"""Finds and deletes what ended processes left beside targets.
+
+A killed `strew get`, or a node whose data folder was lost, leaves a `.part` that is in no index. It
+is deleted if nobody holds the lock of its list of chunks, and another version took its place, or
+nothing was written to it for `ABANDONED_S`. Old versions and marks are found by `Deletion`."""
+
+import contextlib
+import fcntl
+import os
+import re
+import stat
+import threading
+import time
+from collections.abc import Container
+from functools import partial
+
+from strew.limits.bounded import BoundedMap
+from strew.store.chunks.claims import Claims
+from strew.store.chunks.copy import OldVersion
+from strew.store.system.folders import OPEN_SAFELY, open_folder, remove_in
+from strew.store.target import hidden
+from strew.store.target.deletion import ABANDONED_S, Deletion
+from strew.store.target.parts import hide_old
+from strew.store.target.swap import restore_old
+
+PROBES_KEPT_S = 3600.0
+"""A probe of `parts` lives for milliseconds."""
+
+_LOOKING_MAX = 0.01
+"""Part of the time that looking through one folder may take: it may have thousands of files."""
+
+_LOOKED_QUICKLY_S = 0.001
+_FOLDERS_MAX = 1024
+
+_PROBE = re.compile(re.escape(hidden.PREFIX) + r"\d+\.new")
+
+
+class Leftovers:
+    """Thread-safe. It deletes in the background."""
+
+    def __init__(self, deletion: Deletion) -> None:
+        self.cleaned: set[str] = set()
+        """Folders that were cleaned up when the store was opened."""
+        self._deletion = deletion
+        self._lock = threading.Lock()
+        self._found: BoundedMap[str, tuple[float, list[str]]] = BoundedMap(_FOLDERS_MAX)
+        """By folder, hidden names, and when to look again."""
+
+    def clean(self, root: str, known: Container[str]) -> None:
+        """Clean up the folder of a target before something is downloaded there. `known`: names of
+        downloads in the index."""
+        folder, target = os.path.split(root)
+        with self._lock:
+            if folder not in self.cleaned and folder not in self._found:
+                restore_old(folder, {target})
+                self._deletion.find(folder, ())
+        for name in self._names_in(folder):
+            if _PROBE.fullmatch(name):
+                self._deletion.later(partial(_remove_probe, folder, name))
+            elif name not in known:
+                self._remove(folder, target, name, ABANDONED_S)
+
+    def replaced(self, root: str) -> None:
+        """Delete downloads of other versions to a path where one was just installed."""
+        folder, target = os.path.split(root)
+        for name in self._names_in(folder):
+            if hidden.is_of(name, target):
+                self._remove(folder, target, name, 0.0)
+
+    def _names_in(self, folder: str) -> list[str]:
+        """Names of downloads and probes in a folder."""
+        now = time.monotonic()
+        with self._lock:
+            again_s, names = self._found.get(folder, (0.0, []))
+            if now < again_s:
+                return names
+            try:
+                found = [name for name in os.listdir(folder) if name.startswith(hidden.PREFIX)]
+            except OSError:
+                return []
+            names = [name for name in found if hidden.is_part(name) or _PROBE.fullmatch(name)]
+            names += [
+                part
+                for name in found
+                if name.endswith(".have") and (part := _part_of(name)) not in found
+            ]
+            took_s = time.monotonic() - now
+            pause_s = took_s / _LOOKING_MAX if took_s > _LOOKED_QUICKLY_S else 0.0
+            self._found[folder] = (now + pause_s, names)
+            return names
+
+    def _remove(self, folder: str, target: str, name: str, idle_s: float) -> None:
+        self._deletion.later(partial(self._remove_part, folder, target, name, idle_s))
+
+    def _remove_part(self, folder: str, target: str, name: str, idle_s: float) -> None:
+        folder_fd = open_folder(folder)
+        try:
+            old = _remove_unused(folder_fd, hidden.target_in(name, (target,)), name, idle_s)
+        finally:
+            os.close(folder_fd)
+        if old:
+            self._deletion.remove(
+                os.path.join(folder, hidden.target_in(old, (target,))), OldVersion(old)
+            )
+
+
+def _remove_unused(folder_fd: int, target: str, name: str, idle_s: float) -> str:
+    """Delete a `.part` and its list, unless a process uses them or has written to them within
+    `idle_s`. If the old version has that name, after a kill during the swap, it gets a hidden name
+    of its own, which is returned. OSError."""
+    claims = f"{name.removesuffix('.part')}.have"
+    claims_fd = -1
+    try:
+        try:
+            claims_fd = os.open(claims, os.O_RDWR | OPEN_SAFELY, dir_fd=folder_fd)
+            fcntl.flock(claims_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return ""
+        except OSError:  # it is just being created, or the file system has no locks
+            idle_s = max(idle_s, ABANDONED_S)
+        statuses = _status(folder_fd, name), _status(folder_fd, claims)
+        used_unix_s = [status.st_mtime for status in statuses if status is not None]
+        if not used_unix_s or time.time() - max(used_unix_s) < idle_s:
+            return ""
+        if old := hide_old(folder_fd, target, name, claims):
+            remove_in(folder_fd, claims)
+            return old
+        part = _status(folder_fd, name)
+        if part is None or Claims.inode(folder_fd, claims) in (0, part.st_ino):
+            remove_in(folder_fd, name)
+            remove_in(folder_fd, claims)
+        return ""
+    finally:
+        if claims_fd >= 0:
+            os.close(claims_fd)
+
+
+def _status(folder_fd: int, name: str) -> os.stat_result | None:
+    try:
+        return os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+    except FileNotFoundError:
+        return None
+
+
+def _part_of(claims: str) -> str:
+    return f"{claims.removesuffix('.have')}.part"
+
+
+def _remove_probe(folder: str, name: str) -> None:
+    path = os.path.join(folder, name)
+    with contextlib.suppress(FileNotFoundError):
+        status = os.lstat(path)
+        is_ours = stat.S_ISREG(status.st_mode) and status.st_size == 0
+        if is_ours and time.time() - status.st_mtime > PROBES_KEPT_S:
+            os.unlink(path)

@@ -1,0 +1,224 @@
+"""The mark: a record of the files that strew installed, stored with them, independent of the data
+folder.
+
+A mark has 8 bytes per entry: a hash of its path and, for files, of length and modification time. So
+it tells whether a file was changed, added or replaced. It is an extended attribute of the installed
+file or folder, set before the swap, so that both appear in one step. If the file system has no
+attributes (FAT, SMB) or the mark is too large (4 KiB on ext4, about 500 entries), it is a hidden
+file beside the target, with the inode in its name.
+
+If times were published, other files may have the same. Then a mark also has hashes with the inodes.
+
+Copying a file with its times and attributes copies the mark as well, which is correct: the content
+is the same. The inodes are others then, also that of the target, so they are not compared."""
+
+import contextlib
+import errno
+import os
+import stat
+import sys
+from array import array
+from bisect import bisect_left
+from collections.abc import Iterable
+from hashlib import blake2b
+
+from strew.content.bitfield import Bitfield
+from strew.content.manifest import Manifest
+from strew.store.chunks.placement import SIGNATURE_WORDS
+from strew.store.system.folders import OPEN_SAFELY, chmod_in
+from strew.store.system.linux import O_PATH
+from strew.store.target import hidden
+
+ATTRIBUTE = "user.strew"
+
+_HEADER = b"strew\x01"
+_WORD = (1 << 64) - 1
+_MARK_BYTES_MAX = 32 << 20
+"""Two million entries take 16 MB."""
+
+
+class Mark:
+    """The entries that strew installed. An empty mark means: found at its path, not installed by
+    strew, so nothing may be deleted."""
+
+    __slots__ = ("_accepted", "_stamps", "needs_inodes")
+
+    def __init__(self, stamps: Iterable[int] = (), *, needs_inodes: bool = False) -> None:
+        self.needs_inodes = needs_inodes
+        """Whether files are compared by their inodes, too."""
+        # A set would take eight times as much memory: trees have millions of files.
+        self._stamps = array("Q", sorted(array("Q", stamps)))
+        self._accepted: set[int] = set()
+
+    @classmethod
+    def from_signatures(
+        cls, manifest: Manifest, signatures: "array[int]", have: Bitfield | None = None
+    ) -> "Mark":
+        """The mark of an artifact with these file signatures. With `have`, without files that lack
+        chunks of it or have another length."""
+        has_times = manifest.root.time_ns is not None
+        stamps = array("Q", [_stamp("root", "")])
+        for index, entry in enumerate(manifest.entries):
+            if entry.kind in ("file", "hard"):
+                start = index * SIGNATURE_WORDS
+                time_ns, inode, size_bytes = signatures[start : start + SIGNATURE_WORDS]
+                if (
+                    entry.kind == "file"
+                    and have is not None
+                    and not (size_bytes == entry.size_bytes and _is_whole(manifest, index, have))
+                ):
+                    continue
+                path = entry.path if manifest.is_tree else ""
+                stamps.append(_file_stamp(path, size_bytes, time_ns))
+                if has_times:
+                    stamps.append(_file_stamp(path, size_bytes, time_ns, inode))
+            else:
+                stamps.append(_stamp(entry.kind, entry.path, entry.target))
+        return cls(stamps, needs_inodes=has_times)
+
+    def __bool__(self) -> bool:
+        return bool(self._stamps)
+
+    def __len__(self) -> int:
+        return len(self._stamps)
+
+    def has_file(self, path: str, status: os.stat_result) -> bool:
+        """Whether strew put this regular file there, and nobody wrote to it since."""
+        return self.has_time(path, status.st_size, status)
+
+    def has_time(self, path: str, size_bytes: int, status: os.stat_result) -> bool:
+        """Whether a file that had so many bytes was not written to since, whatever its length is
+        now: disks cut files off, and set no time."""
+        inode = status.st_ino if self.needs_inodes else 0
+        return self._has(_file_stamp(path, size_bytes, status.st_mtime_ns & _WORD, inode))
+
+    def has_published_time(self, path: str, size_bytes: int, time_ns: int) -> bool:
+        """Whether it has a file of this length and published time, whatever its inode."""
+        return self._has(_file_stamp(path, size_bytes, time_ns & _WORD))
+
+    def has_link(self, path: str, target: str) -> bool:
+        """Whether strew put a link there that leads to `target`."""
+        return self._has(_stamp("link", path, target))
+
+    def has_folder(self, path: str) -> bool:
+        """Whether strew put a folder there."""
+        return self._has(_stamp("dir", path))
+
+    def accept(self, path: str, status: os.stat_result) -> None:
+        """Take a file for ours although its time changed: its content did not."""
+        for inode in (0, status.st_ino):
+            time_ns = status.st_mtime_ns & _WORD
+            self._accepted.add(_file_stamp(path, status.st_size, time_ns, inode))
+
+    def _has(self, stamp: int) -> bool:
+        return stamp in self._accepted or self._is_written(stamp)
+
+    def _is_written(self, stamp: int) -> bool:
+        position = bisect_left(self._stamps, stamp)
+        return position < len(self._stamps) and self._stamps[position] == stamp
+
+    def write(self, folder_fd: int, name: str, target_name: str) -> None:
+        """Mark the file or folder `name`, which has or will have the name `target_name`. OSError
+        where nothing can be written."""
+        status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+        added = {*self._accepted, *([_root_stamp(status)] if self.needs_inodes else [])}
+        words = self._stamps[:]
+        words.extend(stamp for stamp in added if not self._is_written(stamp))
+        if sys.byteorder == "big":
+            words.byteswap()
+        content = _HEADER + words.tobytes()
+        beside = hidden.of_inode(target_name, status.st_ino, hidden.MARK)
+        if _set_attribute(folder_fd, name, status, content):
+            with contextlib.suppress(FileNotFoundError):
+                os.unlink(beside, dir_fd=folder_fd)
+            return
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(beside, dir_fd=folder_fd)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
+        with open(os.open(beside, flags, 0o600, dir_fd=folder_fd), "wb") as file:
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+
+    @classmethod
+    def read(cls, folder_fd: int, name: str, target_name: str) -> "Mark | None":
+        """The mark of the file or folder `name`, which is or was installed as `target_name`; None
+        if there is none. OSError if it cannot be read."""
+        try:
+            fd = os.open(name, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder_fd)
+        except FileNotFoundError:
+            return None
+        try:
+            status = os.fstat(fd)
+            # FAT gives other inodes after each mount
+            inode = hidden.inode_in(name) if hidden.is_old(name) else status.st_ino
+            beside = hidden.of_inode(target_name, inode, hidden.MARK)
+            # the file first: it is newer than an attribute that became too small
+            content = _read_file(folder_fd, beside) or _get_attribute(fd)
+        finally:
+            os.close(fd)
+        if not content.startswith(_HEADER) or (len(content) - len(_HEADER)) % 8:
+            return None
+        words = array("Q")
+        words.frombytes(content[len(_HEADER) :])
+        if sys.byteorder == "big":
+            words.byteswap()
+        mark = cls(words)
+        mark.needs_inodes = mark._has(_root_stamp(status))
+        return mark
+
+
+def _set_attribute(folder_fd: int, name: str, status: os.stat_result, content: bytes) -> bool:
+    """Set the attribute; False if that is not possible. Read-only files are made writable for
+    it."""
+    mode = stat.S_IMODE(status.st_mode)
+    locked = not mode & stat.S_IWUSR
+    fd = os.open(name, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder_fd)
+    try:
+        if locked:
+            chmod_in(folder_fd, name, mode | stat.S_IWUSR)
+        os.setxattr(f"/proc/self/fd/{fd}", ATTRIBUTE, content)
+    except OSError:
+        return False
+    finally:
+        os.close(fd)
+        if locked:
+            chmod_in(folder_fd, name, mode)
+    return True
+
+
+def _get_attribute(fd: int) -> bytes:
+    try:
+        return os.getxattr(f"/proc/self/fd/{fd}", ATTRIBUTE)
+    except OSError as error:
+        if error.errno == errno.EIO:
+            raise
+        return b""  # there is none, or the file system has no attributes
+
+
+def _read_file(folder_fd: int, name: str) -> bytes:
+    try:
+        fd = os.open(name, os.O_RDONLY | OPEN_SAFELY, dir_fd=folder_fd)
+    except (FileNotFoundError, PermissionError):
+        return b""
+    with open(fd, "rb") as file:
+        return file.read(_MARK_BYTES_MAX)
+
+
+def _is_whole(manifest: Manifest, entry_index: int, have: Bitfield) -> bool:
+    return have.complete or all(index in have for index in manifest.chunks_of_file(entry_index))
+
+
+def _root_stamp(status: os.stat_result) -> int:
+    """Only in marks with inodes. A copy has the mark, but another inode."""
+    return _stamp("root", "", str(status.st_ino))
+
+
+def _file_stamp(path: str, size_bytes: int, mtime_ns: int, inode: int = 0) -> int:
+    """`inode`: 0 for none."""
+    return _stamp("file", path, f"{size_bytes}/{mtime_ns}" + (f"/{inode}" if inode else ""))
+
+
+def _stamp(kind: str, path: str, more: str = "") -> int:
+    text = f"{kind}\0{path}\0{more}".encode("utf-8", "surrogateescape")
+    return int.from_bytes(blake2b(text, digest_size=8).digest(), "little")

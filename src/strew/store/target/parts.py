@@ -1,0 +1,374 @@
+"""The `.part` of a download: creating, resuming and deleting it.
+
+Beside the target are `.strew-NAME-ID.part` (a file, or a folder for a tree) and its list of chunks,
+`.strew-NAME-ID.have`. Both are hidden and private (mode 0600, 0700) until the swap.
+"""
+
+import errno
+import os
+import stat
+from typing import NamedTuple
+
+from strew.content.digest import ArtifactId
+from strew.content.listing import Entry
+from strew.content.manifest import Manifest
+from strew.errors import DiskError, InUseError, UsageError
+from strew.store.chunks.claims import Claims
+from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.placement import Placement
+from strew.store.system.folders import (
+    OPEN_SAFELY,
+    OWNER_FOLDER,
+    folder_of,
+    give_mode,
+    give_open_mode,
+    kind_at,
+    kind_in,
+    opened_folder,
+    remove_in,
+)
+from strew.store.system.pool import FilePool
+from strew.store.system.posix import (
+    disk_error,
+    free_bytes_at,
+    is_no_room,
+    no_room_error,
+    preallocate,
+)
+from strew.store.target import hidden, shape
+from strew.store.target.mark import Mark
+from strew.store.target.sharing import Sharing
+
+_OWNER_FILE = 0o600
+
+
+class Part(NamedTuple):
+    """An open `.part`. `claimed`: a byte per chunk, 1 if an earlier run wrote it."""
+
+    placement: Placement
+    inode: int
+    claims: Claims
+    claimed: bytes
+
+
+def part_path(root: str, artifact: ArtifactId) -> str:
+    """The path of the `.part` of a download to `root`."""
+    return os.path.join(os.path.dirname(root), part_name(root, artifact))
+
+
+def claims_path(root: str, artifact: ArtifactId) -> str:
+    """The path of its list of chunks."""
+    return os.path.join(os.path.dirname(root), claims_name(root, artifact))
+
+
+def open_part(
+    pool: FilePool,
+    manifest: Manifest,
+    root: str,
+    sharing: Sharing | None = None,
+    *,
+    is_cached: bool = False,
+) -> Part:
+    """Create or resume the `.part` of a download to `root`; with files of `sharing`. A file that
+    `is_cached` takes its space at once also in memory: many are admitted by what is free.
+
+    DiskError if there is not enough space (checked before writing if possible), no permission, or
+    if something else has the hidden name."""
+    path = part_path(root, manifest.id)
+    fresh = True
+    try:
+        with folder_of(path) as (folder_fd, name):
+            claims = claims_name(root, manifest.id)
+            hide_old(folder_fd, os.path.basename(root), name, claims)
+            fresh = kind_in(folder_fd, name) == "" and not _restore_part(
+                folder_fd, os.path.basename(root), name, Claims.inode(folder_fd, claims)
+            )
+            if fresh:
+                shared_bytes = sharing.size_bytes if sharing is not None else 0
+                _require_room(root, manifest.size_bytes - shared_bytes)
+            awaited = bytearray(len(manifest.entries)) if manifest.is_tree else None
+            loaded = _open_in(folder_fd, name, claims, manifest, sharing, awaited, is_cached)
+    except BlockingIOError:
+        raise InUseError(
+            f"another strew process is downloading the same artifact to {root!r}",
+            hint="this one continues when that one has ended; or choose another folder",
+        ) from None
+    except UsageError:  # the disk cannot have one of the files
+        if fresh:
+            remove_part(root, manifest.id)
+        raise
+    except OSError as error:
+        if is_no_room(error):
+            if fresh:
+                remove_part(root, manifest.id)
+            raise no_room_error(root, manifest.size_bytes, _free_bytes(root)) from None
+        raise disk_error(error, "prepare", path) from None
+    placement = Placement(pool, path, manifest.is_tree)
+    placement.awaited = awaited
+    return Part(placement, *loaded)
+
+
+def move_part(download: LocalCopy, root: str, artifact: ArtifactId) -> bool:
+    """Rename the `.part` of a download to that of another artifact at `root`; False if that one
+    exists, is on another disk, or would be created with other rights. It can be read meanwhile."""
+    placement, path = download.placement, part_path(root, artifact)
+    try:
+        require_same_part(download)
+        with (
+            placement.moving(),
+            folder_of(placement.root) as (from_fd, old_name),
+            folder_of(path) as (to_fd, name),
+        ):
+            if kind_in(to_fd, name) or _inherited(from_fd) != _inherited(to_fd):
+                return False
+            remove_in(to_fd, claims_name(root, artifact))
+            os.rename(old_name, name, src_dir_fd=from_fd, dst_dir_fd=to_fd)
+            placement.root = path
+    except OSError:
+        return False
+    return True
+
+
+def _inherited(folder_fd: int) -> tuple[int | None, bytes]:
+    """The group and the access control list that new files get from a folder."""
+    status = os.fstat(folder_fd)
+    try:
+        access = os.getxattr(folder_fd, "system.posix_acl_default")
+    except OSError:
+        access = b""
+    return status.st_gid if status.st_mode & stat.S_ISGID else None, access
+
+
+def take_over(
+    pool: FilePool, moved: LocalCopy, manifest: Manifest, root: str, sharing: Sharing | None
+) -> Part:
+    """Open a `.part` after `move_part`, and replace files by those of `sharing`. Its list of chunks
+    is created last: a folder without one is begun anew. OSError."""
+    placement = Placement(pool, moved.placement.root, manifest.is_tree)
+    awaited = placement.awaited = moved.placement.awaited
+
+    def has_file(index: int, entry: Entry, parent_fd: int) -> bool:
+        assert sharing is not None and awaited is not None
+        if sharing.link(index, entry, parent_fd, replaces=True):
+            awaited[index] = 0
+        return True
+
+    count = manifest.chunk_count
+    with folder_of(placement.root) as (folder_fd, name):
+        if sharing is not None:
+            with opened_folder(folder_fd, name) as root_fd:
+                shape.create_files(root_fd, manifest, has_file)
+        claims = Claims.create(folder_fd, claims_name(root, manifest.id), moved.part_inode, count)
+    return Part(placement, moved.part_inode, claims, bytes(count))
+
+
+def require_same_part(copy: LocalCopy) -> None:
+    """OSError unless the `.part` of a download is still the file or folder that was created."""
+    if copy.placement.stat_root().st_ino != copy.part_inode:
+        raise OSError(errno.ESTALE, os.strerror(errno.ESTALE))
+
+
+def restore_part(root: str, artifact: ArtifactId) -> bool:
+    """Restore a complete `.part` that a kill during the swap left under another name. Returns
+    whether there was one."""
+    try:
+        with folder_of(root) as (folder_fd, name):
+            inode = Claims.inode(folder_fd, claims_name(root, artifact))
+            return _restore_part(folder_fd, name, part_name(root, artifact), inode)
+    except OSError:
+        return False
+
+
+def _restore_part(folder_fd: int, target_name: str, name: str, inode: int) -> bool:
+    if not inode:
+        return False
+    for entry in os.listdir(folder_fd):
+        if not hidden.is_aside(entry, target_name):
+            continue
+        if os.stat(entry, dir_fd=folder_fd, follow_symlinks=False).st_ino == inode:
+            os.rename(entry, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+            return True
+    return False
+
+
+def _open_in(
+    folder_fd: int,
+    name: str,
+    claims: str,
+    manifest: Manifest,
+    sharing: Sharing | None,
+    awaited: bytearray | None,
+    is_cached: bool,
+) -> tuple[int, Claims, bytes]:
+    """Create or resume a `.part` in an open folder. Returns inode, list of chunks, and its
+    content."""
+    count = manifest.chunk_count
+    if manifest.is_tree:
+        inode, owner, resumed = _make_tree(folder_fd, name, manifest)
+    else:
+        inode, owner, resumed = _make_file(folder_fd, name, manifest, is_cached)
+    loaded = Claims.load(folder_fd, claims, inode, count, owner) if resumed else None
+    if manifest.is_tree:
+        if loaded is None and resumed:
+            # the list is missing or belongs to another folder: start again, as unknown files may be
+            # in it
+            remove_in(folder_fd, name)
+            inode, _, resumed = _make_tree(folder_fd, name, manifest)
+
+        def has_file(index: int, entry: Entry, parent_fd: int) -> bool:
+            if sharing is not None and sharing.link(index, entry, parent_fd):
+                return True
+            if awaited is None or resumed or not shape.is_created_late(entry):
+                return False
+            awaited[index] = 1
+            return True
+
+        with opened_folder(folder_fd, name) as root_fd:
+            shape.create_files(root_fd, manifest, has_file, is_resumed=resumed)
+    return inode, *(loaded or (Claims.create(folder_fd, claims, inode, count), bytes(count)))
+
+
+def is_claimed(root: str, manifest: Manifest) -> bool:
+    """Whether a `.part` with a valid list of chunks exists, which was not installed yet."""
+    try:
+        with folder_of(part_path(root, manifest.id)) as (folder_fd, name):
+            inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
+            claims = claims_name(root, manifest.id)
+            loaded = Claims.load(folder_fd, claims, inode, manifest.chunk_count)
+    except OSError:
+        return False
+    if loaded is not None:
+        loaded[0].close()
+    return loaded is not None
+
+
+def claimed_count(root: str, artifact: ArtifactId) -> int:
+    """Number of chunks that an interrupted download has written."""
+    return Claims.count(claims_path(root, artifact))
+
+
+def remove_part(root: str, artifact: ArtifactId) -> str:
+    """Delete a `.part` and its list, unless another process uses them. Missing files and folders
+    are ignored.
+
+    After a kill during the swap, the old version has that name: it is renamed, for
+    `swap.delete_old`, and the new name returned.
+    """
+    old = ""
+    if kind_at(os.path.dirname(root)) == "file":
+        return old
+    name, claims = part_name(root, artifact), claims_name(root, artifact)
+    try:
+        with folder_of(root) as (folder_fd, target_name):
+            if Claims.is_locked(folder_fd, claims):
+                return old
+            old = hide_old(folder_fd, target_name, name, claims)
+            remove_in(folder_fd, claims)
+            remove_in(folder_fd, name)
+    except FileNotFoundError:
+        pass
+    except OSError as error:
+        raise disk_error(error, "remove", part_path(root, artifact)) from None
+    return old
+
+
+def hide_old(folder_fd: int, target_name: str, name: str, claims: str) -> str:
+    """After an error or a kill during the swap, the old version has the name of the `.part`: give
+    it a hidden one of its own, under which `Deletion` finds it. Returns that."""
+    if not kind_in(folder_fd, name):
+        return ""
+    inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
+    if Claims.inode(folder_fd, claims) == inode or Mark.read(folder_fd, name, target_name) is None:
+        return ""
+    old = hidden.of_inode(target_name, inode, hidden.OLD)
+    os.rename(name, old, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+    return old
+
+
+def is_replaced(folder_fd: int, name: str) -> bool:
+    """Whether the download with this name, a `.part`, is not there any more: after an error or a
+    kill during the swap, the old version is."""
+    try:
+        inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
+    except FileNotFoundError:
+        return False  # it has just been installed or deleted
+    return Claims.inode(folder_fd, f"{name.removesuffix('.part')}.have") not in (0, inode)
+
+
+def part_name(root: str, artifact: ArtifactId) -> str:
+    """The name of the `.part` of a download to `root`."""
+    return hidden.of_artifact(os.path.basename(root), artifact, "part")
+
+
+def claims_name(root: str, artifact: ArtifactId) -> str:
+    """The name of its list of chunks."""
+    return hidden.of_artifact(os.path.basename(root), artifact, "have")
+
+
+def _require_room(path: str, need_bytes: int) -> None:
+    free_bytes = _free_bytes(path)
+    if need_bytes > free_bytes:
+        raise no_room_error(path, need_bytes, free_bytes)
+
+
+def _free_bytes(path: str) -> int:
+    return free_bytes_at(os.path.dirname(path))
+
+
+def _make_file(
+    folder_fd: int, name: str, manifest: Manifest, is_cached: bool
+) -> tuple[int, int, bool]:
+    """Create or open the `.part` of a single file. Returns (inode, owner, whether it existed)."""
+    kind = kind_in(folder_fd, name)
+    if kind not in ("", "file"):
+        raise _foreign_file(name, "not a regular file")
+    file = manifest.entries[0]
+    with shape.as_refusals(file):
+        fd = os.open(name, os.O_RDWR | os.O_CREAT | OPEN_SAFELY, _OWNER_FILE, dir_fd=folder_fd)
+    try:
+        status = os.fstat(fd)
+        if not stat.S_ISREG(status.st_mode):
+            raise _foreign_file(name, "not a regular file")
+        if status.st_nlink != 1 or (kind and not _is_own(folder_fd, status)):
+            raise _foreign_file(name, "linked elsewhere or of another user")
+        give_open_mode(fd, _OWNER_FILE)
+        with shape.as_refusals(file):
+            if file.size_bytes and file.extents is None:
+                preallocate(fd, file.size_bytes, in_memory=is_cached)
+            os.ftruncate(fd, file.size_bytes)
+    finally:
+        os.close(fd)
+    return status.st_ino, status.st_uid, bool(kind)
+
+
+def _make_tree(folder_fd: int, name: str, manifest: Manifest) -> tuple[int, int, bool]:
+    """Create or open the `.part` folder of a tree. Returns (inode, owner, whether it existed)."""
+    kind = kind_in(folder_fd, name)
+    if kind not in ("", "dir"):
+        raise _foreign_file(name, "not a folder")
+    if not kind:
+        os.mkdir(name, OWNER_FOLDER, dir_fd=folder_fd)
+    status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+    if kind and not _is_own(folder_fd, status):
+        raise _foreign_file(name, "of another user")
+    give_mode(folder_fd, name, OWNER_FOLDER | status.st_mode & stat.S_ISGID)
+    return status.st_ino, status.st_uid, bool(kind)
+
+
+def _is_own(folder_fd: int, status: os.stat_result) -> bool:
+    """Whether a file has the same owner as new files in this folder. On FAT and SMB that is the
+    user who mounted it."""
+    if status.st_uid == os.geteuid():
+        return True
+    probe = f"{hidden.PREFIX}{os.getpid()}.new"
+    flags = os.O_CREAT | os.O_EXCL | OPEN_SAFELY
+    fd = os.open(probe, flags, _OWNER_FILE, dir_fd=folder_fd)
+    try:
+        return os.fstat(fd).st_uid == status.st_uid
+    finally:
+        os.close(fd)
+        os.unlink(probe, dir_fd=folder_fd)
+
+
+def _foreign_file(name: str, what: str) -> DiskError:
+    return DiskError(f"cannot use {name!r}: it is {what}", hint="remove it, then try again")

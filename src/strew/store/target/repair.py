@@ -1,0 +1,272 @@
+"""Repairs a complete artifact in place, and keeps a copy of what users edited there.
+
+A repair locks the file or folder, because a file that is half repaired would look edited to other
+processes. For the same reason it keeps the times of files until it ends."""
+
+import contextlib
+import errno
+import fcntl
+import os
+import stat
+import time
+from collections.abc import Iterator
+from functools import partial
+
+from strew.content.listing import Entry
+from strew.errors import DiskError, InUseError
+from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.placement import SIGNATURE_WORDS, doubt
+from strew.store.chunks.states import CopyState, Event
+from strew.store.system.folders import OPEN_SAFELY, exchange, folder_of, give_time, is_kept
+from strew.store.system.linking import copy_file
+from strew.store.system.posix import as_disk_errors
+from strew.store.target import hidden, shape
+from strew.store.target.changes import Changes, Verdict, mark_at
+
+WAIT_S = 30.0
+"""How long an installation waits until another process has repaired the files it replaces."""
+
+_POLL_S = 0.05
+
+_TIME_NS_MAX = (1 << 63) - 1
+"""In a signature, times before 1970 are larger."""
+
+
+def begin(copy: LocalCopy) -> None:
+    """Make a complete copy writable, for chunks that are downloaded again. DiskError."""
+    copy.placement.close_files()
+    if copy.repair_lock < 0:  # a repair that goes on keeps its lock
+        copy.repair_lock = lock(copy.root)
+    if copy.state is not CopyState.REPAIRING:  # otherwise these are changes by the repair itself
+        _keep_edited(copy)
+    created: dict[str, int] = {}
+
+    def create_deleted(index: int, entry: Entry, folder_fd: int) -> bool:
+        assert copy.signatures is not None
+        time_ns = copy.signatures[index * SIGNATURE_WORDS]
+        if copy.kind != "held" and time_ns <= _TIME_NS_MAX:
+            inode = _create_again(folder_fd, entry.path.rpartition("/")[2], time_ns)
+            if inode and entry.time_ns is not None:
+                created[entry.path] = inode
+        return False
+
+    with as_disk_errors("repair", copy.root):
+        copy.notes += shape.make_writable(copy.placement, copy.manifest, create_deleted)
+    _add_to_mark(copy, created)
+    copy.advance(Event.REPAIR_BEGUN)
+
+
+def touch_rewritten(copy: LocalCopy) -> None:
+    """Give repaired files a new time, and let them count as changed: users may have edited them
+    meanwhile. OSError."""
+    for index in copy.rewritten:
+        if copy.signatures is not None:
+            doubt(copy.signatures, index)
+        file = copy.placement.acquire(copy.manifest, index)
+        try:
+            is_kept(partial(os.utime, file.fd))
+        finally:
+            copy.placement.release(file)
+
+
+def require_unedited(copy: LocalCopy) -> None:
+    """Hash the files that changed during a repair. DiskError if users edited them: a copy of those
+    is kept, and their chunks are missing."""
+    if copy.recheck_changed_files():
+        _keep_edited(copy)
+        raise DiskError(
+            f"files of {copy.root!r} were edited during their repair", hint="it is tried again"
+        )
+
+
+def edited_files(copy: LocalCopy) -> tuple[str, ...]:
+    """See ChunkStore.edited."""
+    if copy.kind == "held" or _is_locked(copy.root):
+        return ()
+    return tuple(
+        entry.path
+        for entry, verdict in _verdicts(copy)
+        if entry.kind == "file" and verdict is Verdict.USERS
+    )
+
+
+def _verdicts(copy: LocalCopy) -> Iterator[tuple[Entry, Verdict]]:
+    """The verdict on what is at the path of each file and link of the artifact, if anything is."""
+    changes, manifest = Changes.from_copy(copy), copy.manifest
+    for index, entry in enumerate(manifest.entries):
+        if entry.kind == "dir":
+            continue
+        try:
+            status = copy.placement.stat(entry.path)
+            is_link = stat.S_ISLNK(status.st_mode)
+            link_target = copy.placement.link_target(entry.path) if is_link else ""
+        except OSError:
+            continue
+        path = entry.path if manifest.is_tree else ""
+        if entry.kind == "link" and link_target == entry.target:
+            yield entry, Verdict.OURS
+        elif copy.state is CopyState.REPAIRING and entry.kind == "file" and copy.lacks(index):
+            verdict = changes.judge_content(path, status)  # the repair has kept or set its time
+            yield entry, Verdict.USERS if verdict is Verdict.CUT_OFF else verdict
+        else:
+            yield entry, changes.judge(path, status, link_target)
+
+
+def _keep_edited(copy: LocalCopy) -> None:
+    """Keep files and links that users edited, before a repair overwrites them. What has another
+    type than was published is moved aside by `shape.make_writable`. DiskError."""
+    if copy.kind == "held":
+        return
+    edited = [
+        entry
+        for entry, verdict in _verdicts(copy)
+        if verdict in (Verdict.USERS, Verdict.UNREADABLE) and not _is_second_name(copy, entry)
+    ]
+    for entry in edited:
+        with (
+            as_disk_errors("keep a copy of", f"{copy.root}/{entry.path}"),
+            copy.placement.folder_of(entry.path) as (folder_fd, name),
+        ):
+            if entry.kind == "link":
+                if aside := _keep_link(folder_fd, name):
+                    copy.note(
+                        f"the link {entry.path!r} was changed here: {aside!r} leads there now"
+                    )
+            elif aside := _keep_file(folder_fd, name):
+                copy.note(
+                    f"{entry.path!r} was edited here: the edited file was moved to {aside!r} next "
+                    "to it"
+                )
+    copy.placement.close_files()
+    copy.lose_missing_files(entry.path for entry in edited if entry.kind == "file")
+    if copy.repair_lock >= 0 and not _is_lock_of(copy.repair_lock, copy.root):
+        os.close(copy.repair_lock)  # the locked file was moved aside
+        copy.repair_lock = -1
+        copy.repair_lock = lock(copy.root)
+
+
+def _is_second_name(copy: LocalCopy, entry: Entry) -> bool:
+    try:
+        return entry.kind == "hard" and copy.placement.is_same_file(entry.path, entry.target)
+    except OSError:
+        return False
+
+
+def _keep_link(folder_fd: int, name: str) -> str:
+    """Copy a link to a free name, and return that; empty for other types."""
+    if not stat.S_ISLNK(os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_mode):
+        return ""
+    aside = hidden.free_aside(folder_fd, name)
+    os.symlink(os.readlink(name, dir_fd=folder_fd), aside, dir_fd=folder_fd)
+    return aside
+
+
+def _keep_file(folder_fd: int, name: str) -> str:
+    """Copy a regular file to a free name, and return that; empty for other types.
+
+    If the file has other names, the copy is repaired instead: what a user linked here stays as it
+    is. A file that the disk cannot read is moved."""
+    status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+    if not stat.S_ISREG(status.st_mode):
+        return ""
+    aside = hidden.free_aside(folder_fd, name)
+    try:
+        copy_file(folder_fd, name, folder_fd, aside)
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        os.rename(name, aside, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+        return aside
+    if status.st_nlink > 1:
+        exchange(folder_fd, aside, name)
+    # a repair keeps the time, but a user may move the copy back, which has the same
+    is_kept(lambda: os.utime(name, dir_fd=folder_fd, follow_symlinks=False))
+    return aside
+
+
+def _create_again(folder_fd: int, name: str, time_ns: int) -> int:
+    """Create a file that a user deleted, with the time that it had. Returns its inode; 0 if there
+    is one."""
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
+    try:
+        fd = os.open(name, flags, 0o600, dir_fd=folder_fd)
+    except FileExistsError:
+        return 0
+    try:
+        give_time(fd, time_ns)
+        return os.fstat(fd).st_ino
+    finally:
+        os.close(fd)
+
+
+def _add_to_mark(copy: LocalCopy, created: dict[str, int]) -> None:
+    """Add files that were created again, given with their inodes, to a mark with inodes. Otherwise
+    they would count as edited after an interruption."""
+    mark = mark_at(copy.root) if created else None
+    if not mark or not mark.needs_inodes:
+        return
+    with contextlib.suppress(OSError), folder_of(copy.root) as (folder_fd, name):
+        for path, inode in created.items():
+            status = copy.placement.stat(path)
+            if status.st_ino == inode:
+                mark.accept(path, status)
+        mark.write(folder_fd, name, name)
+
+
+def lock(root: str) -> int:
+    """Lock the file or folder at `root` until the returned descriptor is closed. DiskError if
+    another process repairs it; -1 if the file system has no locks."""
+    while True:
+        try:
+            with folder_of(root) as (folder_fd, name):
+                fd = os.open(name, os.O_RDONLY | OPEN_SAFELY, dir_fd=folder_fd)
+        except OSError:
+            return -1
+        try:
+            fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            os.close(fd)
+            raise InUseError(
+                f"another strew process is repairing {root!r}", hint="wait until it has finished"
+            ) from None
+        except OSError:
+            os.close(fd)
+            return -1
+        if _is_lock_of(fd, root):
+            return fd
+        os.close(fd)  # it was replaced in the meantime
+
+
+@contextlib.contextmanager
+def excluded(root: str, wait_s: float) -> Iterator[None]:
+    """Wait until no other process repairs the file or folder at `root`, and let none begin until
+    the context ends. DiskError after `wait_s`."""
+    end_s = time.monotonic() + wait_s
+    while True:
+        try:
+            fd = lock(root)
+            break
+        except DiskError:
+            if time.monotonic() >= end_s:
+                raise
+        time.sleep(_POLL_S)
+    try:
+        yield
+    finally:
+        if fd >= 0:
+            os.close(fd)
+
+
+def _is_locked(root: str) -> bool:
+    try:
+        with excluded(root, 0.0):
+            return False
+    except DiskError:
+        return True
+
+
+def _is_lock_of(fd: int, root: str) -> bool:
+    try:
+        return os.path.samestat(os.fstat(fd), os.lstat(root))
+    except OSError:
+        return False

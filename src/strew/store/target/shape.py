@@ -1,0 +1,430 @@
+"""Files, folders, modes and links of an artifact: created for its chunks, completed at the end, and
+checked.
+
+Modes are those published, regardless of the umask; a manifest cannot contain setuid, setgid and
+sticky bits. Files belong to the user who runs strew. The group is inherited from the parent folder:
+its setgid bit is kept for all folders below."""
+
+import contextlib
+import errno
+import os
+import stat
+from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
+
+from strew.content.listing import Entry
+from strew.content.manifest import MODE_MASK, Manifest
+from strew.errors import DiskError, UsageError
+from strew.store.chunks.placement import Placement, keeping_time
+from strew.store.system import owners
+from strew.store.system.folders import (
+    OPEN_FOLDER,
+    OPEN_SAFELY,
+    OWNER_FOLDER,
+    OpenFolders,
+    chmod_in,
+    folder_of,
+    give_mode,
+    give_open_mode,
+    is_kept,
+    kind_in,
+    move,
+    open_folder,
+    opened_folder,
+)
+from strew.store.system.linking import link_or_copy
+from strew.store.system.posix import (
+    keeps_modes,
+    preallocate,
+    sync_file_system,
+    sync_folder,
+    syncfs_reports_errors,
+)
+from strew.store.target import hidden
+
+_PREALLOCATE_BYTES_MIN = 1024 * 1024
+"""Smaller files are not preallocated: for ten thousand files, that costs more than the early
+detection of a full disk saves."""
+
+_FSYNC_FILES_MAX = 32
+"""Trees with more files are flushed with a single syncfs(2), if that reports errors; each fsync
+takes milliseconds."""
+
+_ENTRIES_LOOKED_AT = 4096
+"""Entries that are counted to see whether there are that many files."""
+
+_KIND_ON_DISK = {"file": "file", "hard": "file", "dir": "dir", "link": "other"}
+"""What `kind_in` says of an entry in its place."""
+
+_OWNER_FILE = 0o600
+
+_NO_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
+"""Errors of symlink(2) on FAT, exFAT and many network disks."""
+
+_REFUSALS = {
+    errno.EFBIG: "file too large (FAT32 takes up to 4 GB)",
+    errno.EILSEQ: "it refuses the name",
+    errno.EINVAL: "it refuses the name",
+    errno.ENAMETOOLONG: "the name is too long for it",
+}
+
+HasFile = Callable[[int, Entry, int], bool]
+
+
+def has_all_lengths(placement: Placement, manifest: Manifest) -> bool:
+    """Whether every file exists with the right length, so that hashing is worthwhile."""
+    for entry in manifest.entries:
+        if entry.kind == "file":
+            try:
+                status = placement.stat(entry.path)
+            except OSError:
+                return False
+            if not stat.S_ISREG(status.st_mode) or status.st_size != entry.size_bytes:
+                return False
+    return True
+
+
+def create_files(
+    root_fd: int,
+    manifest: Manifest,
+    has_file: HasFile = lambda index, entry, folder_fd: False,
+    *,
+    is_resumed: bool = False,
+) -> None:
+    """Make a tree's folders and files of full length; those that are there stay. `has_file` may put
+    a file there itself, given its entry and open folder. In a `.part` that `is_resumed`, files that
+    also have another name are replaced: it may be that of an old version. UsageError if the disk
+    cannot have an entry, such as a link on FAT; OSErrors pass."""
+    has_links = False
+    folders = OpenFolders(root_fd)
+    try:
+        for index, entry in enumerate(manifest.entries):
+            if entry.kind == "hard" or (entry.kind == "link" and has_links):
+                continue
+            parent, _, name = entry.path.rpartition("/")
+            folder_fd = folders.open(parent)
+            with as_refusals(entry):
+                if entry.kind == "dir":
+                    _create_folder(folder_fd, name, entry)
+                elif entry.kind == "link":  # one shows before the download whether there can be any
+                    _make_link(folder_fd, name, entry.target)
+                    has_links = True
+                elif not has_file(index, entry, folder_fd):
+                    if is_resumed:
+                        _remove_linked(folder_fd, name)
+                    _create_file(folder_fd, name, entry)
+    finally:
+        folders.close()
+
+
+@contextlib.contextmanager
+def as_refusals(entry: Entry) -> Iterator[None]:
+    """Convert OSErrors to UsageErrors if this disk can never have the entry."""
+    try:
+        yield
+    except OSError as error:
+        refusal = _REFUSALS.get(error.errno or 0)
+        if entry.kind == "link" and error.errno in _NO_LINKS:
+            refusal = "it has no symbolic links"
+        if refusal is None:
+            raise
+        raise UsageError(
+            f"the disk of this folder cannot have {entry.path!r}: {refusal}",
+            hint="choose a folder on another disk",
+        ) from None
+
+
+def is_created_late(entry: Entry) -> bool:
+    """Whether a file can be created when its first bytes come, instead of by `create_files`."""
+    return 0 < entry.size_bytes < _PREALLOCATE_BYTES_MIN and entry.extents is None
+
+
+def apply_metadata(
+    placement: Placement, manifest: Manifest, *, keeps_owners: bool = False
+) -> set[str]:
+    """Set what would prevent writing, or changes with it: links, modes, times, and owners and
+    attributes if this machine `keeps_owners`. Returns what the file system does not keep. OSErrors
+    pass."""
+    not_kept: set[str] = set()
+    if placement.is_tree:
+        root_fd = placement.open_folder("")
+        folders = OpenFolders(root_fd)
+        try:
+            index = len(manifest.entries)
+            for entry in reversed(manifest.entries):  # what is inside comes before its folder
+                index -= 1
+                if _has_metadata_when_written(entry) or placement.is_shared(index):
+                    continue
+                parent, _, name = entry.path.rpartition("/")
+                folder_fd = folders.open(parent)
+                if entry.kind == "link":
+                    _make_link(folder_fd, name, entry.target)
+                elif entry.kind == "hard":
+                    if _make_hard_link(root_fd, folder_fd, name, entry.target):
+                        continue
+                    entry = manifest.entries[manifest.find(entry.target)]  # of which it is a copy
+                not_kept |= _apply_metadata(folder_fd, name, entry, keeps_owners)
+        finally:
+            folders.close()
+            os.close(root_fd)
+    with folder_of(placement.root) as (folder_fd, name):
+        return not_kept | _apply_metadata(folder_fd, name, manifest.root, keeps_owners)
+
+
+def _has_metadata_when_written(entry: Entry) -> bool:
+    """Whether a file or folder has all that its manifest says once it is written."""
+    if entry.kind not in ("file", "dir") or entry.time_ns is not None or entry.owner is not None:
+        return False
+    owner_bits = _OWNER_FILE if entry.kind == "file" else OWNER_FOLDER
+    return entry.mode & owner_bits == owner_bits and not entry.attributes
+
+
+def _apply_metadata(folder_fd: int, name: str, entry: Entry, keeps_owners: bool) -> set[str]:
+    """Returns what the file system does not keep."""
+    not_kept = set()
+    mode = entry.mode & MODE_MASK
+    if keeps_owners:
+        if owners.give(folder_fd, name, entry):  # clears set-uid bits and capabilities
+            mode = entry.mode
+        else:  # a set-uid bit would give the rights of another user
+            not_kept.add("owners")
+    if entry.kind != "link" and not _set_mode(folder_fd, name, mode):
+        not_kept.add("permissions")
+    if entry.time_ns is not None:
+        times = (entry.time_ns, entry.time_ns)
+        if not is_kept(lambda: os.utime(name, ns=times, dir_fd=folder_fd, follow_symlinks=False)):
+            not_kept.add("times")
+    return not_kept
+
+
+def _make_hard_link(root_fd: int, folder_fd: int, name: str, target: str) -> bool:
+    """Give a file another name; False if the disk refuses that, and it is a copy."""
+    parent, _, target_name = target.rpartition("/")
+    with opened_folder(root_fd, parent) as target_fd:
+        file = os.stat(target_name, dir_fd=target_fd, follow_symlinks=False)
+        with contextlib.suppress(FileNotFoundError):
+            if os.path.samestat(os.stat(name, dir_fd=folder_fd, follow_symlinks=False), file):
+                return True
+            os.unlink(name, dir_fd=folder_fd)
+        return link_or_copy(target_fd, target_name, folder_fd, name)
+
+
+def make_writable(
+    placement: Placement, manifest: Manifest, has_file: HasFile | None = None
+) -> list[str]:
+    """Make a complete copy writable for its owner, and create missing files; see `create_files`.
+    OSError.
+
+    If something has another type than the entry, it belongs to a user: it is moved aside. Returns
+    messages about that."""
+    notes: list[str] = []
+    with folder_of(placement.root) as (folder_fd, name):
+        if not placement.is_tree:
+            _reopen_file(folder_fd, name, manifest)
+            return notes
+        if kind_in(folder_fd, name) == "":
+            os.mkdir(name, OWNER_FOLDER, dir_fd=folder_fd)
+        _set_mode(folder_fd, name, manifest.mode & MODE_MASK | OWNER_FOLDER)
+        root_fd = os.open(name, OPEN_FOLDER, dir_fd=folder_fd)
+    try:
+        for entry in manifest.entries:
+            aside = _set_aside_wrong_kind(root_fd, entry)
+            if aside:
+                notes.append(f"{entry.path!r} had another type here: it was moved to {aside!r}")
+        create_files(root_fd, manifest, has_file or (lambda index, *_: placement.is_shared(index)))
+    finally:
+        os.close(root_fd)
+    return notes
+
+
+def unshare(placement: Placement, manifest: Manifest, entry_indexes: Iterable[int]) -> None:
+    """Replace shared files of a complete `.part` by copies. OSError."""
+    make_writable(placement, manifest)
+    for index in entry_indexes:
+        placement.copy_shared(manifest, index)
+
+
+def flush(placement: Placement, manifest: Manifest) -> bool:
+    """Flush all files before they become visible. False if the file system cannot flush folders.
+    After an OSError, do not retry."""
+    flushes_folders = True
+    files = sum(1 for entry in islice(manifest.entries, _ENTRIES_LOOKED_AT) if entry.kind == "file")
+    if files > _FSYNC_FILES_MAX and syncfs_reports_errors():
+        fd = placement.open_folder("")
+        try:
+            sync_file_system(fd)
+        finally:
+            os.close(fd)
+        return True
+    for index, entry in enumerate(manifest.entries):
+        if entry.kind == "file":
+            file = placement.acquire(manifest, index)
+            try:
+                os.fsync(file.fd)
+            finally:
+                placement.release(file)
+        elif entry.kind == "dir":
+            flushes_folders &= _sync_folder(placement, entry.path)
+    if placement.is_tree:
+        flushes_folders &= _sync_folder(placement, "")
+    return flushes_folders
+
+
+def flush_folder_at(path: str) -> None:
+    """Flush the names in a folder. OSError."""
+    fd = open_folder(path)
+    try:
+        sync_folder(fd)
+    finally:
+        os.close(fd)
+
+
+def discrepancies(placement: Placement, manifest: Manifest) -> list[str]:
+    """Differences in types, sizes, modes and links from the manifest; a line each."""
+    differ = []
+    has_modes = keeps_modes(placement.root)
+    if placement.is_tree:
+        try:
+            status = placement.stat_root()
+        except OSError:
+            return [f"{manifest.name}: missing"]
+        if not stat.S_ISDIR(status.st_mode):
+            return [f"{manifest.name}: not a folder"]
+        mode = _mode_given(status)
+        if mode != manifest.mode and has_modes:
+            differ.append(f"{manifest.name}: mode {mode:o}, should be {manifest.mode:o}")
+    for entry in manifest.entries:
+        difference = _difference(placement, entry, has_modes=has_modes)
+        if difference:
+            differ.append(f"{entry.path}: {difference}")
+    return differ
+
+
+def _difference(placement: Placement, entry: Entry, *, has_modes: bool) -> str:
+    try:
+        status = placement.stat(entry.path)
+        target = placement.link_target(entry.path) if stat.S_ISLNK(status.st_mode) else ""
+    except OSError:
+        return "missing"
+    expected = {"dir": stat.S_ISDIR, "link": stat.S_ISLNK}.get(entry.kind, stat.S_ISREG)
+    if not expected(status.st_mode):
+        return f"not a {'file' if entry.kind == 'hard' else entry.kind}"
+    if entry.kind == "hard":
+        return _difference_of_name(placement, entry)
+    if entry.kind == "link":
+        return "" if target == entry.target else f"points to {target!r}, not {entry.target!r}"
+    mode = _mode_given(status)
+    if has_modes and mode not in (entry.mode, entry.mode & MODE_MASK):
+        return f"mode {mode:o}, should be {entry.mode:o}"
+    if entry.kind == "file" and status.st_size != entry.size_bytes:
+        return f"{status.st_size} bytes, should be {entry.size_bytes}"
+    return ""
+
+
+def _difference_of_name(placement: Placement, entry: Entry) -> str:
+    try:
+        is_same = placement.is_same_file(entry.path, entry.target)
+    except OSError:
+        return ""  # reported for the file
+    return "" if is_same else f"differs from {entry.target!r}, should be the same file"
+
+
+def _mode_given(status: os.stat_result) -> int:
+    """The mode as a manifest would contain it."""
+    mode = stat.S_IMODE(status.st_mode)
+    return mode & ~stat.S_ISGID if stat.S_ISDIR(status.st_mode) else mode
+
+
+def _set_mode(folder_fd: int, name: str, mode: int) -> bool:
+    status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+    if stat.S_ISDIR(status.st_mode):
+        mode |= status.st_mode & stat.S_ISGID
+    return stat.S_IMODE(status.st_mode) == mode or give_mode(folder_fd, name, mode)
+
+
+def _sync_folder(placement: Placement, path: str) -> bool:
+    fd = placement.open_folder(path)
+    try:
+        return sync_folder(fd)
+    finally:
+        os.close(fd)
+
+
+def _remove_linked(folder_fd: int, name: str) -> None:
+    with contextlib.suppress(FileNotFoundError):
+        if os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_nlink > 1:
+            os.unlink(name, dir_fd=folder_fd)
+
+
+def _create_file(folder_fd: int, name: str, entry: Entry) -> None:
+    flags = os.O_RDWR | os.O_CREAT | OPEN_SAFELY
+    with_owner = entry.mode & MODE_MASK | _OWNER_FILE
+    try:
+        fd = os.open(name, flags, with_owner, dir_fd=folder_fd)
+    except PermissionError:  # it has its final mode already
+        chmod_in(folder_fd, name, with_owner)
+        fd = os.open(name, flags, with_owner, dir_fd=folder_fd)
+    try:
+        status = os.fstat(fd)
+        if not stat.S_ISREG(status.st_mode):
+            raise UsageError(f"cannot write {name!r}: it is not a regular file")
+        if stat.S_IMODE(status.st_mode) != with_owner:
+            give_open_mode(fd, with_owner)
+        if status.st_size != entry.size_bytes:
+            with keeping_time(fd):
+                if entry.size_bytes >= _PREALLOCATE_BYTES_MIN and entry.extents is None:
+                    preallocate(fd, entry.size_bytes)
+                os.ftruncate(fd, entry.size_bytes)
+    finally:
+        os.close(fd)
+
+
+def _create_folder(folder_fd: int, name: str, entry: Entry) -> None:
+    try:
+        os.mkdir(name, OWNER_FOLDER, dir_fd=folder_fd)
+    except FileExistsError:
+        pass  # if it is no folder, opening it to go below fails
+    _set_mode(folder_fd, name, entry.mode & MODE_MASK | OWNER_FOLDER)
+
+
+def _reopen_file(folder_fd: int, name: str, manifest: Manifest) -> None:
+    """Make a finished file writable, and as long as it should be."""
+    with_owner = manifest.mode & MODE_MASK | _OWNER_FILE
+    flags = os.O_WRONLY | os.O_CREAT | OPEN_SAFELY
+    fd = os.open(name, flags, with_owner, dir_fd=folder_fd)
+    try:
+        if not stat.S_ISREG(os.fstat(fd).st_mode):
+            raise DiskError(f"cannot repair {name!r}: it is not a regular file")
+        give_open_mode(fd, with_owner)
+        with keeping_time(fd):
+            os.ftruncate(fd, manifest.entries[0].size_bytes)
+    finally:
+        os.close(fd)
+
+
+def _set_aside_wrong_kind(root_fd: int, entry: Entry) -> str:
+    """Move something of another type aside, in a parent folder that was checked before. Returns its
+    new name."""
+    parent, _, name = entry.path.rpartition("/")
+    with contextlib.suppress(FileNotFoundError), opened_folder(root_fd, parent) as folder_fd:
+        if kind_in(folder_fd, name) not in ("", _KIND_ON_DISK[entry.kind]):
+            aside = hidden.free_aside(folder_fd, name)
+            move(folder_fd, name, aside)
+            return aside
+    return ""
+
+
+def _make_link(folder_fd: int, name: str, target: str) -> None:
+    try:
+        os.symlink(target, name, dir_fd=folder_fd)
+    except FileExistsError:
+        if _link_target(folder_fd, name) != target:
+            os.unlink(name, dir_fd=folder_fd)
+            os.symlink(target, name, dir_fd=folder_fd)
+
+
+def _link_target(folder_fd: int, name: str) -> str | None:
+    try:
+        return os.readlink(name, dir_fd=folder_fd)
+    except OSError:
+        return None

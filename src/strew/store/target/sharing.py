@@ -1,0 +1,128 @@
+"""Files that a new version has in common with the old one are not copied, but hard-linked into its
+`.part`.
+
+For many small files that takes much less time than creating them. It is done only if the old
+version will be deleted, or lies in the store, where nobody edits files. Nothing is written to a
+shared file. If one is edited before the new version is in place, that gets a file of its own
+(`installing.verify`).
+"""
+
+import os
+import stat
+from array import array
+
+from strew.content.bitfield import Bitfield
+from strew.content.comparison import Comparison
+from strew.content.listing import Entry
+from strew.content.manifest import MODE_MASK, Manifest
+from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.placement import SIGNATURE_WORDS, sign
+from strew.store.system.folders import OpenFolders
+from strew.store.target.changes import Changes, mark_at
+
+COMPARED_BYTES_MAX = 64 * 1024
+"""Files up to this size are also shared if their content may have changed, but not their size and
+time: comparing one with what arrives is cheaper than creating one."""
+
+_NEW_NAME = ".strew-link"
+
+
+class Sharing:
+    """Links files of an old version into the folder of a new one; must be closed.
+
+    `signatures`: those of the shared files, and zeros for all others."""
+
+    def __init__(self, old: LocalCopy, new: Manifest) -> None:
+        """`old` must have all its chunks for sure. OSError."""
+        self.old_artifact = old.artifact
+        self._old = old.manifest
+        self._compared = Comparison(self._old, new)
+        self._changes = Changes(mark_at(old.root), old)
+        self._manifest = new
+        self._missing = array("I")
+        """Files with data that are not shared."""
+        self.signatures = array("Q", bytes(8 * SIGNATURE_WORDS * len(new.entries)))
+        self._root_fd = old.placement.open_folder("")
+        self._folders = OpenFolders(self._root_fd)
+        self._user = os.geteuid()
+
+    def link(self, index: int, entry: Entry, folder_fd: int, *, replaces: bool = False) -> bool:
+        """Link a file into an open folder of the new version; False if it must be created.
+        `replaces`: a file with verified content may be there, which gives way to an equal one."""
+        known = abs(self._compared.files[index]) - 1
+        is_same = self._compared.files[index] > 0
+        if (
+            (is_same or (known >= 0 and not replaces and entry.size_bytes <= COMPARED_BYTES_MAX))
+            and entry.owner is None
+            and not entry.attributes
+        ):
+            parent, _, name = entry.path.rpartition("/")
+            try:
+                old_fd = self._folders.open(parent)
+                status = os.stat(name, dir_fd=old_fd, follow_symlinks=False)
+                if (
+                    self._changes.is_known_intact(known, entry.size_bytes, status)
+                    and stat.S_IMODE(status.st_mode) == entry.mode & MODE_MASK
+                    and status.st_uid == self._user
+                    and (_replace if replaces else _link)(old_fd, name, folder_fd, status)
+                ):
+                    sign(self.signatures, index, status)
+                    return True
+            except OSError:
+                pass  # gone, or the file system has no hard links
+        if entry.data_bytes:
+            self._missing.append(index)
+        return False
+
+    @property
+    def size_bytes(self) -> int:
+        """What need not be written again."""
+        chunks = self._compared.chunks if self._changes else ()
+        return sum(self._manifest.lengths[index] for index in chunks)
+
+    def is_old_in_place(self) -> bool:
+        """Whether a file that only the old version has is in its place for sure."""
+        is_common = bytearray(len(self._old.entries))
+        for known in self._compared.files:
+            if known > 0:
+                is_common[known - 1] = 1
+        for index, entry in enumerate(self._old.entries):
+            if entry.kind == "file" and not is_common[index]:
+                parent, _, name = entry.path.rpartition("/")
+                try:
+                    status = os.stat(name, dir_fd=self._folders.open(parent), follow_symlinks=False)
+                except OSError:
+                    return False
+                return self._changes.is_known_intact(index, entry.size_bytes, status)
+        return False
+
+    def chunks(self) -> Bitfield:
+        """Chunks that are in the shared files."""
+        chunks = self._compared.chunks
+        missing = Bitfield(chunks.size)
+        missing.update(i for index in self._missing for i in self._manifest.chunks_of_file(index))
+        return Bitfield(chunks.size, chunks.bits & ~missing.bits)
+
+    def close(self) -> None:
+        """Close the folders of the old version."""
+        self._folders.close()
+        os.close(self._root_fd)
+
+
+def _replace(old_fd: int, name: str, folder_fd: int, status: os.stat_result) -> bool:
+    """In one step: the file is being read."""
+    os.link(name, _NEW_NAME, src_dir_fd=old_fd, dst_dir_fd=folder_fd, follow_symlinks=False)
+    try:
+        os.rename(_NEW_NAME, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+    except OSError:
+        os.unlink(_NEW_NAME, dir_fd=folder_fd)
+        raise
+    return True
+
+
+def _link(old_fd: int, name: str, folder_fd: int, status: os.stat_result) -> bool:
+    try:
+        os.link(name, name, src_dir_fd=old_fd, dst_dir_fd=folder_fd, follow_symlinks=False)
+    except FileExistsError:  # from an earlier run
+        return os.path.samestat(os.stat(name, dir_fd=folder_fd, follow_symlinks=False), status)
+    return True

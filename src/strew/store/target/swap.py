@@ -1,0 +1,244 @@
+"""Gives a finished download its target's name, and decides what happens to the previous content.
+
+Only files that strew installed are deleted (`changes`):
+
+    nothing, or an empty folder          the new version gets the name
+    unchanged since strew installed it   replaced; the old version is deleted, or kept in the store
+    a folder of strew's with user files  the same, and user files are transferred to the new version
+    anything else, also a link           renamed to NAME.before-strew
+
+The new version always appears with one rename, or one exchange of names. Files that are moved aside
+get their new name in the same step, so hidden names only contain what strew wrote and what was
+added to it.
+
+Users may edit files at any moment. So the old version is checked again under its hidden name, where
+nobody finds it any more, before it is deleted or moved into the store."""
+
+import contextlib
+import errno
+import os
+import stat
+from collections.abc import Callable, Collection
+
+from strew.errors import DiskError
+from strew.store.chunks.copy import LocalCopy, OldVersion
+from strew.store.system import mounts
+from strew.store.system.folders import (
+    exchange_at_once,
+    folder_of,
+    kind_at,
+    kind_in,
+    move,
+    open_folder,
+    opened_folder,
+    remove_in,
+)
+from strew.store.system.usage import is_used
+from strew.store.target import hidden
+from strew.store.target.changes import Changes, mark_at
+from strew.store.target.mark import Mark
+from strew.store.target.user_files import UserFiles, delete_ours, delete_ours_at, remove_empty
+
+
+def take_place(
+    copy: LocalCopy, former: LocalCopy | None, keep: Callable[[str], None] | None = None
+) -> OldVersion | None:
+    """Give a finished download the name of its place, and note what was moved aside. Returns the
+    old version if it has a hidden name now. OSError.
+
+    `former`: what is at the place according to the index. `keep` is given if that is to be kept. It
+    is called with the hidden name before the swap, and no file of a user remains there."""
+    part_name = os.path.basename(copy.placement.root)
+    with folder_of(copy.root) as (folder_fd, name):
+        kind = kind_in(folder_fd, name)
+        if kind == "dir":
+            _require_no_mount(copy.root)
+        if kind == "" or (kind == "dir" and remove_empty(folder_fd, name)):
+            os.rename(part_name, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+            return None
+        changes = Changes(Mark.read(folder_fd, name, name), former)
+        if changes and kind == "dir" and copy.placement.is_tree:
+            return _replace_folder(copy, folder_fd, changes, keep)
+        if not changes or changes.users_paths(folder_fd, name):
+            aside = _set_aside(folder_fd, name, part_name)
+        else:
+            changes.save(folder_fd, name)
+            old = _swap(folder_fd, part_name, name, keep)
+            if not changes.by_mark_only().users_paths(folder_fd, old):
+                return OldVersion(old, len(changes.mark))
+            aside = _name_rest(folder_fd, old, name)
+    what = "edited files" if changes else "the previous files"
+    copy.note(f"{what} at {copy.root!r} were moved to {aside!r} next to it")
+    return None
+
+
+def _replace_folder(
+    copy: LocalCopy, folder_fd: int, changes: Changes, keep: Callable[[str], None] | None
+) -> OldVersion | None:
+    """Replace a folder of strew's by its next version, and transfer user files. Those that appear
+    meanwhile are found when the old version is deleted, or here if it is kept."""
+    name, part_name = os.path.basename(copy.root), os.path.basename(copy.placement.root)
+    shared = copy.placement.shared_inodes()
+    with opened_folder(folder_fd, name) as old_fd, opened_folder(folder_fd, part_name) as new_fd:
+        user_files = UserFiles(old_fd, new_fd)
+        user_files.link(changes, has_shared=bool(shared))
+        changes.save(folder_fd, name)
+        old = _swap(folder_fd, part_name, name, keep)
+        if user_files.left or keep is not None:
+            user_files.move(changes.by_mark_only())
+        else:
+            user_files.unlink_transferred(changes)
+    for line in _edited_notes(name, user_files.asides):
+        copy.note(line)
+    if not user_files.left:
+        return OldVersion(old, len(changes.mark), shared)
+    aside = _name_rest(folder_fd, old, name)
+    copy.note(f"cannot move {user_files.left[0]!r} into the new {name!r}: see {aside!r}")
+    return None
+
+
+def delete_old(
+    root: str, old: OldVersion, is_over: Callable[[], bool] = lambda: False
+) -> tuple[str, ...]:
+    """Delete an old version beside `root`. Files that users added since are transferred to the
+    current version, or moved aside. Returns messages about files that have another name now.
+
+    BlockingIOError while a program or a container uses it; InterruptedError when `is_over` returns
+    true. OSError."""
+    notes: list[str] = []
+    with (
+        contextlib.suppress(FileNotFoundError, NotADirectoryError),
+        folder_of(root) as (folder_fd, name),
+    ):
+        kind = kind_in(folder_fd, old.name)
+        changes = Changes(Mark.read(folder_fd, old.name, name))
+        if kind == "dir" and is_used(os.path.join(os.path.dirname(root), old.name)):
+            raise BlockingIOError(errno.EBUSY, "a program or container uses it")
+        if kind == "dir" and changes:
+            with opened_folder(folder_fd, old.name) as old_fd:
+                delete_ours(old_fd, changes, is_over, old.shared)
+                is_folder = kind_in(folder_fd, name) == "dir"
+                if is_folder and Mark.read(folder_fd, name, name) is not None:
+                    with opened_folder(folder_fd, name) as new_fd:
+                        user_files = UserFiles(old_fd, new_fd)
+                        user_files.move(changes)
+                    notes += _edited_notes(name, user_files.asides)
+        if changes:
+            delete_ours_at(folder_fd, old.name, changes)
+        remove_in(folder_fd, hidden.of_inode(name, hidden.inode_in(old.name), hidden.MARK))
+        if aside := _name_rest(folder_fd, old.name, name):
+            notes.append(f"files added to its old version were moved to {aside!r}")
+    return tuple(notes)
+
+
+def followed(root: str, *, is_tree: bool) -> str:
+    """The destination of a target that is a symbolic link, if that should be updated instead of the
+    link.
+
+    An administrator may have moved `app` to a larger disk and left a link. The link is followed if
+    it belongs to root or this user, and leads to something that strew installed, to an empty
+    folder, or to a free name. Otherwise the link itself is moved aside."""
+    try:
+        status = os.lstat(root)
+        if not stat.S_ISLNK(status.st_mode) or status.st_uid not in (0, os.geteuid()):
+            return root
+        real = os.path.realpath(root)
+        kind = kind_at(real)
+        if kind == "":
+            return real if os.path.isdir(os.path.dirname(real)) else root
+        if kind != ("dir" if is_tree else "file"):
+            return root
+        if kind == "dir" and not os.listdir(real):
+            return real
+    except OSError:
+        return root
+    return real if mark_at(real) else root
+
+
+def _edited_notes(name: str, asides: dict[str, str]) -> list[str]:
+    return [
+        f"{path!r} in {name!r} was edited here: the edited file was moved to {aside!r}"
+        for path, aside in asides.items()
+    ]
+
+
+def _swap(folder_fd: int, part_name: str, name: str, keep: Callable[[str], None] | None) -> str:
+    """Give a download the name of the old version, which gets a hidden one. Returns that."""
+    inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
+    old = hidden.of_inode(name, inode, hidden.OLD if keep is None else hidden.KEPT)
+    if keep is not None:
+        keep(old)
+    if exchange_at_once(folder_fd, part_name, name):
+        try:
+            os.rename(part_name, old, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+        except OSError:
+            exchange_at_once(folder_fd, part_name, name)
+            raise
+    else:
+        _swap_in_steps(folder_fd, part_name, name, old)
+    return old
+
+
+def _set_aside(folder_fd: int, name: str, part_name: str) -> str:
+    """Swap the download with the files at `name`, which get a free name in the same step."""
+    aside = hidden.free_aside(folder_fd, name)
+    os.rename(part_name, aside, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+    is_done = False
+    try:
+        is_done = exchange_at_once(folder_fd, aside, name)
+    finally:
+        if not is_done:
+            os.rename(aside, part_name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+    if not is_done:
+        _swap_in_steps(folder_fd, part_name, name, aside)
+    return aside
+
+
+def _swap_in_steps(folder_fd: int, part_name: str, name: str, away: str) -> None:
+    """For file systems that cannot exchange names: `name` is missing for a moment, but never
+    incomplete. See also `restore_old`."""
+    move(folder_fd, name, away)
+    try:
+        move(folder_fd, part_name, name)
+    except OSError:
+        move(folder_fd, away, name)
+        raise
+
+
+def restore_old(folder: str, targets: Collection[str]) -> None:
+    """Give old versions their names back, which a kill between the steps of a swap left without.
+    `targets`: names in this folder, according to the index."""
+    try:
+        folder_fd = open_folder(folder)
+    except OSError:
+        return
+    try:
+        names = set(os.listdir(folder_fd))
+        parts = {hidden.target_in(name, targets) for name in names if hidden.is_part(name)}
+        for old in filter(hidden.is_old, names):
+            name = hidden.target_in(old, targets)
+            is_taken = any(hidden.is_of(old, present) for present in names)
+            if name in parts and not is_taken and not old.endswith(hidden.KEPT):
+                with contextlib.suppress(OSError):
+                    os.rename(old, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+                    parts.remove(name)  # an older one would replace it
+    finally:
+        os.close(folder_fd)
+
+
+def _name_rest(folder_fd: int, old: str, name: str) -> str:
+    """Make the rest of an old version visible. Returns its new name; empty if nothing is left."""
+    if not kind_in(folder_fd, old):
+        return ""
+    aside = hidden.free_aside(folder_fd, name)
+    os.rename(old, aside, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+    return aside
+
+
+def _require_no_mount(root: str) -> None:
+    inside = mounts.first_below(root)
+    if inside:
+        raise DiskError(
+            f"cannot replace {root!r}: {inside!r} in it is a mount point",
+            hint="mount it elsewhere, and use a link to it",
+        )
