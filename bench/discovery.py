@@ -38,7 +38,7 @@ from strew.discovery.gossip.membership import MemberGone
 from strew.discovery.gossip.names import NameUpdated
 from strew.discovery.gossip.protocol import Member, MemberState
 from strew.node.participation import Participation
-from strew.node.sources import Sources
+from strew.node.sources import PeerSources
 from strew.protocol.messages import Action, Event, Opened, PeerId, SendDatagram, Tick, swarm_key_of
 from strew.protocol.publication import Publication
 from strew.swarm.slots import UploadSlots
@@ -87,7 +87,7 @@ class Machine:
         known: Sequence[Member],
     ) -> None:
         rng = random.Random(fleet.world.rng.getrandbits(64))
-        self.sources = Sources(
+        self.sources = PeerSources(
             me,
             rng,
             fleet.world.now,

@@ -18,7 +18,7 @@ from strew.content.reference import Address, parse_name
 from strew.fleet import FleetKey
 from strew.protocol.publication import Publication
 from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
-from strew.security.certificates.credentials import Files
+from strew.security.certificates.credentials import TlsFiles
 from strew.security.certificates.files import write_private, write_public
 
 KEY = FleetKey(bytes(range(32)))
@@ -108,13 +108,13 @@ class Certificates:
         self._folder = folder
         self._authority = Authority.make(folder, "bench", datetime.now(UTC))
 
-    def files(self, name: str) -> Files:
+    def files(self, name: str) -> TlsFiles:
         """A new certificate for a process."""
         issued = self._authority.issue(name, (), datetime.now(UTC))
         certificate, key = self._folder / f"{name}.pem", self._folder / f"{name}.key"
         write_public(certificate, issued.certificate)
         write_private(key, issued.key)
-        return Files(self._folder / CERTIFICATE_FILE, certificate, key)
+        return TlsFiles(self._folder / CERTIFICATE_FILE, certificate, key)
 
     def environment(self, name: str) -> dict[str, str]:
         """The settings with which a process called `name` joins the fleet."""

@@ -44,11 +44,11 @@ from strew.content.reference import Address, Name
 from strew.discovery.announce.protocol import Announce, Holding
 from strew.discovery.announce.registry import AnnounceReceived, record_after
 from strew.protocol.messages import PeerId
+from strew.tasks import keep_running
 from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.tracker.database import Database
 from strew.tracker.service import Tracker
 from strew.tracker.shared_nodes import SharedNodes
-from strew.transfer.background import keep_running
 from tests.postgres import server
 
 CHUNKS = 256

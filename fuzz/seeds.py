@@ -53,7 +53,7 @@ from strew.telemetry.protocol import (
 from strew.telemetry.recorder import MachineAddress, Recorder
 from strew.telemetry.recording import encode_recording
 from strew.telemetry.series import Rates
-from strew.telemetry.view import BoardChange, BoardView, MachineRow, Progress, RarestChunk
+from strew.telemetry.view import BoardChange, BoardView, MachineRow, RarestChunk, Totals
 
 NOW = datetime.datetime(2026, 11, 28, tzinfo=datetime.UTC)
 SIGNING = SigningKey(b"seed of a key that nobody trusts")
@@ -100,8 +100,8 @@ def board() -> BoardView:
     )
 
 
-def _progress() -> Progress:
-    return Progress(
+def _progress() -> Totals:
+    return Totals(
         total=2,
         done=0,
         failed=0,

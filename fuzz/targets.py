@@ -81,7 +81,7 @@ from strew.telemetry.view import BoardChange, BoardView
 from strew.tracker.followers import FILE as FOLLOWERS_FILE
 from strew.tracker.followers import Followers
 from strew.transfer.handshake import Handshake
-from strew.transfer.sealing import DATAGRAM_BYTES_MAX, Fault, Seal
+from strew.transfer.sealing import DATAGRAM_BYTES_MAX, DatagramFault, Seal
 from strew_experiments.sim.fleet import Machine
 from strew_experiments.sim.like import like
 from strew_experiments.sim.run import check
@@ -263,7 +263,7 @@ def exchange(data: bytes) -> None:
 
 def sealed(data: bytes) -> None:
     """A raw datagram: without the fleet key it is never accepted."""
-    assert isinstance(Seal(KEY).open(data, 0.0), Fault)
+    assert isinstance(Seal(KEY).open(data, 0.0), DatagramFault)
 
 
 def signature(data: bytes) -> None:

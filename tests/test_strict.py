@@ -21,7 +21,7 @@ from cryptography import x509
 from strew.discovery.announce.protocol import encode
 from strew.discovery.gossip import protocol as gossip
 from strew.protocol.messages import PeerId
-from strew.security.certificates.credentials import Files, load
+from strew.security.certificates.credentials import TlsFiles, load
 from strew.security.trust.keys import SigningKey
 from strew.security.vault import ADMIN_FILE
 from strew.telemetry.protocol import Telemetry, encode_telemetry
@@ -70,14 +70,14 @@ class Strict(Fleet):
         return running
 
 
-def shown(files: Files) -> tuple[str, ...]:
+def shown(files: TlsFiles) -> tuple[str, ...]:
     """Flags for what a process proves itself with."""
     return ("--tls-cert", str(files.certificate), "--tls-key", str(files.key))
 
 
-def variables(files: Files | None = None) -> dict[str, str]:
+def variables(files: TlsFiles | None = None) -> dict[str, str]:
     """The same as environment variables, with profile and CA."""
-    found = files or Files(Path(), Path(), Path())
+    found = files or TlsFiles(Path(), Path(), Path())
     return {
         "STREW_PROFILE": "strict",
         "STREW_TLS_CA": str(found.ca),
@@ -86,11 +86,11 @@ def variables(files: Files | None = None) -> dict[str, str]:
     }
 
 
-def trusting(files: Files, issuer: Issuer) -> Files:
+def trusting(files: TlsFiles, issuer: Issuer) -> TlsFiles:
     """As `files`, of somebody who also knows the fleet's own authority."""
     both = files.ca.with_name("both.pem")
     both.write_bytes(files.ca.read_bytes() + issuer.ca.read_bytes())
-    return Files(both, files.certificate, files.key)
+    return TlsFiles(both, files.certificate, files.key)
 
 
 @pytest.fixture(scope="module")
@@ -390,6 +390,6 @@ def test_a_node_renews_its_certificate_with_a_serve_that_issues_them(tmp_path: P
         until(lambda: path.read_bytes() != first, "the file to be another")
         until(lambda: serial_at(machine.port, fleet.tls) != serial, "it to be shown")
         issued = fleet.issuer
-        found = load(Files(issued.ca, path, issued.folder / "box.key"), utc())
+        found = load(TlsFiles(issued.ca, path, issued.folder / "box.key"), utc())
         assert found.certified.digits == issued.authority.peer_of("box")
         until(lambda: "certificate renewed" in machine.running.errors, "word of it")

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from strew.agent.fleet.publishing import GossipPublisher
-from strew.api.events import Feed
+from strew.api.events import EventFeed
 from strew.api.values import SwarmNode, SwarmReport
 from strew.content.digest import artifact_id_of
 from strew.discovery.announce.naming import withdrawal_of
@@ -45,7 +45,7 @@ class Node:
         self.now = PUBLISHED_S
         self.rumours = Rumours()
         self.view = FleetView(self.clock, Followers(None, self.clock), gossip=self.rumours.view)
-        self.observer = Observer(self.view, Feed(), self.clock)
+        self.observer = Observer(self.view, EventFeed(), self.clock)
         self.rumours.publish(FIRST)
         self.rumours.bring(member(1))
         self.hear(0)
@@ -133,7 +133,7 @@ async def test_report_events_and_list_all_count_a_member_that_died() -> None:
 
 async def test_an_artifact_without_a_name_is_reported_by_its_holders() -> None:
     node, changed = Node(), list[str]()
-    node.observer = Observer(node.view, Feed(), node.clock, on_change=changed.append)
+    node.observer = Observer(node.view, EventFeed(), node.clock, on_change=changed.append)
     with pytest.raises(NotFoundError):
         await node.observer.swarm(NEWER.artifact)
     node.rumours.bring_holding(1, NEWER.artifact, 4, CHUNKS)

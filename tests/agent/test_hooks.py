@@ -7,13 +7,13 @@ from typing import Any
 import pytest
 
 from strew.agent.install import hooks
-from strew.settings.command import Command
+from strew.settings.command import HookCommand
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 
 
 def running(into: Path, line: str) -> dict[str, Any]:
     """The settings of a node with this command."""
-    return {"into": into, "run": (Command("*:*", line),)}
+    return {"into": into, "run": (HookCommand("*:*", line),)}
 
 
 def ended_text(data: Path) -> str:

@@ -24,7 +24,7 @@ from strew.content.reference import Address
 from strew.security.access.routes import ROUTES
 from strew.store.store import StoredArtifact
 from strew.telemetry import rows
-from strew.transfer.sealing import Fault
+from strew.transfer.sealing import DatagramFault
 from tests.agent.gossiping_fleet import push, serving, write
 from tests.agent.test_fetches import settings_in
 from tests.discovery.announce.makers import announce
@@ -75,7 +75,9 @@ TABLE = {
         "counter", {"type": {"ping", "pingrequest", "ack", "nack", "tidings"}}
     ),
     "strew_dht_lookup_seconds": Family("summary"),
-    "strew_datagrams_dropped": Family("counter", {"reason": {fault.value for fault in Fault}}),
+    "strew_datagrams_dropped": Family(
+        "counter", {"reason": {fault.value for fault in DatagramFault}}
+    ),
     "strew_rate_limit_wait_seconds": Family("counter"),
     "strew_store_bytes": Family("gauge", {"state": {"complete", "partial"}}),
     "strew_disk_free_bytes": Family("gauge", {"folder": {"data", "into"}}),

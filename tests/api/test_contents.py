@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.api.contents import FILES_MAX, VERSIONS_MAX, Contents
+from strew.api.contents import FILES_MAX, VERSIONS_MAX, ContentHandlers
 from strew.content.manifest import Manifest
 from strew.protocol.publication import Publication
 from strew.store.disk import DiskStore
@@ -12,8 +12,8 @@ from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, noise, write_tree
 
 
-def contents_of(store: DiskStore | MemoryStore) -> Contents:
-    return Contents(store, None)
+def contents_of(store: DiskStore | MemoryStore) -> ContentHandlers:
+    return ContentHandlers(store, None)
 
 
 def named(manifest: Manifest, reference: str, version: int = 1) -> Publication:

@@ -10,7 +10,7 @@ import pytest
 
 from strew import __version__
 from strew.api import dialback as probing
-from strew.api.dialback import Prober, decode_probe, probe_datagram
+from strew.api.dialback import PortProber, decode_probe, probe_datagram
 from strew.api.values import PADDING_CHARS_MAX, ProbeRequest
 from strew.errors import ProtocolError, UnavailableError
 from strew.transfer.sealing import DATAGRAM_BYTES_MAX
@@ -42,7 +42,7 @@ async def test_an_open_port_is_told_of_with_who_looked() -> None:
         transport, echo = await loop.create_datagram_endpoint(
             lambda: Echo(deaf=2), local_addr=(HERE, port)
         )
-        report = await Prober().answer(ProbeRequest(port, "abcd", "pad"), HERE)
+        report = await PortProber().answer(ProbeRequest(port, "abcd", "pad"), HERE)
         transport.close()
     assert (report.tcp, report.udp, report.reason) == (True, True, "")
     assert (report.host, report.version, report.padding) == (HERE, __version__, "pad")
@@ -54,7 +54,7 @@ async def test_a_closed_port_is_told_of_at_once_with_the_reason() -> None:
     with socket.socket() as free:
         free.bind((HERE, 0))
         port = free.getsockname()[1]
-        report = await Prober().answer(ProbeRequest(port), HERE)
+        report = await PortProber().answer(ProbeRequest(port), HERE)
     assert (report.tcp, report.udp) == (False, False)
     assert "refused" in report.reason.lower()
 
@@ -65,19 +65,19 @@ async def test_another_datagram_is_no_echo(monkeypatch: pytest.MonkeyPatch) -> N
         lambda: Echo(other=b"something else"), local_addr=(HERE, 0)
     )
     port = transport.get_extra_info("sockname")[1]
-    report = await Prober().answer(ProbeRequest(port), HERE)
+    report = await PortProber().answer(ProbeRequest(port), HERE)
     transport.close()
     assert report.udp is False and echo.came
 
 
 async def test_without_a_port_nobody_is_dialled() -> None:
-    report = await Prober().answer(ProbeRequest(), HERE)
+    report = await PortProber().answer(ProbeRequest(), HERE)
     assert report.tcp is None and report.udp is None and report.at_s > 1.7e9
 
 
 async def test_only_so_many_are_dialled_at_the_same_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(probing, "DIALS_MAX", 2)
-    prober, port = Prober(), 9
+    prober, port = PortProber(), 9
     probes = [prober.answer(ProbeRequest(port), HERE) for _ in range(5)]
     results = await asyncio.gather(*probes, return_exceptions=True)
     assert sum(isinstance(result, UnavailableError) for result in results) == 3

@@ -1,20 +1,20 @@
 """The event feed's queues and ring."""
 
 from strew.api import events as feed_module
-from strew.api.events import KINDS, QUEUE_EVENTS_MAX, Feed
+from strew.api.events import KINDS, QUEUE_EVENTS_MAX, EventFeed
 
 ALL = frozenset(KINDS)
 
 
 async def test_ids_grow_even_if_time_does_not() -> None:
-    feed = Feed()
+    feed = EventFeed()
     assert feed.publish("swarm", b"{}", 5.0) == 5000
     assert feed.publish("swarm", b"{}", 5.0) == 5001
     assert feed.publish("swarm", b"{}", 1.0) == 5002
 
 
 async def test_a_subscriber_gets_what_it_asked_for() -> None:
-    feed = Feed()
+    feed = EventFeed()
     with feed.subscribed(frozenset(("publication",)), None) as subscriber:
         assert feed.wanted("publication") and not feed.wanted("swarm")
         feed.publish("swarm", b"{}", 1.0)
@@ -26,7 +26,7 @@ async def test_a_subscriber_gets_what_it_asked_for() -> None:
 
 
 async def test_a_slow_subscriber_is_ended_and_does_not_grow() -> None:
-    feed = Feed()
+    feed = EventFeed()
     with feed.subscribed(ALL, None) as subscriber:
         for _ in range(QUEUE_EVENTS_MAX + 10):
             feed.publish("swarm", b"{}", 1.0)
@@ -35,7 +35,7 @@ async def test_a_slow_subscriber_is_ended_and_does_not_grow() -> None:
 
 
 async def test_returning_gets_what_was_missed() -> None:
-    feed = Feed()
+    feed = EventFeed()
     first = feed.publish("swarm", b"1", 1.0)
     feed.publish("publication", b"2", 1.0)
     feed.publish("swarm", b"3", 1.0)
@@ -47,7 +47,7 @@ async def test_returning_gets_what_was_missed() -> None:
 
 
 async def test_an_id_the_ring_has_lost_is_not_resumed() -> None:
-    feed = Feed()
+    feed = EventFeed()
     first = feed.publish("swarm", b"1", 1.0)
     for _ in range(feed_module.RING_EVENTS_MAX):
         feed.publish("swarm", b"2", 1.0)
@@ -59,7 +59,7 @@ async def test_an_id_the_ring_has_lost_is_not_resumed() -> None:
 async def test_heartbeats_are_sent(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     monkeypatch.setattr(feed_module, "HEARTBEAT_S", 0.01)
     monkeypatch.setattr(feed_module, "LOOK_EVERY_S", 0.01)
-    feed = Feed()
+    feed = EventFeed()
     with feed.subscribed(ALL, None) as subscriber:
         frames = subscriber.frames()
         await anext(frames)
@@ -67,7 +67,7 @@ async def test_heartbeats_are_sent(monkeypatch) -> None:  # type: ignore[no-unty
 
 
 async def test_a_closed_feed_takes_nobody() -> None:
-    feed = Feed()
+    feed = EventFeed()
     assert not feed.full
     feed.close()
     assert feed.full
@@ -78,7 +78,7 @@ BOARDS = frozenset(("board",))
 
 
 async def test_a_subscriber_of_one_artifact_hears_of_no_other_but_of_all_names() -> None:
-    feed = Feed()
+    feed = EventFeed()
     with feed.subscribed(ALL, None, ONE) as subscriber:
         assert feed.wanted("board", ONE) and not feed.wanted("board", OTHER)
         feed.publish("board", b"1", 1.0, OTHER)
@@ -92,7 +92,7 @@ async def test_a_subscriber_of_one_artifact_hears_of_no_other_but_of_all_names()
 
 
 async def test_a_busy_board_pushes_no_name_out_of_the_past() -> None:
-    feed = Feed()
+    feed = EventFeed()
     first = feed.publish("publication", b"1", 1.0)
     feed.publish("publication", b"2", 1.0)
     for _ in range(feed_module.RING_EVENTS_MAX):
@@ -104,7 +104,7 @@ async def test_a_busy_board_pushes_no_name_out_of_the_past() -> None:
 
 
 async def test_a_board_is_gone_on_from_as_long_as_all_of_it_is_kept() -> None:
-    feed = Feed()
+    feed = EventFeed()
     ids = [feed.publish("board", b"%d" % n, 1.0, ONE) for n in range(feed_module.BOARD_EVENTS_MAX)]
     feed.publish("board", b"x", 1.0, OTHER)
     with feed.subscribed(BOARDS, ids[0], ONE) as subscriber:
@@ -112,14 +112,14 @@ async def test_a_board_is_gone_on_from_as_long_as_all_of_it_is_kept() -> None:
         frames = [frame async for frame in subscriber.frames()]
     assert b'"resumed":true' in frames[0] and len(frames) == len(ids)
 
-    feed = Feed()
+    feed = EventFeed()
     ids = [feed.publish("board", b"1", 1.0, ONE) for _ in range(feed_module.BOARD_EVENTS_MAX + 1)]
     with feed.subscribed(BOARDS, ids[0], ONE) as subscriber:
         assert b'"resumed":false' in await anext(subscriber.frames())
 
 
 async def test_after_a_board_was_renewed_nobody_goes_on_from_before() -> None:
-    feed = Feed()
+    feed = EventFeed()
     before = feed.publish("board", b"1", 1.0, ONE)
     after = feed.renew(ONE, 1.0)
     assert after > before and feed.mark(1.0) == after
@@ -132,7 +132,7 @@ async def test_after_a_board_was_renewed_nobody_goes_on_from_before() -> None:
 
 
 async def test_boards_with_a_past_are_bounded() -> None:
-    feed = Feed()
+    feed = EventFeed()
     first = feed.publish("board", b"0", 1.0, ONE)
     for number in range(feed_module.BOARDS_MAX):
         feed.publish("board", b"1", 1.0, str(number))

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strew.api.files import Part, part_asked_for
+from strew.api.files import ByteRange, part_asked_for
 
 SIZE = 1000
 
@@ -12,17 +12,17 @@ SIZE = 1000
 @pytest.mark.parametrize(
     ("header", "part"),
     [
-        ("bytes=0-0", Part(0, 1)),
-        ("bytes=5-", Part(5, SIZE)),
-        ("bytes=5-9", Part(5, 10)),
-        ("bytes=5-5000", Part(5, SIZE)),
-        ("bytes=-7", Part(SIZE - 7, SIZE)),
-        ("bytes=-5000", Part(0, SIZE)),
-        ("Bytes= 1-2 ", Part(1, 3)),
-        ("bytes=007-0009", Part(7, 10)),
+        ("bytes=0-0", ByteRange(0, 1)),
+        ("bytes=5-", ByteRange(5, SIZE)),
+        ("bytes=5-9", ByteRange(5, 10)),
+        ("bytes=5-5000", ByteRange(5, SIZE)),
+        ("bytes=-7", ByteRange(SIZE - 7, SIZE)),
+        ("bytes=-5000", ByteRange(0, SIZE)),
+        ("Bytes= 1-2 ", ByteRange(1, 3)),
+        ("bytes=007-0009", ByteRange(7, 10)),
     ],
 )
-def test_a_range_is_a_part_of_the_file(header: str, part: Part) -> None:
+def test_a_range_is_a_part_of_the_file(header: str, part: ByteRange) -> None:
     assert part_asked_for(header, SIZE) == part
 
 
@@ -39,10 +39,10 @@ def test_an_empty_file_has_no_part() -> None:
 
 
 def test_positions_of_any_length_are_read() -> None:
-    assert part_asked_for("bytes=0-" + "9" * 5000, SIZE) == Part(0, SIZE)
+    assert part_asked_for("bytes=0-" + "9" * 5000, SIZE) == ByteRange(0, SIZE)
     far = part_asked_for("bytes=" + "9" * 5000 + "-", SIZE)
     assert far is not None and far.empty
-    assert part_asked_for("bytes=" + "0" * 5000 + "1-1", SIZE) == Part(1, 2)
+    assert part_asked_for("bytes=" + "0" * 5000 + "1-1", SIZE) == ByteRange(1, 2)
 
 
 @pytest.mark.parametrize(

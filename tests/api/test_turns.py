@@ -10,7 +10,7 @@ from aiohttp.test_utils import make_mocked_request
 
 from strew.api import events as streaming
 from strew.api import turns as turning
-from strew.api.events import Feed, Subscriber
+from strew.api.events import EventFeed, Subscriber
 from strew.api.turns import Turns, encoding, send_json
 from strew.telemetry.steps import ROWS, Steps, at_once
 from tests.discovery.announce.makers import peer_id
@@ -51,7 +51,7 @@ def test_a_list_in_parts_is_the_same_json(count: int) -> None:
 
 async def test_all_subscribers_get_all_events_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(streaming, "AT_ONCE", 2)
-    feed, got = Feed(), dict[int, list[bytes]]()
+    feed, got = EventFeed(), dict[int, list[bytes]]()
 
     class Noted(Subscriber):
         def put(self, event: streaming.Event) -> None:

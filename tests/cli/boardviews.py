@@ -6,7 +6,7 @@ from strew.content.digest import ArtifactId
 from strew.protocol.messages import PeerId
 from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.series import Rates
-from strew.telemetry.view import BoardView, MachineRow, Progress, RarestChunk
+from strew.telemetry.view import BoardView, MachineRow, RarestChunk, Totals
 
 ARTIFACT = ArtifactId("blake3:" + "7" * 64)
 GIB = 1 << 30
@@ -42,7 +42,7 @@ def row(number: int, **fields: Any) -> MachineRow:
     return MachineRow(**values | fields)
 
 
-def progress(**fields: Any) -> Progress:
+def progress(**fields: Any) -> Totals:
     values: dict[str, Any] = {
         "total": 4,
         "done": 1,
@@ -67,7 +67,7 @@ def progress(**fields: Any) -> Progress:
         "rarest": RarestChunk(2, 73, 927),
         "over": False,
     }
-    return Progress(**values | fields)
+    return Totals(**values | fields)
 
 
 def view(machines: list[MachineRow], **fields: Any) -> BoardView:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.security.certificates.credentials import Files, load
+from strew.security.certificates.credentials import TlsFiles, load
 from tests.cli.processes import Done, call, environment
 from tests.security.certificates.issued import utc
 
@@ -27,7 +27,7 @@ def test_three_commands_make_all_that_a_strict_node_needs(home: Path) -> None:
     assert made.code == 0 and made.final["certificate"] == "ca/ca.pem"
     issued = key(home, "issue", "box", "--ca", "ca", "--host", "10.0.0.7,box.lan", "--json")
     assert issued.code == 0, issued.err
-    files = Files(home / "ca/ca.pem", home / "box.pem", home / "box.key")
+    files = TlsFiles(home / "ca/ca.pem", home / "box.pem", home / "box.key")
     found = load(files, utc())
     assert found.certified.digits == issued.final["peer"]
     assert stat.S_IMODE(files.key.stat().st_mode) == 0o600
@@ -51,7 +51,9 @@ def test_a_user_has_half_a_peer_id_and_no_addresses(home: Path) -> None:
     issued = key(home, "issue", "Ann Other", "--ca", "ca", *words, "--json")
     assert len(issued.final["peer"]) == 16
     assert issued.final["certificate"] == "Ann_Other.pem"
-    found = load(Files(home / "ca/ca.pem", home / "Ann_Other.pem", home / "Ann_Other.key"), utc())
+    found = load(
+        TlsFiles(home / "ca/ca.pem", home / "Ann_Other.pem", home / "Ann_Other.key"), utc()
+    )
     assert not found.certified.is_node and found.certified.reads == ("app:*", "lib:1")
     assert found.ends_s - utc().timestamp() == pytest.approx(12 * 3600, abs=60)
 

@@ -10,7 +10,7 @@ from textual.pilot import Pilot
 from textual.widgets import Static
 
 from strew.api.client import NodeClient
-from strew.cli.top.fullscreen import SORTINGS, ChunkMap, Top, Transfer, Transfers
+from strew.cli.top.fullscreen import SORTINGS, ChunkMap, Top, TransferScreen, TransfersScreen
 from strew.cli.top.listing import Listing
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
@@ -49,9 +49,9 @@ def text_of(pilot: Page, name: str) -> str:
     return str(pilot.app.screen.query_one(name, Static).render())
 
 
-def transfer(pilot: Page) -> Transfer:
+def transfer(pilot: Page) -> TransferScreen:
     screen = pilot.app.screen
-    assert isinstance(screen, Transfer)
+    assert isinstance(screen, TransferScreen)
     return screen
 
 
@@ -66,11 +66,11 @@ async def test_from_the_list_into_a_transfer_and_back(crowd: Crowd) -> None:
         assert line_of(pilot, 0).startswith(REFERENCE)
         assert f" of {NODES} " in line_of(pilot, 0)
         await pilot.press("enter")
-        await until(pilot, lambda: isinstance(pilot.app.screen, Transfer), "the page")
+        await until(pilot, lambda: isinstance(pilot.app.screen, TransferScreen), "the page")
         await until(pilot, lambda: len(transfer(pilot).order) == NODES + 1, "the machines")
         await until(pilot, lambda: REFERENCE in text_of(pilot, "#head"), "the figures")
         await pilot.press("escape")
-        await until(pilot, lambda: isinstance(pilot.app.screen, Transfers), "the list again")
+        await until(pilot, lambda: isinstance(pilot.app.screen, TransfersScreen), "the list again")
         await pilot.press("q")
     assert pilot.app.return_value is None
 

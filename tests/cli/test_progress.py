@@ -9,9 +9,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from strew.cli.terminal.progress import Progress
+from strew.cli.terminal.progress import ProgressLines
 from strew.cli.terminal.screen import LINE_INTERVAL_S
-from strew.client.listener import Transfer, run_with_progress
+from strew.client.listener import TransferState, run_with_progress
 
 MIB = 1 << 20
 
@@ -40,9 +40,9 @@ def clock() -> Clock:
 
 def test_a_log_file_gets_a_line_each_30_s(clock: Clock) -> None:
     stream = io.StringIO()
-    progress = Progress(stream=stream, clock=clock)
+    progress = ProgressLines(stream=stream, clock=clock)
     for _ in range(int(LINE_INTERVAL_S) * 2 + 1):
-        progress.update("app:1", Transfer(MIB, 4 * MIB, 3, 0.25))
+        progress.update("app:1", TransferState(MIB, 4 * MIB, 3, 0.25))
         clock.now_s += 1
     lines = stream.getvalue().splitlines()
     assert len(lines) == 2
@@ -52,9 +52,9 @@ def test_a_log_file_gets_a_line_each_30_s(clock: Clock) -> None:
 
 def test_rate_and_eta_follow_what_is_done(clock: Clock) -> None:
     stream = io.StringIO()
-    progress = Progress(stream=stream, clock=clock)
+    progress = ProgressLines(stream=stream, clock=clock)
     for second in range(21):
-        progress.update("x", Transfer(second * MIB, 100 * MIB))
+        progress.update("x", TransferState(second * MIB, 100 * MIB))
         clock.now_s += 1
     progress.close()
     assert "1.00 MiB/s" in stream.getvalue()
@@ -63,20 +63,20 @@ def test_rate_and_eta_follow_what_is_done(clock: Clock) -> None:
 
 def test_resumed_bytes_are_not_a_rate(clock: Clock) -> None:
     stream = io.StringIO()
-    progress = Progress(stream=stream, clock=clock)
-    progress.update("x", Transfer(90 * MIB, 100 * MIB))
+    progress = ProgressLines(stream=stream, clock=clock)
+    progress.update("x", TransferState(90 * MIB, 100 * MIB))
     clock.now_s += 1
-    progress.update("x", Transfer(91 * MIB, 100 * MIB))
+    progress.update("x", TransferState(91 * MIB, 100 * MIB))
     progress.close()
     assert "1.00 MiB/s" in stream.getvalue()
 
 
 def test_a_terminal_is_redrawn_in_place_at_most_five_times_a_second(clock: Clock) -> None:
     stream = Terminal()
-    progress = Progress(stream=stream, clock=clock)
+    progress = ProgressLines(stream=stream, clock=clock)
     for step in range(100):
-        progress.update("a", Transfer(step, 100))
-        progress.update("b", Transfer(step, 100, note="paused: no space"))
+        progress.update("a", TransferState(step, 100))
+        progress.update("b", TransferState(step, 100, note="paused: no space"))
         clock.now_s += 0.01
     assert stream.getvalue().count("a  ") <= 6
     assert "\x1b[2F" in stream.getvalue()
@@ -89,8 +89,8 @@ def test_lines_never_wrap(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None
     size = os.terminal_size((40, 24))
     monkeypatch.setattr("strew.cli.terminal.screen.terminal_size", lambda _: size)
     stream = Terminal()
-    progress = Progress(stream=stream, clock=clock)
-    progress.update("a-very-long-name-of-an-artifact:1.2.3", Transfer(1, 100, 12, 0.5))
+    progress = ProgressLines(stream=stream, clock=clock)
+    progress.update("a-very-long-name-of-an-artifact:1.2.3", TransferState(1, 100, 12, 0.5))
     progress.close()
     drawn = re.sub(r"\x1b\[[0-9]*[A-Z]|\r", "", stream.getvalue())
     assert drawn and all(len(line) < 40 for line in drawn.split("\n"))
@@ -102,28 +102,28 @@ def test_more_rows_than_the_terminal_has_lines_are_counted(
     size = os.terminal_size((80, 5))
     monkeypatch.setattr("strew.cli.terminal.screen.terminal_size", lambda _: size)
     stream = Terminal()
-    progress = Progress(stream=stream, clock=clock)
+    progress = ProgressLines(stream=stream, clock=clock)
     for row in range(10):
-        progress.update(f"row{row}", Transfer(0, 100))
+        progress.update(f"row{row}", TransferState(0, 100))
     clock.now_s += 1
-    progress.update("row0", Transfer(0, 100))
+    progress.update("row0", TransferState(0, 100))
     assert "and 7 more" in stream.getvalue()
 
 
 def test_an_unknown_size_has_no_percentage(clock: Clock) -> None:
     stream = io.StringIO()
-    progress = Progress(stream=stream, clock=clock)
-    progress.update("empty", Transfer(0, 0))
-    progress.update("some", Transfer(2048, 0))
+    progress = ProgressLines(stream=stream, clock=clock)
+    progress.update("empty", TransferState(0, 0))
+    progress.update("some", TransferState(2048, 0))
     progress.close()
     assert stream.getvalue() == "empty  0 B\nsome  2.00 KiB\n"
 
 
 def test_events_come_once_a_second(clock: Clock) -> None:
     events: list[dict[str, Any]] = []
-    progress = Progress(on_event=events.append, clock=clock)
+    progress = ProgressLines(on_event=events.append, clock=clock)
     for step in range(25):
-        progress.update("a", Transfer(step, 100, 2, 0.0))
+        progress.update("a", TransferState(step, 100, 2, 0.0))
         clock.now_s += 0.1
     progress.close()
     assert len(events) == 3
@@ -135,11 +135,11 @@ def test_events_come_once_a_second(clock: Clock) -> None:
 
 
 def test_a_closed_stream_is_ignored(clock: Clock) -> None:
-    Progress(clock=clock).update("a", Transfer(1, 2))
+    ProgressLines(clock=clock).update("a", TransferState(1, 2))
     closed = io.StringIO()
-    progress = Progress(stream=closed, clock=clock)
+    progress = ProgressLines(stream=closed, clock=clock)
     closed.close()
-    progress.update("a", Transfer(1, 2))
+    progress.update("a", TransferState(1, 2))
     progress.close()
 
 
@@ -149,7 +149,7 @@ async def test_what_was_read_whole_ends_at_100_percent() -> None:
         return "done"
 
     events: list[dict[str, Any]] = []
-    progress = Progress(on_event=events.append)
+    progress = ProgressLines(on_event=events.append)
     assert await run_with_progress(work, progress, "app", "reading") == "done"
     progress.close()
     assert (events[-1]["done_bytes"], events[-1]["total_bytes"]) == (10, 10)
@@ -157,8 +157,8 @@ async def test_what_was_read_whole_ends_at_100_percent() -> None:
 
 def test_closing_does_not_hide_an_interrupt_that_also_ended_the_reader() -> None:
     """As of `strew push --wait --json | tee log`: it ends with 130, not as after a closed pipe."""
-    progress = Progress(on_event=Mock(side_effect=BrokenPipeError))
-    progress.update("x", Transfer(1, 2))
+    progress = ProgressLines(on_event=Mock(side_effect=BrokenPipeError))
+    progress.update("x", TransferState(1, 2))
     with pytest.raises(KeyboardInterrupt):
         try:
             raise KeyboardInterrupt

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent.threads import unstopped
 from strew.client import temp_folder
 from strew.client.temp_folder import size_of_input, spool, temporary_folder
 from strew.errors import DiskError
 from strew.store.disk import DiskStore
 from strew.store.system.temporary import PREFIX, UNLOCKED_KEPT_S
+from strew.tasks import unstopped
 
 
 @pytest.fixture(autouse=True)

@@ -10,7 +10,7 @@ import structlog
 from strew.cli.commands import completion
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
-from strew.cli.terminal.progress import Progress
+from strew.cli.terminal.progress import ProgressLines
 from strew.cli.terminal.tables import table
 from strew.cli.terminal.text import (
     Line,
@@ -23,7 +23,7 @@ from strew.cli.terminal.text import (
     sparkline,
 )
 from strew.cli.top.fullscreen import text_of
-from strew.client.listener import Transfer
+from strew.client.listener import TransferState
 from strew.client.text import clean, one_line
 from strew.settings.config import load
 
@@ -61,8 +61,8 @@ def test_no_way_to_speak_lets_a_control_character_through(
         say(text)
     out.line(((text, "good"),))
     out.error("partial", text, text)
-    live = Progress(stream=sys.stderr)
-    live.update(text, Transfer(1, 2, note=text))
+    live = ProgressLines(stream=sys.stderr)
+    live.update(text, TransferState(1, 2, note=text))
     live.close()
     captured = capsys.readouterr()
     assert all(map(is_harmless, (captured.out + captured.err).split("\n")))

@@ -8,12 +8,12 @@ import pytest
 from strew.content.comparison import Comparison
 from strew.content.manifest import Manifest
 from strew.store.ingest.ingest import SourceStream, read_manifest
-from strew.store.ingest.scanning import Kept, Source, scan
+from strew.store.ingest.scanning import KeptAttributes, ScannedInput, scan
 
 KIB = 1024
 
 
-def content(source: Source) -> bytes:
+def content(source: ScannedInput) -> bytes:
     stream, found, buffer = SourceStream(source), bytearray(), memoryview(bytearray(64 * KIB))
     while count := stream.readinto(buffer):
         found += buffer[:count]
@@ -21,7 +21,7 @@ def content(source: Source) -> bytes:
     return bytes(found)
 
 
-def published(root: Path, kept: Kept) -> tuple[Manifest, bytes]:
+def published(root: Path, kept: KeptAttributes) -> tuple[Manifest, bytes]:
     source = scan(root, None, kept)
     return read_manifest(source, None), content(source)
 
@@ -59,7 +59,7 @@ def test_files_and_chunks_that_are_called_unchanged_have_the_same_bytes(
             (tmp_path / "t/A").write_bytes(b"x")  # differs in case only: for format 2
         else:
             (tmp_path / "t/A").unlink(missing_ok=True)
-        manifests.append(published(tmp_path / "t", Kept()))
+        manifests.append(published(tmp_path / "t", KeptAttributes()))
         assert manifests[-1][0].format == version
         change(tmp_path / "t", rng)
     (old, old_bytes), (new, new_bytes) = manifests

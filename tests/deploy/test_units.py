@@ -19,7 +19,7 @@ import pytest
 
 from strew.errors import ConfigurationError, UsageError
 from strew.fleet import FleetKey
-from strew.security.certificates.credentials import Files
+from strew.security.certificates.credentials import TlsFiles
 from strew.security.key_files import read_signing_key
 from strew.settings.keys import KEYS
 from tests.cli.processes import call, environment, until
@@ -228,7 +228,7 @@ def test_a_node_joins_by_token_and_installs_for_a_group(machines: Path, tmp_path
 def test_a_node_of_profile_strict_renews_its_certificate(machines: Path, tmp_path: Path) -> None:
     issuer = Issuer(tmp_path / "ca")
 
-    def certified(service: Service, files: Files) -> Service:
+    def certified(service: Service, files: TlsFiles) -> Service:
         for path, name in ((files.ca, "ca.pem"), (files.certificate, "cert"), (files.key, "key")):
             shutil.copy(path, service.root / "etc/strew/tls" / name)
         service.give_to_service("etc/strew/tls")

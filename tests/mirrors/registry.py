@@ -30,7 +30,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Self
 from urllib.parse import parse_qs, urlsplit
 
-from strew.security.certificates.credentials import Files
+from strew.security.certificates.credentials import TlsFiles
 from tests.cli.processes import PATIENCE_S, until
 from tests.mirrors.sources import PIECE_BYTES
 from tests.programs import program
@@ -197,7 +197,7 @@ class Registry:
         folder: Path,
         *,
         has_login: bool = False,
-        tls: Files | None = None,
+        tls: TlsFiles | None = None,
         host: str = "127.0.0.1",
         port: int = 0,
     ) -> None:
@@ -330,7 +330,7 @@ class _Listener(ThreadingHTTPServer):
         self,
         address: tuple[str, int],
         answer: Callable[[BaseHTTPRequestHandler], None],
-        tls: Files | None,
+        tls: TlsFiles | None,
     ) -> None:
         connections = self._connections = set[socket.socket]()
 
@@ -382,7 +382,7 @@ class Front:
         registry: Registry,
         *,
         auth: str = "",
-        tls: Files | None = None,
+        tls: TlsFiles | None = None,
         host: str = "127.0.0.1",
         port: int = 0,
     ) -> None:

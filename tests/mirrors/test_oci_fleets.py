@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.security.certificates.credentials import Files
+from strew.security.certificates.credentials import TlsFiles
 from tests.machines import Machine
 from tests.mirrors.pulls import App, pull, site_in
 from tests.mirrors.registry import Front, Registry, image, layer
@@ -15,7 +15,7 @@ from tests.test_strict import Strict
 from tests.upgrade.conftest import last as last
 
 
-def use_with_certificate(containerd: Containerd, app: App, node: Machine, files: Files) -> None:
+def use_with_certificate(containerd: Containerd, app: App, node: Machine, files: TlsFiles) -> None:
     containerd.use(app.registry)
     with (containerd.hosts / app.registry / "hosts.toml").open("a") as hosts:
         hosts.write(f'[host."https://127.0.0.1:{node.port}"]\ncapabilities = ["pull", "resolve"]\n')

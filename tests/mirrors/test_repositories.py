@@ -10,14 +10,14 @@ import pytest
 from strew.errors import DeniedError, UsageError
 from strew.mirrors.sources.addresses import Sources
 from strew.mirrors.sources.models import at_hub, parse_address
-from strew.mirrors.sources.repositories import Caller, Repositories, Repository
+from strew.mirrors.sources.repositories import HubCaller, HubRepository, Repositories
 from strew.mirrors.sources.retries import SourceRefused
 from strew.settings.config import load
 from tests.mirrors.sources import Source
 from tests.mirrors.test_hub import COMMIT, FILES, LARGE, REPOSITORY, publish
 from tests.mirrors.test_source import joined
 
-MODEL = Repository("models", REPOSITORY)
+MODEL = HubRepository("models", REPOSITORY)
 WEIGHTS = "model.safetensors"
 WEIGHTS_URL = f"/{REPOSITORY}/resolve/{COMMIT}/{WEIGHTS}"
 
@@ -42,7 +42,7 @@ def tokens_shown(hub: Source, part: str) -> set[str | None]:
 
 
 async def test_one_file_needs_no_whole_list(repositories: Repositories, hub: Source) -> None:
-    snapshot = await repositories.snapshot(MODEL, "main", Caller())
+    snapshot = await repositories.snapshot(MODEL, "main", HubCaller())
     file = await snapshot.file(WEIGHTS)
     assert file is not None and not tokens_shown(hub, "cursor")
     assert await snapshot.file("missing") is None
@@ -74,7 +74,7 @@ async def test_no_member_reads_the_lists_of_what_is_to_be_published(
 async def test_public_files_are_read_with_the_token_of_the_machine(
     repositories: Repositories, hub: Source, is_valid: bool
 ) -> None:
-    snapshot = await repositories.snapshot(MODEL, "main", Caller("hf_reader"))
+    snapshot = await repositories.snapshot(MODEL, "main", HubCaller("hf_reader"))
     file = await snapshot.file(WEIGHTS)
     assert file is not None and tokens_shown(hub, "/") == {None}
     hub.requests, hub.guarded = [], {WEIGHTS_URL: ("hf_machine" if is_valid else "",)}
@@ -90,7 +90,7 @@ async def test_a_caller_is_admitted_to_each_gated_file(
     hub.guarded = {WEIGHTS_URL: ("hf_machine",)}
     hub.files[f"/api/models/{REPOSITORY}?expand=sha"] = json.dumps({"sha": COMMIT}).encode()
     assert [page async for page in repositories.pages(MODEL, (), "expand=sha", "")]
-    snapshot = await repositories.snapshot(MODEL, COMMIT, Caller("hf_other"))
+    snapshot = await repositories.snapshot(MODEL, COMMIT, HubCaller("hf_other"))
     assert await snapshot.file("config.json") is not None
     with pytest.raises(SourceRefused, match="401"):
         await snapshot.file(WEIGHTS)
@@ -109,11 +109,11 @@ async def test_a_gated_model_is_read_only_for_a_publisher(
 ) -> None:
     publish(hub, COMMIT, FILES, gated="manual")
     hub.guarded = {WEIGHTS_URL: ("hf_machine",)}
-    address, publisher = f"hf://{REPOSITORY}", Caller("hf_machine", is_machine=True)
+    address, publisher = f"hf://{REPOSITORY}", HubCaller("hf_machine", is_machine=True)
     remote = await at_hub(repositories, address, publisher, as_cache=False)
     assert await joined(remote.read()) == b"".join(FILES[path] for path in sorted(FILES))
     assert tokens_shown(hub, "/") == {"Bearer hf_machine"}
-    anonymous = await at_hub(repositories, address, Caller(), as_cache=False)
+    anonymous = await at_hub(repositories, address, HubCaller(), as_cache=False)
     assert anonymous.mark != remote.mark
     with pytest.raises(SourceRefused, match="401"):
         await joined(anonymous.read())
@@ -132,7 +132,7 @@ async def test_a_file_a_folder_and_a_branch_with_a_slash(
         ("@main/onnx/", "onnx", ["a b.txt"]),
         ("@fix/one", "model", sorted(FILES)),
     ):
-        remote = await at_hub(repositories, f"hf://{REPOSITORY}{rest}", Caller(), as_cache=False)
+        remote = await at_hub(repositories, f"hf://{REPOSITORY}{rest}", HubCaller(), as_cache=False)
         assert (remote.name, [file.path for file in remote.files]) == (name, paths)
 
 

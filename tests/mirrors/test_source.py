@@ -20,9 +20,9 @@ from strew.mirrors.sources.description import Description, Expected
 from strew.mirrors.sources.prefetch import (
     FEW_RANGES,
     RANGES_AT_ONCE,
-    Part,
     Pieces,
     RangeTurns,
+    Segment,
     in_order,
 )
 from strew.mirrors.sources.remote import Inline, Remote, RemoteFile
@@ -199,7 +199,7 @@ async def test_parts_wait_within_their_window() -> None:
             made.append(number)
             yield bytes([number])
 
-    parts = (Part(10, partial(read, number)) for number in range(9))
+    parts = (Segment(10, partial(read, number)) for number in range(9))
     ordered = in_order(parts, turns=asyncio.Semaphore(3), window_bytes=40, ahead_bytes=10)
     async with aclosing(ordered) as pieces:
         given = b""

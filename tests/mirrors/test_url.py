@@ -21,7 +21,7 @@ from unittest.mock import Mock
 import pytest
 from aiohttp import test_utils
 
-from strew.api.problem import Refusal
+from strew.api.problem import HttpRefusal
 from strew.errors import UnavailableError
 from strew.mirrors.service import Mirrors
 from strew.settings.config import load
@@ -388,18 +388,18 @@ async def test_only_this_machine_may_ask() -> None:
         request = test_utils.make_mocked_request(
             "GET", "/url/http://127.0.0.1/", transport=transport
         )
-        with pytest.raises((Refusal, UnavailableError)) as refused:
+        with pytest.raises((HttpRefusal, UnavailableError)) as refused:
             await mirrors.handlers()["url"](request)
         if is_allowed:  # it gets as far as the process, which does not run
             assert refused.match("starts or stops")
         else:
-            assert isinstance(refused.value, Refusal) and refused.value.status == 403
+            assert isinstance(refused.value, HttpRefusal) and refused.value.status == 403
 
 
 async def test_no_mirror_is_open_by_default() -> None:
     mirrors = Mirrors(load({}, environ={}, role="node").settings)
     for mirror, op in (("url", "url"), ("hf", "hf"), ("hf", "hf-paths")):
-        with pytest.raises(Refusal, match="is off here") as refused:
+        with pytest.raises(HttpRefusal, match="is off here") as refused:
             await mirrors.handlers()[op](test_utils.make_mocked_request("GET", f"/{mirror}/x"))
         assert refused.value.status == 404
         assert refused.value.hint == f"start this node with --mirror {mirror}"

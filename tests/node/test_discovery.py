@@ -30,7 +30,7 @@ from strew.node.dialling import MESH_AFTER_S, MESH_MEMBERS_MAX, MESH_OTHER_DIALS
 from strew.node.discovery import FEW_NEIGHBOURS
 from strew.node.peers import INDIRECT_FAILURES_MAX
 from strew.node.pending import PEERS_WITHIN_S
-from strew.node.sources import FIND_EVERY_S, SAMPLE, Sources
+from strew.node.sources import FIND_EVERY_S, SAMPLE, PeerSources
 from strew.protocol.messages import (
     Action,
     DatagramReceived,
@@ -214,10 +214,10 @@ def test_members_that_follow_or_hold_are_dialled_and_others_are_not() -> None:
 CROWD = [member(number) for number in range(1, 4 * SAMPLE)]
 
 
-def sources_among_followers() -> Sources:
+def sources_among_followers() -> PeerSources:
     """The sources of a node that knows the publication, and `CROWD`."""
     me, rng = member(999), random.Random(1)
-    sources = Sources(me, rng, 0.0, host="", trackers=(), limited=True, seeds=(), known=CROWD)
+    sources = PeerSources(me, rng, 0.0, host="", trackers=(), limited=True, seeds=(), known=CROWD)
     sources.spread(PUBLISHED, 0.0)
     return sources
 
@@ -405,7 +405,7 @@ def test_members_are_searched_only_for_needed_artifacts(
 
     stranger, seed = Play(follows=("other:*",)), Play()
     seed.opens(CHUNKS)
-    monkeypatch.setattr(Sources, "peers", looked)
+    monkeypatch.setattr(PeerSources, "peers", looked)
     for play in (stranger, seed):
         play.receive(member(1))
         play.names(member(1), member(1))

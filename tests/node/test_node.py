@@ -25,7 +25,7 @@ from strew.node.discovery import EARLY_JOINS_MAX, Discovery
 from strew.node.node import DIALLED_MAX, LINKS_MAX, Node
 from strew.node.participation import STARVED_AFTER_S, Participation
 from strew.node.peers import FAILURES_MAX, IGNORED_S
-from strew.node.sources import Sources
+from strew.node.sources import PeerSources
 from strew.protocol.messages import (
     Action,
     Ban,
@@ -871,7 +871,7 @@ def test_the_work_of_opening_artifacts_grows_with_their_number(
 
     for name in ("holding", "wants_peers"):
         monkeypatch.setattr(Participation, name, counted(getattr(Participation, name)))
-    monkeypatch.setattr(Sources, "_held", counted(Sources._held))
+    monkeypatch.setattr(PeerSources, "_held", counted(PeerSources._held))
     monkeypatch.setattr(Swarm, "decide", counted(Swarm.decide))
 
     def work_of(count: int) -> int:

@@ -12,7 +12,7 @@ from strew.settings.config import (
     CONFIG_FILE_MAX_BYTES,
     Configuration,
     Origin,
-    Source,
+    Precedence,
     config_folder,
     default_data_folder,
     load,
@@ -48,7 +48,7 @@ def test_defaults_stand_where_nothing_is_given(home: dict[str, str]) -> None:
     assert settings.join == settings.follow == ()
     assert settings.chunk_stall_s == 5.0
     assert settings.fleet_key is None
-    assert all(origin.source is Source.DEFAULT for origin in found.origins.values())
+    assert all(origin.source is Precedence.DEFAULT for origin in found.origins.values())
     assert found.file is None
 
 
@@ -66,13 +66,13 @@ def test_flag_beats_environment_beats_file_beats_default(home: dict[str, str]) -
     environ = home | {"STREW_ZONE": "from-environment", "STREW_NEIGHBOURS": "11"}
     found = load({"zone": "from-flag", "neighbours": None}, environ=environ)
     assert found.settings.zone == "from-flag"
-    assert origin_of(found, "zone") == Origin(Source.FLAG, "--zone")
+    assert origin_of(found, "zone") == Origin(Precedence.FLAG, "--zone")
     assert found.settings.neighbours == 11
-    assert origin_of(found, "neighbours") == Origin(Source.ENVIRONMENT, "STREW_NEIGHBOURS")
+    assert origin_of(found, "neighbours") == Origin(Precedence.ENVIRONMENT, "STREW_NEIGHBOURS")
     assert found.settings.upload_slots == 4
-    assert origin_of(found, "upload_slots") == Origin(Source.FILE, f"{path}: upload-slots")
+    assert origin_of(found, "upload_slots") == Origin(Precedence.FILE, f"{path}: upload-slots")
     assert found.settings.download_credit == 3
-    assert origin_of(found, "download_credit").source is Source.DEFAULT
+    assert origin_of(found, "download_credit").source is Precedence.DEFAULT
 
 
 def test_rate_speaks_for_both_ways_at_its_own_place(home: dict[str, str]) -> None:
@@ -280,7 +280,7 @@ def test_a_key_in_the_usual_place_is_found(home: dict[str, str]) -> None:
     path.write_text(KEY)
     found = load(environ=home)
     assert found.settings.fleet_key == KEY
-    assert origin_of(found, "fleet_key") == Origin(Source.DEFAULT, str(path))
+    assert origin_of(found, "fleet_key") == Origin(Precedence.DEFAULT, str(path))
 
 
 def test_systemd_may_pass_the_key_as_a_credential(home: dict[str, str], tmp_path: Path) -> None:

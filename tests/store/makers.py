@@ -10,7 +10,7 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.store.disk import DiskStore
-from strew.store.ingest.scanning import Kept
+from strew.store.ingest.scanning import KeptAttributes
 from strew.store.install import installing, keeping
 from strew.store.store import ChunkStore
 from strew.store.target import repair
@@ -112,7 +112,7 @@ def write_bytes(path: Path, data: bytes | bytearray) -> Path:
     return path
 
 
-def fetched(folder: Path, path: Path, kept: Kept, *, keeps_owners: bool = True) -> Path:
+def fetched(folder: Path, path: Path, kept: KeptAttributes, *, keeps_owners: bool = True) -> Path:
     """Publish a path from one store, and install it from there by another; where it lies then."""
     origin = DiskStore(folder / "origin")
     node = DiskStore(folder / "node", keeps_owners=keeps_owners and os.geteuid() == 0)

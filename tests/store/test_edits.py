@@ -12,7 +12,7 @@ import pytest
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, NotFoundError
 from strew.store.disk import DiskStore
-from strew.store.ingest.scanning import Kept
+from strew.store.ingest.scanning import KeptAttributes
 from strew.store.target import mark, repair
 from tests.memory_store import MemoryStore
 from tests.store.makers import (
@@ -234,7 +234,8 @@ def test_a_file_of_the_same_size_and_published_time_is_kept_also_after_a_peer_as
     when = 1_700_000_000_000_000_000
     origin = DiskStore(tmp_path / "origin")
     first, second = (
-        origin.ingest(make_site(tmp_path / f"v{n}/site", n), kept=Kept(times=when)) for n in (1, 2)
+        origin.ingest(make_site(tmp_path / f"v{n}/site", n), kept=KeptAttributes(times=when))
+        for n in (1, 2)
     )
     with monkeypatch.context() as patched:
         if not has_inodes:
@@ -310,7 +311,7 @@ def test_a_file_of_the_same_size_and_published_time_is_kept_where_another_node_i
     first, second, third = (
         origin.ingest(
             make_site(tmp_path / f"v{n}/site", n) / ("" if path else "index.html"),
-            kept=Kept(times=when),
+            kept=KeptAttributes(times=when),
         )
         for n in (1, 2, 3)
     )
@@ -373,7 +374,9 @@ def test_a_copy_with_published_times_is_replaced_without_the_index(
     """Somebody moved it to another disk, where it has other inodes."""
     origin = DiskStore(tmp_path / "origin")
     first, second = (
-        origin.ingest(make_site(tmp_path / f"v{n}/site", n) / path, name="app", kept=Kept(times=n))
+        origin.ingest(
+            make_site(tmp_path / f"v{n}/site", n) / path, name="app", kept=KeptAttributes(times=n)
+        )
         for n in (1, 2)
     )
     for manifest in (first, second):
@@ -405,7 +408,7 @@ def test_an_interrupted_repair_is_no_edit(
     source = make_site(tmp_path / "site", 1)
     origin = DiskStore(tmp_path / "origin")
     manifest = origin.ingest(
-        source if path else source / "logo", name="app", kept=Kept(times=times)
+        source if path else source / "logo", name="app", kept=KeptAttributes(times=times)
     )
     store = DiskStore(tmp_path / "store")
     app = fetch(store, origin, manifest, into / "app")

@@ -12,10 +12,10 @@ import pytest
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
 from strew.store.disk import DiskStore
-from strew.store.ingest.scanning import Kept
+from strew.store.ingest.scanning import KeptAttributes
 from strew.store.install import installing
 from strew.store.target import parts, shape, swap
-from strew.store.target.changes import Changes, Verdict
+from strew.store.target.changes import Changes, Ownership
 from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, copy_chunks, fetch, noise, overwrite, portrait
 
@@ -134,7 +134,7 @@ def test_a_touched_file_while_it_is_compared_before_its_deletion(
     os.utime(file, (5, 5))
     real = Changes.judge_content
 
-    def judge_content(changes: Changes, path: str, status: os.stat_result) -> Verdict:
+    def judge_content(changes: Changes, path: str, status: os.stat_result) -> Ownership:
         verdict = real(changes, path, status)
         append(file)
         return verdict
@@ -171,7 +171,7 @@ def test_a_file_with_a_published_time_that_is_rewritten_shorter_during_a_repair(
 ) -> None:
     """The repair sets that time again, so the file looks as if the disk had cut it off."""
     origin = DiskStore(tmp_path / "origin")
-    manifest = origin.ingest(tree, name="app", kept=Kept(times=True))
+    manifest = origin.ingest(tree, name="app", kept=KeptAttributes(times=True))
     app = fetch(store, origin, manifest, into / "app")
     (app / "b").unlink()
     store.begin(manifest, app)

@@ -12,7 +12,7 @@ from strew.content.digest import ArtifactId, digest_of
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, NoRoomError
-from strew.store.index.database import Index, Row, prefix_of
+from strew.store.index.database import Index, IndexRow, prefix_of
 
 
 @pytest.fixture
@@ -35,8 +35,10 @@ def manifest_of(name: str, chunks: list[bytes]) -> Manifest:
     )
 
 
-def row_of(manifest: Manifest, root: str = "/r", state: str = "complete", at_s: float = 1.0) -> Row:
-    return Row(
+def row_of(
+    manifest: Manifest, root: str = "/r", state: str = "complete", at_s: float = 1.0
+) -> IndexRow:
+    return IndexRow(
         artifact=manifest.id,
         name=manifest.name,
         is_tree=False,

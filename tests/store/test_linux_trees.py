@@ -13,14 +13,14 @@ from strew.content.digest import ArtifactId
 from strew.errors import UsageError
 from strew.store.disk import DiskStore
 from strew.store.ingest import scanning
-from strew.store.ingest.scanning import PLAIN, Kept
+from strew.store.ingest.scanning import PLAIN, KeptAttributes
 from tests.store.makers import fetched
 
-TIMES = Kept(times=True, any_name=True)
-ALL = Kept(times=True, any_name=True, owners=os.geteuid() == 0)
+TIMES = KeptAttributes(times=True, any_name=True)
+ALL = KeptAttributes(times=True, any_name=True, owners=os.geteuid() == 0)
 
 
-def facts(root: Path, kept: Kept) -> dict[str, object]:
+def facts(root: Path, kept: KeptAttributes) -> dict[str, object]:
     """All that is kept of a tree, by path; hard links by the paths that share a file."""
     found: dict[str, object] = {}
     names: dict[tuple[int, int], list[str]] = {}
@@ -148,19 +148,19 @@ def test_links_may_be_followed(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="--follow-links"):
         scanning.scan(tmp_path / "snapshots/rev", None)
     (tmp_path / "snapshots/rev/nowhere").symlink_to("missing")
-    target = fetched(tmp_path, tmp_path / "snapshots/rev", Kept(follows_links=True))
+    target = fetched(tmp_path, tmp_path / "snapshots/rev", KeptAttributes(follows_links=True))
     assert os.readlink(target / "nowhere") == "missing"
     assert (target / "model").read_bytes() == b"weights" and not (target / "model").is_symlink()
     assert (target / "all/abc").read_bytes() == b"weights"
     (tmp_path / "snapshots/rev/loop").symlink_to(".")
     with pytest.raises(UsageError, match="a folder that it is in"):
-        scanning.scan(tmp_path / "snapshots/rev", None, Kept(follows_links=True))
+        scanning.scan(tmp_path / "snapshots/rev", None, KeptAttributes(follows_links=True))
 
 
 def test_one_time_for_all_machines(tmp_path: Path) -> None:
     (tmp_path / "t").mkdir()
     (tmp_path / "t/page.html").write_bytes(b"page")
-    target = fetched(tmp_path, tmp_path / "t", Kept(times=1_700_000_000_000_000_000))
+    target = fetched(tmp_path, tmp_path / "t", KeptAttributes(times=1_700_000_000_000_000_000))
     assert os.stat(target / "page.html").st_mtime == os.stat(target).st_mtime == 1_700_000_000
 
 
@@ -203,7 +203,7 @@ def test_one_time_for_all_files_tells_neither_whose_they_are_nor_that_they_are_r
     origin, node = DiskStore(tmp_path / "origin"), DiskStore(tmp_path / "node")
 
     def fetch() -> ArtifactId:
-        manifest = origin.ingest(tree, kept=Kept(times=when))
+        manifest = origin.ingest(tree, kept=KeptAttributes(times=when))
         for index in list(node.begin(manifest, app).missing()):
             node.put(manifest.id, index, origin.read(manifest.id, index))
         node.finish(manifest.id)

@@ -10,7 +10,7 @@ import pytest
 
 from strew.errors import UsageError
 from strew.store.disk import DiskStore
-from strew.store.ingest.scanning import Kept
+from strew.store.ingest.scanning import KeptAttributes
 from strew.store.system import posix
 from strew.store.target import shape
 from tests.memory_store import MemoryStore
@@ -40,7 +40,7 @@ def make(folder: Path, seed: int = 1) -> Path:
     return folder
 
 
-def published(folder: Path, kept: Kept) -> tuple[DiskStore, Any]:
+def published(folder: Path, kept: KeptAttributes) -> tuple[DiskStore, Any]:
     origin = DiskStore(folder / "origin")
     return origin, origin.ingest(make(folder / "tool"), kept=kept)
 
@@ -49,7 +49,7 @@ def published(folder: Path, kept: Kept) -> tuple[DiskStore, Any]:
 def test_a_second_name_becomes_a_copy(
     tmp_path: Path, into: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
-    origin, manifest = published(tmp_path, Kept(times=True))
+    origin, manifest = published(tmp_path, KeptAttributes(times=True))
     node = DiskStore(tmp_path / "node")
     refuse(monkeypatch, "link", number)
     refuse(monkeypatch, "copy_file_range", errno.EOPNOTSUPP)
@@ -69,7 +69,7 @@ def test_a_second_name_becomes_a_copy(
     # the next version takes over a user's file, and leaves nothing of the last
     (target / "bin/own").write_text("own")
     (tmp_path / "tool/bin/git").write_bytes(noise(100_000, 9))
-    second = origin.ingest(tmp_path / "tool", kept=Kept(times=True))
+    second = origin.ingest(tmp_path / "tool", kept=KeptAttributes(times=True))
     node.begin(second, target)
     reused: list[int] = []
     node.reuse(second.id, reused.append)
@@ -89,7 +89,7 @@ def test_a_second_name_becomes_a_copy(
 def test_no_modes_times_owners_or_attributes(
     tmp_path: Path, into: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
-    origin, manifest = published(tmp_path, Kept(times=True, owners=os.geteuid() == 0))
+    origin, manifest = published(tmp_path, KeptAttributes(times=True, owners=os.geteuid() == 0))
     node = DiskStore(tmp_path / "node", keeps_owners=os.geteuid() == 0)
     refuse(monkeypatch, "chmod fchmod chown utime setxattr link", number)
     target = fetch(node, origin, manifest, into / "tool")
@@ -114,7 +114,9 @@ def test_a_program_gets_no_rights_of_another_user_if_it_cannot_be_given_to_its_o
     tool.chmod(0o4755)
     node = DiskStore(tmp_path / "node", keeps_owners=True)
     refuse(monkeypatch, "chown", errno.EPERM)
-    target = fetch(node, origin, origin.ingest(tool, kept=Kept(owners=True)), into / "tool")
+    target = fetch(
+        node, origin, origin.ingest(tool, kept=KeptAttributes(owners=True)), into / "tool"
+    )
     assert target.stat().st_mode & 0o7777 == 0o755
     node.close()
     origin.close()
@@ -178,7 +180,7 @@ def test_a_version_that_differs_only_by_a_link_is_not_taken_for_the_last(
     tmp_path: Path, into: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All its files are in place, but the link cannot be."""
-    origin, first = published(tmp_path, Kept())
+    origin, first = published(tmp_path, KeptAttributes())
     node = DiskStore(tmp_path / "node")
     fetch(node, origin, first, into / "tool")
     (tmp_path / "tool/link").symlink_to("same")
@@ -204,7 +206,7 @@ def test_modes_are_not_compared_where_there_are_none(
     tmp_path: Path, into: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert posix.keeps_modes(str(into)) and posix.keeps_modes("/proc") and posix.keeps_modes("")
-    origin, manifest = published(tmp_path, Kept())
+    origin, manifest = published(tmp_path, KeptAttributes())
     node = DiskStore(tmp_path / "node")
     target = fetch(node, origin, manifest, into / "tool")
     (target / "same").chmod(0o700)

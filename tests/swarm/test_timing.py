@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from strew.swarm.timing import TIMED_MIN, Pace
+from strew.swarm.timing import TIMED_MIN, ChunkTimes
 
 
 def test_the_pace_starts_as_a_mean_and_then_follows_the_last_chunks() -> None:
-    pace = Pace()
+    pace = ChunkTimes()
     assert pace.seconds(1000) == 0.0
     for seconds in (1.0, 2.0, 6.0):
         pace.add_sample(1000, seconds)
@@ -20,7 +20,7 @@ def test_the_pace_starts_as_a_mean_and_then_follows_the_last_chunks() -> None:
 
 
 def test_a_few_chunks_are_not_enough() -> None:
-    pace = Pace()
+    pace = ChunkTimes()
     for _ in range(TIMED_MIN):
         assert not pace.known
         pace.add_sample(1000, 1.0)
@@ -28,7 +28,7 @@ def test_a_few_chunks_are_not_enough() -> None:
 
 
 def test_more_chunks_at_once_than_usual_take_longer() -> None:
-    pace = Pace()
+    pace = ChunkTimes()
     assert pace.seconds(1000, at_once=9) == 0.0
     for _ in range(TIMED_MIN):
         pace.add_sample(1000, 1.0, at_once=3)

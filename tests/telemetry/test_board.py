@@ -9,7 +9,7 @@ from strew.telemetry.protocol import LinkTelemetry
 from strew.telemetry.rows import COME_BACK_S, LEFT_COUNTED_S, STALE_AFTER_S, MachineAnnounce
 from strew.telemetry.steps import at_once
 from strew.telemetry.traffic import Traffic
-from strew.telemetry.view import Progress, RarestChunk
+from strew.telemetry.view import RarestChunk, Totals
 from tests.telemetry.boards import (
     CHUNKS,
     PUBLISHED_S,
@@ -205,7 +205,7 @@ def test_a_transfer_is_over_when_all_followers_are_done_or_failed() -> None:
     assert at_once(transfer.summary(NOW_S)).state == "partial"
 
 
-def ended(size_bytes: int, received_bytes: int, *machines: MachineAnnounce) -> Progress:
+def ended(size_bytes: int, received_bytes: int, *machines: MachineAnnounce) -> Totals:
     """The figures after machine 1 has received so much at 500 B/s, in 5 s."""
     transfer = board(size_bytes=size_bytes)
     transfer.add_announce(origin(), NOW_S)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strew.telemetry.bound import Fetch, equal_links_s, ratio_of
+from strew.telemetry.bound import BoundedDownload, equal_links_s, ratio_of
 from strew_experiments.sim import bounds
 
 
@@ -25,7 +25,7 @@ def test_a_duration_is_compared_with_a_bound_that_is_longer_than_the_fixed_costs
 
 
 def test_only_machines_that_had_to_download_from_the_beginning_are_compared() -> None:
-    fetch = Fetch(wanted_bytes=1e9, done_s=30.0, rate_down=0.0, fastest=1e8)
+    fetch = BoundedDownload(wanted_bytes=1e9, done_s=30.0, rate_down=0.0, fastest=1e8)
     assert fetch.is_compared
     assert not fetch._replace(wanted_bytes=0).is_compared, "it was there already"
     assert not fetch._replace(began_s=300.0).is_compared, "it was started later"

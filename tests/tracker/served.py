@@ -9,7 +9,7 @@ import aiohttp
 from aiohttp import web
 
 from strew.api.client import NodeClient
-from strew.api.server import Health, application
+from strew.api.server import HealthHandlers, application
 from strew.content.chunker import params_for
 from strew.content.digest import digest_of
 from strew.content.listing import Entry
@@ -58,7 +58,7 @@ async def served(
     """A tracker over state in memory, until the block ends."""
     state = MemoryState()
     tracker = Tracker(state, KEY, clock or SteadyClock(), random.Random(1), keys=keys)
-    handlers = tracker.handlers() | Health([tracker.metrics], lambda: True).handlers()
+    handlers = tracker.handlers() | HealthHandlers([tracker.metrics], lambda: True).handlers()
     app = application(tracker.gate, handlers, tracker.running, tracker.feed)
     async with listening(app) as address, aiohttp.ClientSession() as session:
         yield Served(state, tracker, NodeClient(session, address, KEY), session, address)

@@ -11,7 +11,7 @@ import pytest
 from strew.agent.data_folder import open_tracker
 from strew.api.client import Clients, NodeClient
 from strew.api.gate import Guard
-from strew.api.server import Health, application
+from strew.api.server import HealthHandlers, application
 from strew.content.reference import Name
 from strew.discovery.announce.protocol import Holding
 from strew.errors import ConfigurationError, DatabaseAwayError
@@ -65,7 +65,7 @@ async def sharing(url: str, folder: Path, host: str = "127.0.0.1") -> AsyncItera
     clients.open()
     try:
         async with open_tracker(folder, KEY, guard, database=database, host=host) as tracker:
-            health = Health([tracker.metrics], lambda: True)
+            health = HealthHandlers([tracker.metrics], lambda: True)
             handlers = tracker.handlers(clients) | health.handlers()
             app = application(tracker.gate, handlers, tracker.running, tracker.feed)
             async with listening(app) as address, aiohttp.ClientSession() as session:

@@ -10,7 +10,7 @@ import pytest
 
 from strew.api.client import NodeClient
 from strew.api.connection import NoAnswerError
-from strew.api.failover import FailoverClient, Trackers
+from strew.api.failover import FailoverClient, TrackerChoice
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
 from strew.tracker import cut_off
@@ -87,7 +87,7 @@ async def test_nodes_and_pushes_go_to_the_trackers_that_have_the_database(
         assert (await two.client.announce(node)).publications
         assert (await one.client.announce(node)).publications  # it found no other
 
-        push = FailoverClient(Trackers([one.client, two.client]))
+        push = FailoverClient(TrackerChoice([one.client, two.client]))
         await push.publish(Name("app", "v2"), APP.id)
         assert push.address == two.client.address
 

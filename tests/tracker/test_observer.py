@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from strew import tasks
 from strew.api import turns
 from strew.api.connection import FeedEvent
 from strew.content.bitfield import Bitfield
@@ -32,7 +33,6 @@ from strew.telemetry.view import BoardChange, BoardView
 from strew.tracker import new_boards
 from strew.tracker import observer as observers
 from strew.tracker.telemetry_interval import NEXT_MIN_S, TELEMETRY_COST_S, TELEMETRY_SHARE
-from strew.transfer import background
 from tests.discovery.announce.makers import peer_id
 from tests.tracker.served import Served, manifest, served
 from tests.tracker.test_service import announce
@@ -357,7 +357,7 @@ async def test_a_recording_that_breaks_ends_neither_leases_nor_other_recordings(
     on: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(observers, "TICK_S", 0.01)
-    monkeypatch.setattr(background, "RESTART", background.RESTART._replace(first_s=0.01))
+    monkeypatch.setattr(tasks, "RESTART", tasks.RESTART._replace(first_s=0.01))
     calls: list[float] = []
 
     async def breaks(now: float) -> None:

@@ -195,7 +195,7 @@ async def test_one_thread_at_most_waits_for_a_silent_server(
 def test_a_server_may_answer_while_another_thread_looks_how_long_it_was_silent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    turns = database_module.Turns()
+    turns = database_module.ConnectionLock()
     held, done = threading.Event(), threading.Event()
 
     def hold() -> None:

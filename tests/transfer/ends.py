@@ -18,7 +18,7 @@ import pytest
 from strew.fleet import FleetKey
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import PeerFault, PeerId, Wire
-from strew.security.certificates.credentials import Credentials
+from strew.security.certificates.credentials import TlsCredentials
 from strew.transfer import handshaking
 from strew.transfer import port as port_module
 from strew.transfer.limits import Buckets
@@ -192,7 +192,7 @@ class Station:
         up: float | None = None,
         down: float | None = None,
         identity: Identity | None = None,
-        credentials: Credentials | None = None,
+        credentials: TlsCredentials | None = None,
     ) -> None:
         clock = asyncio.get_running_loop().time
         self.owner = Owner()

@@ -23,9 +23,15 @@ from strew.transfer.datagram import (
     DatagramPort,
     Kind,
     Label,
-    Sources,
+    UnprovenHosts,
 )
-from strew.transfer.sealing import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX, SEAL_BYTES, Fault, Seal
+from strew.transfer.sealing import (
+    DATAGRAM_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    SEAL_BYTES,
+    DatagramFault,
+    Seal,
+)
 from tests.transfer.ends import KEY, OTHER_KEY, loop_turns, no_descriptor_left, until
 
 LOOPBACK = "127.0.0.1"
@@ -245,7 +251,7 @@ async def test_an_honest_sender_is_heard_while_another_floods() -> None:
         await until(lambda: len(high.events) > number)  # noqa: B023
     assert high.messages == [Note(f"{number}") for number in range(100)]
     await until(lambda: sum(high.port.dropped.values()) == 2000)
-    assert high.port.dropped[Fault.FLOOD] >= 2000 - STRANGER_PER_S - 1
+    assert high.port.dropped[DatagramFault.FLOOD] >= 2000 - STRANGER_PER_S - 1
     await close(low, high)
 
 
@@ -294,7 +300,7 @@ def test_a_source_that_floods_is_silent_for_the_named_time() -> None:
     for now in (0.0, 1.0, SILENCE_S - 0.001):
         low.now = 1000.0 + now
         low.receive(stranger.seal(Label.GOSSIP, b".let me in"), FLOOD)
-    assert not low.events and low.port.dropped[Fault.FLOOD] == 3
+    assert not low.events and low.port.dropped[DatagramFault.FLOOD] == 3
     low.now = 1000.0 + SILENCE_S
     low.receive(stranger.seal(Label.GOSSIP, b".let me in"), FLOOD)
     assert low.messages == [Note("let me in")]
@@ -305,7 +311,7 @@ def test_a_flood_that_goes_on_is_silenced_again() -> None:
     for _ in range(3):
         low.receive(b"\x00junk", FLOOD, times=1000)
         low.now += SILENCE_S
-    assert low.port.dropped[Fault.LABEL] == 3 * (STRANGER_PER_S + 1)
+    assert low.port.dropped[DatagramFault.LABEL] == 3 * (STRANGER_PER_S + 1)
 
 
 def test_as_many_as_are_allowed_are_no_flood() -> None:
@@ -356,7 +362,7 @@ def test_sources_are_bounded_and_a_flood_is_not_forgotten(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(datagram_module, "SOURCES_MAX", 100)
-    sources = Sources()
+    sources = UnprovenHosts()
     for _ in range(STRANGER_PER_S + 1):
         sources.charge(FLOOD, 0.0)
     for number in range(10_000):
@@ -433,7 +439,7 @@ def test_every_reason_has_its_counter() -> None:
     low.receive(b"dwho?")
     assert low.messages == [Note("hello")]
     assert low.dropped == {"replay": 1, "length": 2, "label": 1, "tag": 1, "malformed": 2}
-    assert set(low.port.dropped) == set(Fault), "those at 0 are there as well"
+    assert set(low.port.dropped) == set(DatagramFault), "those at 0 are there as well"
 
 
 async def test_what_the_kernel_does_not_take_is_dropped_and_counted() -> None:
@@ -463,7 +469,7 @@ def test_random_bytes_never_raise(datagrams: list[bytes], openly: bool) -> None:
 def test_random_bytes_of_a_member_never_raise(label: Label, message: bytes) -> None:
     low = Endpoint()
     low.receive(Seal(KEY).seal(label, message))
-    assert len(low.events) + low.port.dropped[Fault.MALFORMED] == 1
+    assert len(low.events) + low.port.dropped[DatagramFault.MALFORMED] == 1
 
 
 @given(st.data())

@@ -15,7 +15,7 @@ from strew.protocol.pacing import Claim, Claims, Echo, Pace, Priority
 from strew.transfer.limits import CongestionControl
 from strew.transfer.linux import TCP_CONGESTION
 from strew.transfer.pacing import FIRST_RATE, Pacer
-from strew.transfer.sending import Rates
+from strew.transfer.sending import RateLimits
 
 SWARM = 7
 
@@ -27,7 +27,7 @@ class Link:
         self.is_sending = self.is_receiving = False
         self.sent_bytes = self.arrived_bytes = 0
         self.messages: list[Wire] = []
-        self.rates, self.pace = Rates(), Pace(0)
+        self.rates, self.pace = RateLimits(), Pace(0)
         self.held_back_until_s = 0.0
         pacer.link_up(self)
         pacer.on_message(self, Priority(0, False))
@@ -45,7 +45,7 @@ class Link:
     def interleave(self, *, is_distant: bool) -> None:
         pass
 
-    def set_rates(self, rates: Rates) -> None:
+    def set_rates(self, rates: RateLimits) -> None:
         self.rates = rates
 
     def hold_back(self, until_s: float) -> None:
@@ -87,7 +87,7 @@ async def test_a_foreground_transfer_is_neither_probed_nor_limited() -> None:
     link = Link(bench.pacer)
     bench.receive(link)
     bench.run(1.0, {link: 0.5})
-    assert (link.pace, link.rates) == (Pace(0, 0, FIRST_RATE), Rates())
+    assert (link.pace, link.rates) == (Pace(0, 0, FIRST_RATE), RateLimits())
 
 
 async def test_only_the_site_behind_a_queue_yields_and_is_not_closed_for_it() -> None:
@@ -106,9 +106,9 @@ async def test_the_setting_of_either_end_makes_all_chunks_of_a_distant_link_yiel
     bench = Bench()
     link, near = Link(bench.pacer), Link(bench.pacer, is_far=False)
     bench.pacer.on_message(link, Pace(0, 0, 5000, probe=9))
-    assert link.rates == Rates(None, 5000) and link.messages[-1] == Echo(0, 9)
+    assert link.rates == RateLimits(None, 5000) and link.messages[-1] == Echo(0, 9)
     bench.pacer.on_message(link, Priority(0, True))
-    assert link.rates == Rates(5000)
+    assert link.rates == RateLimits(5000)
     assert near.pace == Pace(0)
     assert Link(Bench(is_background=True).pacer).messages[0] == Priority(0, True)
 
@@ -119,7 +119,7 @@ async def test_a_site_limit_is_divided_among_far_links_and_claimed_on_near_ones(
     bench.receive(one, two)
     bench.run(2.0, {one: 0.06, two: 0.06})
     assert one.pace.rate == two.pace.rate == 300_000
-    assert (near.pace, near.rates) == (Pace(0), Rates())
+    assert (near.pace, near.rates) == (Pace(0), RateLimits())
     assert any(isinstance(message, Claims) for message in near.messages)
     two.is_receiving = False
     bench.run(1.0, {one: 0.06})
@@ -133,7 +133,7 @@ async def test_a_site_limit_is_divided_among_far_links_and_claimed_on_near_ones(
     assert one.pace.rate == 100_000
     one.is_far = False
     bench.pacer.distance_changed(one)
-    assert (one.pace.rate, one.rates) == (0, Rates())
+    assert (one.pace.rate, one.rates) == (0, RateLimits())
 
 
 def test_a_far_connection_gets_bbr_where_the_kernel_allows_it() -> None:

@@ -14,7 +14,7 @@ from strew.transfer.paths import (
     RETRIES_MIN,
     SEGMENT_BYTES,
     Paths,
-    Sent,
+    SendStatistics,
     close_stale_sockets,
     connected,
     loses_large,
@@ -24,8 +24,8 @@ from strew.transfer.paths import (
 from strew.transfer.peer import PeerLink
 from tests.transfer.ends import HIGH, closed_port, two_linked, until
 
-STUCK = Sent(RETRIES_MIN, 1500, 200)
-ANSWERED = Sent(0, 40, 5000)
+STUCK = SendStatistics(RETRIES_MIN, 1500, 200)
+ANSWERED = SendStatistics(0, 40, 5000)
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ ANSWERED = Sent(0, 40, 5000)
     ],
 )
 def test_only_what_messages_survive_and_chunks_never_did_is_a_narrow_path(
-    control: Sent, data: Sent, lost: bool
+    control: SendStatistics, data: SendStatistics, lost: bool
 ) -> None:
     assert loses_large(control, data) is lost
 

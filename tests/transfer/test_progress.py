@@ -8,8 +8,8 @@ from strew.transfer.progress import (
     IDLE_BUFFERS_RATIO,
     LATE_S,
     PROGRESS_BYTES_MIN,
-    Progress,
     Receiver,
+    StallCheck,
 )
 
 QUICK = 10 * PROGRESS_BYTES_MIN
@@ -28,7 +28,7 @@ class End:
 
 def slow_ones(*moved_bytes: int, fair: float | None = None, wanted: bool = False) -> list[int]:
     """Positions of the connections that are too slow, given the bytes received on each."""
-    progress = Progress(fair)
+    progress = StallCheck(fair)
     ends = [End() for _ in moved_bytes]
     for end in ends:
         progress._seen[end] = -1  # as `watch`, which arms a timer
@@ -63,7 +63,7 @@ def test_a_download_limit_lowers_the_minimum() -> None:
 
 @pytest.mark.parametrize("when", ["then", "now"])
 def test_a_connection_that_this_node_does_not_read_is_not_too_slow(when: str) -> None:
-    progress, end, quick = Progress(), End(), End()
+    progress, end, quick = StallCheck(), End(), End()
     progress._seen = {end: -1, quick: -1}
     end.is_under_way = when != "then"
     progress.too_slow(0.0)
@@ -73,7 +73,7 @@ def test_a_connection_that_this_node_does_not_read_is_not_too_slow(when: str) ->
 
 
 def test_a_late_check_finds_nothing() -> None:
-    progress, end, quick = Progress(), End(), End()
+    progress, end, quick = StallCheck(), End(), End()
     progress._seen = {end: -1, quick: -1}
     progress.too_slow(0.0)
     quick.arrived_bytes = QUICK

@@ -17,7 +17,7 @@ from strew.transfer.sealing import (
     SEAL_BYTES,
     SENDER_PER_S,
     WINDOW,
-    Fault,
+    DatagramFault,
     ReplayWindow,
     Seal,
 )
@@ -81,7 +81,7 @@ def test_the_message_cannot_be_read_in_the_datagram() -> None:
 
 @pytest.mark.parametrize("length", [0, 1, 40, DATAGRAM_BYTES_MAX + 1, 65_507])
 def test_a_length_that_no_sealed_datagram_has(length: int) -> None:
-    assert Seal(KEY).open(bytes(length), 0.0) is Fault.LENGTH
+    assert Seal(KEY).open(bytes(length), 0.0) is DatagramFault.LENGTH
 
 
 def test_every_flipped_bit_is_seen() -> None:
@@ -90,30 +90,30 @@ def test_every_flipped_bit_is_seen() -> None:
     for place in range(8 * len(datagram)):
         changed = bytearray(datagram)
         changed[place // 8] ^= 1 << place % 8
-        assert bob.open(bytes(changed), 0.0) is Fault.TAG
+        assert bob.open(bytes(changed), 0.0) is DatagramFault.TAG
     assert bob.open(datagram, 0.0) == b"hello", "and none of them shuts out the true one"
 
 
 def test_a_datagram_of_another_fleet_does_not_open() -> None:
-    assert Seal(KEY).open(Seal(OTHER_KEY).seal(LABEL, b"hello"), 0.0) is Fault.TAG
+    assert Seal(KEY).open(Seal(OTHER_KEY).seal(LABEL, b"hello"), 0.0) is DatagramFault.TAG
 
 
 def test_one_kind_does_not_pass_for_another() -> None:
     alice, bob = pair()
     relabelled = bytes([OTHER_LABEL]) + alice.seal(LABEL, b"hello")[1:]
-    assert bob.open(relabelled, 0.0) is Fault.TAG
+    assert bob.open(relabelled, 0.0) is DatagramFault.TAG
 
 
 def test_a_message_does_not_pass_for_another_processs() -> None:
     alice, bob = pair()
     carol = Seal(KEY)
     mixed = alice.seal(LABEL, b"hello")[:25] + carol.seal(LABEL, b"hello")[25:]
-    assert bob.open(mixed, 0.0) is Fault.TAG
+    assert bob.open(mixed, 0.0) is DatagramFault.TAG
 
 
 def test_what_one_sent_oneself_does_not_come_back() -> None:
     alice = Seal(KEY)
-    assert alice.open(alice.seal(LABEL, b"hello"), 0.0) is Fault.REPLAY
+    assert alice.open(alice.seal(LABEL, b"hello"), 0.0) is DatagramFault.REPLAY
 
 
 # --- replay ---------------------------------------------------------------------------------------
@@ -123,8 +123,8 @@ def test_a_datagram_is_taken_once() -> None:
     alice, bob = pair()
     datagram = alice.seal(LABEL, b"hello")
     assert bob.open(datagram, 0.0) == b"hello"
-    assert bob.open(datagram, 0.0) is Fault.REPLAY
-    assert bob.open(datagram, 9999.0) is Fault.REPLAY
+    assert bob.open(datagram, 0.0) is DatagramFault.REPLAY
+    assert bob.open(datagram, 9999.0) is DatagramFault.REPLAY
 
 
 def test_within_the_window_the_order_does_not_matter() -> None:
@@ -132,14 +132,14 @@ def test_within_the_window_the_order_does_not_matter() -> None:
     datagrams = sealed(alice, WINDOW)
     for number in [WINDOW - 1, 0, 500, 1, WINDOW - 2]:
         assert bob.open(datagrams[number], 0.0) == b"%d" % number
-        assert bob.open(datagrams[number], 0.0) is Fault.REPLAY
+        assert bob.open(datagrams[number], 0.0) is DatagramFault.REPLAY
 
 
 def test_what_is_older_than_the_window_is_not_taken() -> None:
     alice, bob = pair()
     datagrams = sealed(alice, WINDOW + 2)
     assert bob.open(datagrams[WINDOW + 1], 0.0) == b"%d" % (WINDOW + 1)
-    assert bob.open(datagrams[1], 0.0) is Fault.REPLAY
+    assert bob.open(datagrams[1], 0.0) is DatagramFault.REPLAY
     assert bob.open(datagrams[2], 0.0) == b"2", "the oldest inside"
 
 
@@ -199,7 +199,12 @@ def test_a_sender_has_a_budget_and_others_theirs() -> None:
     alice, bob = pair()
     carol = Seal(KEY)
     opened = [bob.open(datagram, 0.0) for datagram in sealed(alice, SENDER_PER_S + 3)]
-    assert opened[SENDER_PER_S - 1 :] == [b"999", Fault.FLOOD, Fault.FLOOD, Fault.FLOOD]
+    assert opened[SENDER_PER_S - 1 :] == [
+        b"999",
+        DatagramFault.FLOOD,
+        DatagramFault.FLOOD,
+        DatagramFault.FLOOD,
+    ]
     assert bob.open(carol.seal(LABEL, b"hello"), 0.0) == b"hello"
     assert bob.open(alice.seal(LABEL, b"later"), 0.1) == b"later", "no silence for a member"
 
@@ -210,7 +215,7 @@ def test_forged_datagrams_do_not_use_up_a_senders_budget() -> None:
     bob.open(first, 0.0)
     forged = second[:-1] + bytes([second[-1] ^ 1])
     for _ in range(2 * SENDER_PER_S):
-        assert bob.open(forged, 0.0) is Fault.TAG
+        assert bob.open(forged, 0.0) is DatagramFault.TAG
     assert bob.open(second, 0.0) == b"1"
 
 
@@ -220,5 +225,5 @@ def test_forged_datagrams_do_not_use_up_a_senders_budget() -> None:
 @given(st.binary(max_size=DATAGRAM_BYTES_MAX + 2))
 def test_random_bytes_do_not_open_and_do_not_raise(data: bytes) -> None:
     bob = Seal(KEY)
-    assert isinstance(bob.open(data, 0.0), Fault)
+    assert isinstance(bob.open(data, 0.0), DatagramFault)
     assert not bob.knows(data)

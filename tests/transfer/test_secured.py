@@ -15,7 +15,7 @@ from strew.errors import DeniedError, StrewError, UnavailableError
 from strew.protocol.codec import PREFACE
 from strew.protocol.messages import Join, PeerId
 from strew.security.certificates import credentials as credentials_module
-from strew.security.certificates.credentials import Credentials, load
+from strew.security.certificates.credentials import TlsCredentials, load
 from strew.security.certificates.refusals import refusal
 from strew.transfer import port as port_module
 from strew.transfer import secured as secured_module
@@ -66,7 +66,7 @@ async def fails(station: Station, other: Station) -> StrewError:
     return refused.value
 
 
-async def low(credentials: Credentials | None, name: PeerId = LOW, **more: object) -> Station:
+async def low(credentials: TlsCredentials | None, name: PeerId = LOW, **more: object) -> Station:
     return await Station(name, credentials=credentials, **more).listen()  # type: ignore[arg-type]
 
 

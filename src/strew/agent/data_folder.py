@@ -25,13 +25,13 @@ from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder, remedy_for
+from strew.tasks import running
 from strew.tracker.clock import SteadyClock, follow_system
 from strew.tracker.followers import AWAY_FOR_S
 from strew.tracker.recording_files import RecordingFiles
 from strew.tracker.service import Tracker
 from strew.tracker.sqlite import SqliteState
 from strew.tracker.state import StateStore
-from strew.transfer.background import running
 
 if TYPE_CHECKING:  # its driver is an extra
     from strew.tracker.database import Database

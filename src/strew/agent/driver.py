@@ -16,7 +16,7 @@ from strew.logs import Logger
 from strew.node import Node
 from strew.node.participation import Participation
 from strew.protocol.messages import Action, ChunkArriving, Discard, Event, Tick
-from strew.transfer.background import Work, keep_running
+from strew.tasks import Tasks, Work, keep_running
 
 RETRY_S = 1.0
 """When the node is woken after a decision failed. Lower: more lines in the log while the cause
@@ -43,7 +43,7 @@ class Driver:
         self._stopped = False
         self.broken: asyncio.Future[str] = loop.create_future()
         """The name of a task without which this process is of no use."""
-        self._tasks: set[asyncio.Task[Any]] = set()
+        self._tasks = Tasks()
 
     def drive(self, node: Node, execute: Mapping[type, Callable[[Any], None]]) -> None:
         """Pass events to this node from now on. `execute` has the handler of each type of
@@ -122,19 +122,10 @@ class Driver:
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task that `cancel_tasks` ends. An unhandled exception is logged."""
-        task = self._loop.create_task(coroutine, name=getattr(coroutine, "__qualname__", None))
-        self._tasks.add(task)
-        task.add_done_callback(self._on_task_done)
-        return task
-
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        error = None if task.cancelled() else task.exception()
-        if error is not None:
-            _log.error("task failed", task=task.get_name(), exc_info=error)
+        return self._tasks.start(coroutine)
 
     def keep(self, name: str, work: Work, *, is_vital: bool = False) -> asyncio.Task[None]:
-        """Keep a task running until `cancel_tasks` (strew.transfer.background). If a vital one
+        """Keep a task running until `cancel_tasks` (strew.tasks). If a vital one
         cannot go on, `broken` is set."""
 
         def on_done(task: asyncio.Task[None]) -> None:
@@ -147,9 +138,7 @@ class Driver:
 
     async def cancel_tasks(self) -> None:
         """Cancel all tasks and wait for their end."""
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.aclose()
 
     def stop(self) -> None:
         """End the node's decisions; events still reach it."""

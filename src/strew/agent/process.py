@@ -48,7 +48,7 @@ from strew.agent.install.hooks import Hooks
 from strew.agent.install.images import Prefetches, patterns_of
 from strew.agent.install.name_events import NameEvents
 from strew.agent.install.places import FlatPlaces, Places, VersionPlaces
-from strew.agent.links.links import Agent
+from strew.agent.links.links import Links
 from strew.agent.links.storing import StoreThread
 from strew.agent.observe.metrics import AgentMetrics, Readings, watch_event_loop
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
@@ -56,23 +56,22 @@ from strew.agent.observe.tracing import tracing_of
 from strew.agent.requests.node import NodeRequests
 from strew.agent.requests.notices import Notices
 from strew.agent.requests.transfers import TransferRequests
-from strew.agent.threads import uninterrupted
 from strew.agent.trust.eviction import CertificateEviction, FleetKeyReplacement
 from strew.agent.trust.securing import Security
 from strew.agent.trust.trusting import Trusting, trusting_of
 from strew.api.client import Clients
-from strew.api.contents import Contents
-from strew.api.events import Feed
-from strew.api.files import Files
+from strew.api.contents import ContentHandlers
+from strew.api.events import EventFeed
+from strew.api.files import FileHandlers
 from strew.api.fleet import FleetHandlers
 from strew.api.gate import Gate, Guard, Handler, RequestMetrics
 from strew.api.names import NameHandlers
 from strew.api.node import NodeHandlers
-from strew.api.progress import Progress, ProgressHandlers
-from strew.api.server import Health, application, serving
+from strew.api.progress import ProgressHandlers, ProgressReader
+from strew.api.server import HealthHandlers, application, serving
 from strew.api.tokens import Evict, TokenHandlers
 from strew.api.transfers import TransferHandlers
-from strew.api.turns import Pace
+from strew.api.turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import SendAnnounce
@@ -90,6 +89,7 @@ from strew.security.audit import AuditLog
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.store import ChunkStore
+from strew.tasks import uninterrupted
 from strew.tracker.clock import SteadyClock
 from strew.tracker.fleet import FleetView
 from strew.tracker.followers import Followers
@@ -154,7 +154,7 @@ class Process:
         up, down = settings.rate_up_bytes_per_s, settings.rate_down_bytes_per_s
         self.buckets = Buckets.limited(up, down, loop.time)
         transfers: dict[ArtifactId, Transfer] = {}
-        self._agent = Agent(
+        self._agent = Links(
             self.identity,
             key,
             self.driver,
@@ -191,7 +191,7 @@ class Process:
         self._as_mirror = patterns_of(settings, self.identity.node) if self.saved_names else ()
         self._connect_downloads(transfers, trackers, into, on_transfer, announces=announces)
         self._connect_fleet()
-        self.progress: Progress | None = None
+        self.progress: ProgressReader | None = None
         """Once it has its HTTP API."""
         self._connect_metrics(transfers)
         self._stopping = False
@@ -411,7 +411,9 @@ class Process:
             self.progress = tracker.observer
             gate, running, feed = tracker.gate, tracker.running, tracker.feed
             fleet = tracker.fleet
-            by_gossip = FleetHandlers(self.fleet, Observer(self.fleet, Feed(), tracker.clock).swarm)
+            by_gossip = FleetHandlers(
+                self.fleet, Observer(self.fleet, EventFeed(), tracker.clock).swarm
+            )
             handlers = tracker.handlers(self.clients)
             registries.append(tracker.metrics)
             vault = gate.guard.vault
@@ -449,11 +451,13 @@ class Process:
         catalogue = tracker.state.manifest if tracker is not None else None
         handlers |= {
             **by_gossip.gossip_handlers(),
-            **Health(registries, lambda: self.node is not None, self.readings.refresh).handlers(),
+            **HealthHandlers(
+                registries, lambda: self.node is not None, self.readings.refresh
+            ).handlers(),
             **NodeHandlers(node, gate).handlers(),
             **TransferHandlers(transfers, gate).handlers(),
-            **Files(self.store, self.buckets.up, self.key, self.streams.arrival).handlers(),
-            **Contents(self.store, fleet, catalogue).handlers(),
+            **FileHandlers(self.store, self.buckets.up, self.key, self.streams.arrival).handlers(),
+            **ContentHandlers(self.store, fleet, catalogue).handlers(),
             **pages,
         }
         if vault is not None:
@@ -529,7 +533,7 @@ class Process:
             admits=self._admits,
         )
         self.driver.drive(node, self._handlers())
-        pace = Pace()
+        pace = LoopTurns()
         for stored in await asyncio.to_thread(self.store.artifacts):
             await pace.step()  # there may be thousands
             if stored.state == "complete":

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from aiohttp import hdrs, web
 from aiohttp.http_exceptions import PayloadEncodingError
 
-from strew.api.problem import Refusal
+from strew.api.problem import HttpRefusal
 from strew.errors import DeniedError, ProtocolError, UnavailableError, UsageError
 
 BODY_WITHIN_S = 30.0
@@ -79,7 +79,7 @@ class _Taken:
             async with asyncio.timeout(BODY_WITHIN_S):
                 await self._room.take(size_bytes)
         except TimeoutError:
-            raise Refusal(
+            raise HttpRefusal(
                 503,
                 UnavailableError.code,
                 "too much is being sent here at once",
@@ -114,7 +114,7 @@ async def body_of(request: web.Request, limit_bytes: int) -> bytes:
     """The request's body, as it was sent. Refused with 415 if it is compressed, with 413 as soon as
     it exceeds `limit_bytes`, and with 408 if it is not here within BODY_WITHIN_S."""
     if request.headers.get(hdrs.CONTENT_ENCODING, "identity").lower() != "identity":
-        raise Refusal(
+        raise HttpRefusal(
             415,
             UsageError.code,
             "compressed bodies are not supported",
@@ -130,7 +130,7 @@ async def body_of(request: web.Request, limit_bytes: int) -> bytes:
     sha256 = hashlib.sha256()
     body = await _read(request, limit_bytes, sha256.update if taken.digest else _ignore)
     if taken.digest and not hmac.compare_digest(sha256.digest(), taken.digest):
-        raise Refusal(401, DeniedError.code, "the body is not the one that was signed")
+        raise HttpRefusal(401, DeniedError.code, "the body is not the one that was signed")
     taken.check()
     return body
 
@@ -157,13 +157,13 @@ async def _read(request: web.Request, limit_bytes: int, heed: Callable[[bytes], 
                 heed(piece)
                 pieces.append(piece)
     except TimeoutError:
-        raise Refusal(
+        raise HttpRefusal(
             408, ProtocolError.code, f"the body took longer than {BODY_WITHIN_S:.0f} s"
         ) from None
     except (web.RequestPayloadError, PayloadEncodingError):
-        raise Refusal(400, ProtocolError.code, "the body does not match its headers") from None
+        raise HttpRefusal(400, ProtocolError.code, "the body does not match its headers") from None
     return b"".join(pieces)
 
 
-def _too_large(limit_bytes: int) -> Refusal:
-    return Refusal(413, ProtocolError.code, f"body too large: at most {limit_bytes} bytes")
+def _too_large(limit_bytes: int) -> HttpRefusal:
+    return HttpRefusal(413, ProtocolError.code, f"body too large: at most {limit_bytes} bytes")

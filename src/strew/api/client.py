@@ -22,10 +22,10 @@ from strew.api.connection import (
     ANSWER_WITHIN_S,
     CONNECT_WITHIN_S,
     LISTING_BYTES_MAX,
+    ClientTls,
     Connection,
     FeedEvent,
     Referral,
-    Tls,
     _events_in,
 )
 from strew.api.mirror_values import ImportReport, ImportRequest, ReadingReport, ReadingRequest
@@ -316,7 +316,7 @@ class NodeClient(Connection):
             arriving.verified()
         return raw
 
-    async def envelope(self, artifact: ArtifactId, query: str = "") -> dsse.Opened:
+    async def envelope(self, artifact: ArtifactId, query: str = "") -> dsse.ParsedEnvelope:
         """The signed manifest, with the right bytes in it; whose signatures they are is for the
         caller to check. NotFoundError, IntegrityError."""
         body = await self._exchange(
@@ -332,7 +332,7 @@ class NodeClient(Connection):
             raise IntegrityError(f"tracker {self.address} sent a wrong envelope for {artifact}")
         return opened
 
-    async def held_envelope(self, artifact: ArtifactId) -> dsse.Opened:
+    async def held_envelope(self, artifact: ArtifactId) -> dsse.ParsedEnvelope:
         """As `envelope`, but only if the node itself has it."""
         return await self.envelope(artifact, f"?{HELD}=1")
 
@@ -559,20 +559,20 @@ def _file_path(artifact: ArtifactId, path: str, read_token: str) -> str:
     return f"/files/{artifact}/{quote(path, errors='surrogateescape')}?token={read_token}"
 
 
-class ClientTls(Protocol):
+class FleetTls(Protocol):
     """How a process of profile strict connects: to configured addresses, and to others."""
 
     @property
-    def for_named(self) -> Tls: ...
+    def for_named(self) -> ClientTls: ...
     @property
-    def for_met(self) -> Tls: ...
+    def for_met(self) -> ClientTls: ...
 
 
 class Clients:
     """Makes the clients of one process, which share a session from `open` to `close`."""
 
     def __init__(
-        self, key: FleetKey, security: ClientTls | None, *, signed_only: bool = False
+        self, key: FleetKey, security: FleetTls | None, *, signed_only: bool = False
     ) -> None:
         self._key = key
         self._security = security

@@ -83,7 +83,7 @@ class FeedEvent(msgspec.Struct, frozen=True):
     data: bytes
 
 
-class Tls(Protocol):
+class ClientTls(Protocol):
     """How a client of profile strict connects; the context may be another one each time."""
 
     @property
@@ -106,7 +106,7 @@ class Connection:
         key: FleetKey | None,
         token: str = "",
         *,
-        tls: Tls | None = None,
+        tls: ClientTls | None = None,
         signed_only: bool = False,
         witness: FleetKey | None = None,
         servers: Servers | None = None,

@@ -37,7 +37,7 @@ VERSIONS_MAX: Final = 16
 """Most versions compared, the newest first; a large manifest takes some 10 ms."""
 
 
-class Contents:
+class ContentHandlers:
     """Reads manifests from the store, else from `catalogue`, that of a tracker in this process. The
     manifest of the requested artifact may also come from another node."""
 

@@ -49,7 +49,7 @@ def probe_datagram(nonce: str) -> bytes:
     return (MARK + nonce.encode()).ljust(DATAGRAM_BYTES_MAX, b"\0")
 
 
-class Prober:
+class PortProber:
     """One for each process."""
 
     def __init__(self) -> None:

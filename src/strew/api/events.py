@@ -193,7 +193,7 @@ class Subscriber:
             yield frame
 
 
-class Feed:
+class EventFeed:
     """Hands events to all subscribers; belongs to one event loop."""
 
     def __init__(self) -> None:
@@ -393,7 +393,7 @@ try for 15 minutes."""
 
 
 async def stream(
-    feed: Feed, request: web.Request, may_read: MayRead | None = None
+    feed: EventFeed, request: web.Request, may_read: MayRead | None = None
 ) -> web.StreamResponse:
     """Answer GET /api/v1/events. Query: `kinds`, `artifact`; header: Last-Event-ID."""
     kinds = kinds_of(request)

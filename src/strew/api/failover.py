@@ -30,7 +30,7 @@ class MovedError(PeerError):
     exit_code = UnavailableError.exit_code
 
 
-class Trackers:
+class TrackerChoice:
     """The trackers of one command, of which `present` is asked."""
 
     def __init__(self, clients: Sequence[NodeClient]) -> None:
@@ -58,7 +58,7 @@ class FailoverClient(NodeClient):
     and raises MovedError once another one is asked. Streams end with their tracker. Not for
     requests that must not be sent twice."""
 
-    def __init__(self, trackers: Trackers, bound_to: NodeClient | None = None) -> None:
+    def __init__(self, trackers: TrackerChoice, bound_to: NodeClient | None = None) -> None:
         self.trackers = trackers
         self._bound_to = bound_to
         self._node, self._publisher = trackers.present._node, trackers.present._publisher

@@ -20,7 +20,7 @@ from aiohttp import hdrs, web
 
 from strew.api import places
 from strew.api.gate import Handler
-from strew.api.problem import Refusal
+from strew.api.problem import HttpRefusal
 from strew.api.responses import condition_status
 from strew.api.values import CHUNK, PLACE
 from strew.content.bitfield import Bitfield
@@ -53,7 +53,7 @@ push keeps to the order of the file."""
 _BINARY = {"Content-Type": "application/octet-stream", "Cache-Control": "no-store"}
 
 
-class Files:
+class FileHandlers:
     """GET and HEAD of /files/{id}/{path}."""
 
     def __init__(
@@ -239,8 +239,8 @@ def arrival_s(have: Bitfield, index: int) -> float:
     return FAR_ARRIVAL_S if missing_before > FAR_CHUNKS else ARRIVAL_S
 
 
-def _not_here() -> Refusal:
-    return Refusal(
+def _not_here() -> HttpRefusal:
+    return HttpRefusal(
         503,
         UnavailableError.code,
         "this part of the file is not here yet",
@@ -305,7 +305,7 @@ POSITION_MAX = 10**DIGITS_MAX
 """The value of longer numbers: beyond the end of any file."""
 
 
-class Part(NamedTuple):
+class ByteRange(NamedTuple):
     """Bytes `first` up to but without `end` of a file."""
 
     first: int
@@ -317,7 +317,7 @@ class Part(NamedTuple):
         return self.first >= self.end
 
 
-def part_asked_for(header: str, size_bytes: int) -> Part | None:
+def part_asked_for(header: str, size_bytes: int) -> ByteRange | None:
     """The part of a file of `size_bytes` that a Range header asks for; None if it is to be ignored.
 
     A part that is not empty lies within the file.
@@ -326,12 +326,12 @@ def part_asked_for(header: str, size_bytes: int) -> Part | None:
     if found is None or not (found[1] or found[2]):
         return None
     if not found[1]:
-        return Part(max(size_bytes - _position(found[2]), 0), size_bytes)
+        return ByteRange(max(size_bytes - _position(found[2]), 0), size_bytes)
     first = _position(found[1])
     if not found[2]:
-        return Part(first, size_bytes)
+        return ByteRange(first, size_bytes)
     last = _position(found[2])
-    return Part(first, min(last + 1, size_bytes)) if first <= last else None
+    return ByteRange(first, min(last + 1, size_bytes)) if first <= last else None
 
 
 def _position(text: str) -> int:

@@ -22,7 +22,7 @@ from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from strew.api.bodies import BODIES_BYTES_MAX, Room, with_room
 from strew.api.bodies import body_of as body_of  # for handlers
-from strew.api.problem import CONTENT_TYPE, Problem, Refusal, refusal_of_error
+from strew.api.problem import CONTENT_TYPE, HttpRefusal, Problem, refusal_of_error
 from strew.api.values import PORT
 from strew.content.digest import parse_artifact_id
 from strew.content.reference import parse_name
@@ -225,7 +225,7 @@ class Gate:
             with with_room(request, self._bodies, self._check_again, digest):
                 response = await (self._hold(handler, request) if row.held else handler(request))
             _cut(row, response)
-        except Refusal as refusal:
+        except HttpRefusal as refusal:
             response = self._refuse(request, row.op, refusal)
         except StrewError as error:
             refused = refusal_of_error(error)
@@ -240,7 +240,7 @@ class Gate:
             # The last line of defence: a fault of ours ends one request, not the process, and
             # tells the other side nothing of our insides.
             _log.exception("request failed", op=row.op)
-            response = problem_response(Refusal(500, StrewError.code, "internal error"))
+            response = problem_response(HttpRefusal(500, StrewError.code, "internal error"))
         if not response.prepared:
             if request.writer.output_size:  # the client would take the error for part of the body
                 raise ConnectionResetError("the response has begun")
@@ -273,7 +273,7 @@ class Gate:
         """Refuse what was asked for with a token that has ended while the body came."""
         record, vault = self._record_shown(), self.guard.vault
         if record is not None and vault is not None and record.state(vault.now()) != "live":
-            raise Refusal(
+            raise HttpRefusal(
                 401,
                 DeniedError.code,
                 "this token was revoked or has expired",
@@ -297,7 +297,7 @@ class Gate:
     def check_host(self, request: web.Request) -> None:
         """Refuse a request with a foreign Host header (DNS rebinding)."""
         if not self.guard.admits_host(request.headers.get(hdrs.HOST, "")):
-            raise Refusal(
+            raise HttpRefusal(
                 421,
                 DeniedError.code,
                 "the Host header of this request is not allowed",
@@ -320,9 +320,9 @@ class Gate:
             if shown.grant.role not in row.admits:
                 role = shown.grant.role.name.lower()
                 reason = f"token role {role} does not allow {row.op}"
-                raise Refusal(403, DeniedError.code, reason, _remedy_for(row.admits))
+                raise HttpRefusal(403, DeniedError.code, reason, _remedy_for(row.admits))
             if row.signed and shown.signed is None and self.guard.signed_only:
-                raise Refusal(
+                raise HttpRefusal(
                     403,
                     DeniedError.code,
                     "requests that change something must be signed here, not show a bearer token",
@@ -342,7 +342,7 @@ class Gate:
         status, detail, hint = _FAULTS[found]
         if status == 401 and found is not Fault.STALE:
             self.count_wrong(request)
-        raise Refusal(status, DeniedError.code, detail, hint, _challenge(request, status))
+        raise HttpRefusal(status, DeniedError.code, detail, hint, _challenge(request, status))
 
     def _admit_to_files(self, row: Route, request: web.Request) -> None:
         """A token to read opens files only if it has a scope: those of release 0.1.0 do not."""
@@ -361,7 +361,7 @@ class Gate:
             return
         self.count_wrong(request)
         is_known = isinstance(found, Shown) or found is Fault.MEMBER
-        raise Refusal(
+        raise HttpRefusal(
             403 if is_known else 401,
             DeniedError.code,
             "invalid token for these files",
@@ -377,7 +377,7 @@ class Gate:
         """Count a request against its source's budget."""
         wait_s = budgets.take(source_of(request), time.monotonic())
         if wait_s:
-            raise Refusal(
+            raise HttpRefusal(
                 429,
                 UnavailableError.code,
                 "too many requests from this address",
@@ -389,7 +389,7 @@ class Gate:
         if row.scoped and grant.scope:
             reference = named_in(request)
             if reference is not None and not grant.may_name(reference):
-                raise Refusal(
+                raise HttpRefusal(
                     403,
                     DeniedError.code,
                     f"this token can publish {grant.scope}, not {reference}",
@@ -415,7 +415,7 @@ class Gate:
         if self.guard.audit is not None:
             self.guard.audit.write(event, source_of(request), **_who(), **facts)
 
-    def _refuse(self, request: web.Request, op: str, refusal: Refusal) -> web.Response:
+    def _refuse(self, request: web.Request, op: str, refusal: HttpRefusal) -> web.Response:
         """The response to a refused request. Refusals for lack of rights go to the audit log."""
         if refusal.status in (401, 403, 421, 429) and self.guard.audit is not None:
             self.guard.audit.refused(
@@ -456,10 +456,10 @@ class Gate:
         try:
             self.check_host(request)
             self.count_wrong(request)
-            refusal = Refusal(error.status, UsageError.code, error.reason)
+            refusal = HttpRefusal(error.status, UsageError.code, error.reason)
             if error.status == 404:
-                refusal = Refusal(404, "not-found", f"no route {_shown(request.path)}")
-        except Refusal as misdirected:
+                refusal = HttpRefusal(404, "not-found", f"no route {_shown(request.path)}")
+        except HttpRefusal as misdirected:
             refusal = misdirected
         self._metrics.count("unknown", refusal.status, None)
         response = self._refuse(request, "unknown", refusal)
@@ -543,7 +543,7 @@ def _check_type(row: Route, request: web.Request) -> None:
     given = request.headers.get(hdrs.CONTENT_TYPE, "")
     if request.content_type in POST_TYPES and (given or not isinstance(row.admits, Pass)):
         return  # a bearer token alone makes a browser ask first, so the type may be missing
-    raise Refusal(
+    raise HttpRefusal(
         415,
         UsageError.code,
         f"unsupported content type {given[:60]!a}",
@@ -558,7 +558,7 @@ def _connection_of(request: web.Request) -> WebConnection | None:
     return connection if isinstance(connection, WebConnection) else None
 
 
-def problem_response(refusal: Refusal) -> web.Response:
+def problem_response(refusal: HttpRefusal) -> web.Response:
     """The answer of a refusal."""
     problem = Problem(
         type=f"urn:strew:{refusal.code}",

@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 
 from strew.api.bodies import body_of
-from strew.api.dialback import Prober, decode_probe
+from strew.api.dialback import PortProber, decode_probe
 from strew.api.gate import Gate, Handler, reference_of, source_of
 from strew.api.responses import json_response
 from strew.api.values import (
@@ -64,7 +64,7 @@ class NodeHandlers:
     def __init__(self, node: LocalNode, gate: Gate) -> None:
         self._node = node
         self._gate = gate
-        self._prober = Prober()
+        self._prober = PortProber()
 
     def handlers(self) -> dict[str, Handler]:
         """By op of strew.security.access.routes."""

@@ -97,7 +97,7 @@ _TEMPLATE = re.compile(r"\{(\w+)(?::[^{}]*)?\}")
 """A part of a path, with the rule that only the router needs."""
 
 
-class Operation(NamedTuple):
+class DescribedOperation(NamedTuple):
     """Describes one operation. `takes` and `gives` are types, sent as JSON, or the media type of
     other bodies; a tuple if the answer is of one of several types. `also` are further statuses that
     are no errors."""
@@ -111,118 +111,144 @@ class Operation(NamedTuple):
     also: tuple[int, ...] = ()
 
 
-OPERATIONS: Final[dict[str, Operation]] = {
-    "page": Operation("The dashboard.", HTML, also=(304,)),
-    "asset": Operation("A file of the dashboard.", ANY, also=(304,)),
-    "session": Operation("Exchange the token of a printed address.", SessionAnswer, SessionRequest),
-    "healthz": Operation("Whether the process runs.", TEXT),
-    "readyz": Operation(
+OPERATIONS: Final[dict[str, DescribedOperation]] = {
+    "page": DescribedOperation("The dashboard.", HTML, also=(304,)),
+    "asset": DescribedOperation("A file of the dashboard.", ANY, also=(304,)),
+    "session": DescribedOperation(
+        "Exchange the token of a printed address.", SessionAnswer, SessionRequest
+    ),
+    "healthz": DescribedOperation("Whether the process runs.", TEXT),
+    "readyz": DescribedOperation(
         "Whether it takes part already, and no other tracker should be asked.",
         TEXT,
         query=(DATABASE,),
         also=(503,),
     ),
-    "metrics": Operation("Metrics in the format of Prometheus.", TEXT),
-    "openapi": Operation("This document.", Schema),
-    "artifacts": Operation("All artifacts.", list[ArtifactReport]),
-    "artifact": Operation("An artifact and its names.", ArtifactReport),
-    "manifest": Operation(
+    "metrics": DescribedOperation("Metrics in the format of Prometheus.", TEXT),
+    "openapi": DescribedOperation("This document.", Schema),
+    "artifacts": DescribedOperation("All artifacts.", list[ArtifactReport]),
+    "artifact": DescribedOperation("An artifact and its names.", ArtifactReport),
+    "manifest": DescribedOperation(
         "The exact bytes of a manifest.", BYTES, query=(HELD, PORT), also=(304, 307)
     ),
-    "envelope": Operation("The signed manifest, as a DSSE envelope.", Schema, query=(HELD,)),
-    "contents": Operation(
+    "envelope": DescribedOperation(
+        "The signed manifest, as a DSSE envelope.", Schema, query=(HELD,)
+    ),
+    "contents": DescribedOperation(
         "The files of an artifact, and what it shares with other versions.", ContentsReport
     ),
-    "names": Operation("All names.", list[Publication]),
-    "resolve": Operation("The artifact that a name stands for.", Publication),
-    "swarm": Operation("The nodes of an artifact's swarm, and what each has.", SwarmReport),
-    "board": Operation(
+    "names": DescribedOperation("All names.", list[Publication]),
+    "resolve": DescribedOperation("The artifact that a name stands for.", Publication),
+    "swarm": DescribedOperation(
+        "The nodes of an artifact's swarm, and what each has.", SwarmReport
+    ),
+    "board": DescribedOperation(
         "Everything that the dashboard shows of a transfer; `board` events continue it.", BoardView
     ),
-    "report": Operation(
+    "report": DescribedOperation(
         "Where the time of a transfer went, or its recording.",
         (Report, Recording),
         query=(RECORDING,),
     ),
-    "nodes": Operation(
+    "nodes": DescribedOperation(
         "All living nodes, or those away.",
         list[FleetNode],
         query=(AWAY, DEPLOYMENTS),
     ),
-    "members": Operation(
+    "members": DescribedOperation(
         "The members by gossip, and the state of gossip and hash table.", MembersReport
     ),
-    "releases": Operation("The active versions, wave by wave.", list[ReleaseReport]),
-    "targets": Operation(
+    "releases": DescribedOperation("The active versions, wave by wave.", list[ReleaseReport]),
+    "targets": DescribedOperation(
         "Addresses to scrape, for the HTTP service discovery of Prometheus.", list[TargetGroup]
     ),
-    "machine": Operation("One machine: its transfers, neighbours, bans and events.", MachineView),
-    "events": Operation("Server-sent events.", EVENTS, query=("kinds",)),
-    "node": Operation("The present state of this node.", NodeSnapshot),
-    "transfers": Operation("Transfers that run or ended, newest first.", list[TransferSummary]),
-    "transfer": Operation("The progress of a transfer.", TransferReport),
-    "uploads": Operation("Artifacts that publishers are sending here.", list[TransferSummary]),
-    "gossip-nodes": Operation("All living nodes, by gossip.", list[FleetNode]),
-    "gossip-names": Operation("All names, by gossip.", list[Publication]),
-    "gossip-swarm": Operation("The nodes of an artifact's swarm, by gossip.", SwarmReport),
-    "files": Operation(
+    "machine": DescribedOperation(
+        "One machine: its transfers, neighbours, bans and events.", MachineView
+    ),
+    "events": DescribedOperation("Server-sent events.", EVENTS, query=("kinds",)),
+    "node": DescribedOperation("The present state of this node.", NodeSnapshot),
+    "transfers": DescribedOperation(
+        "Transfers that run or ended, newest first.", list[TransferSummary]
+    ),
+    "transfer": DescribedOperation("The progress of a transfer.", TransferReport),
+    "uploads": DescribedOperation(
+        "Artifacts that publishers are sending here.", list[TransferSummary]
+    ),
+    "gossip-nodes": DescribedOperation("All living nodes, by gossip.", list[FleetNode]),
+    "gossip-names": DescribedOperation("All names, by gossip.", list[Publication]),
+    "gossip-swarm": DescribedOperation("The nodes of an artifact's swarm, by gossip.", SwarmReport),
+    "files": DescribedOperation(
         "A file of an artifact, or a Range of it.", BYTES, query=("token",), also=(206, 304, 416)
     ),
-    "url": Operation(
+    "url": DescribedOperation(
         "The content of a URL, which one node reads for the fleet.", ANY, also=(206, 304, 416)
     ),
-    "hf": Operation("What a Hugging Face hub answers, for its clients.", ANY, also=(206, 304, 416)),
-    "hf-paths": Operation("What a Hugging Face hub says of some paths.", Schema, ANY),
-    "oci": Operation("What a container registry answers to pulls.", ANY, also=(206, 304, 307, 416)),
-    **dict.fromkeys(OCI_WRITES.values(), Operation("Always refused.", ANY, status=405)),
-    "announce": Operation("A node reports its state, and gets peers.", Handout, Announce),
-    "telemetry": Operation("A node reports on its transfers.", TelemetryWanted, Telemetry),
-    "gossip": Operation("One message of a gossip exchange.", BYTES, BYTES),
-    "certify": Operation("Renew the certificate of this connection.", PEM, BYTES),
-    "reading": Operation(
+    "hf": DescribedOperation(
+        "What a Hugging Face hub answers, for its clients.", ANY, also=(206, 304, 416)
+    ),
+    "hf-paths": DescribedOperation("What a Hugging Face hub says of some paths.", Schema, ANY),
+    "oci": DescribedOperation(
+        "What a container registry answers to pulls.", ANY, also=(206, 304, 307, 416)
+    ),
+    **dict.fromkeys(OCI_WRITES.values(), DescribedOperation("Always refused.", ANY, status=405)),
+    "announce": DescribedOperation("A node reports its state, and gets peers.", Handout, Announce),
+    "telemetry": DescribedOperation("A node reports on its transfers.", TelemetryWanted, Telemetry),
+    "gossip": DescribedOperation("One message of a gossip exchange.", BYTES, BYTES),
+    "certify": DescribedOperation("Renew the certificate of this connection.", PEM, BYTES),
+    "reading": DescribedOperation(
         "Which node reads a content from outside for the fleet, and which nodes have it.",
         *(ReadingReport, ReadingRequest),
     ),
-    "lease": Operation(
+    "lease": DescribedOperation(
         "For nodes of earlier releases: which reads a content, and from which to copy it.",
         *(LeaseReport, LeaseRequest),
     ),
-    "copy": Operation("A content from outside, as it arrives at this node.", BYTES, CopyRequest),
-    "probe": Operation("Check whether the caller's port is reachable.", ProbeReport, ProbeRequest),
-    "fetch": Operation("Have this node download an artifact.", TransferReport, FetchRequest, 202),
-    "upload": Operation("Give the tracker a manifest.", Schema, BYTES, also=(201,)),
-    "take": Operation(
+    "copy": DescribedOperation(
+        "A content from outside, as it arrives at this node.", BYTES, CopyRequest
+    ),
+    "probe": DescribedOperation(
+        "Check whether the caller's port is reachable.", ProbeReport, ProbeRequest
+    ),
+    "fetch": DescribedOperation(
+        "Have this node download an artifact.", TransferReport, FetchRequest, 202
+    ),
+    "upload": DescribedOperation("Give the tracker a manifest.", Schema, BYTES, also=(201,)),
+    "take": DescribedOperation(
         "Have this node download an artifact from the caller, and become its origin.",
         *(TransferReport, BYTES, 200, (PORT,), True),
     ),
-    "import": Operation(
+    "import": DescribedOperation(
         "Have this process read what is at an address, to be published.",
         *(ImportReport, ImportRequest, 200, ("name",)),
     ),
-    "import-model": Operation(
+    "import-model": DescribedOperation(
         "Have this process read a public model of the hub.",
         *(ImportReport, ImportRequest, 200, (DIRECT,)),
     ),
-    "priority": Operation(
+    "priority": DescribedOperation(
         "Have the transfers of an artifact yield to other traffic, or no longer.",
         *(PriorityRequest, PriorityRequest, 200, ("name",)),
     ),
-    "notice": Operation(
+    "notice": DescribedOperation(
         "Have machines download an artifact while it is uploaded.", Publication, NoticeRequest
     ),
-    "publish": Operation("Give an artifact a name.", Publication, PublishRequest),
-    "check": Operation(
+    "publish": DescribedOperation("Give an artifact a name.", Publication, PublishRequest),
+    "check": DescribedOperation(
         "Check whether a push under a name would be accepted.", CheckReport, CheckRequest
     ),
-    "withdraw": Operation(
+    "withdraw": DescribedOperation(
         "Withdraw a name, or draft the record for it.", Publication, query=(DRAFT,)
     ),
-    "tokens": Operation("All tokens.", list[TokenReport]),
-    "token-new": Operation("Create a token.", TokenReport, TokenRequest, 201),
-    "token-revoke": Operation("Revoke a token.", TokenReport),
-    "evict": Operation("Evict a machine from the fleet.", EvictionReport, EvictionRequest),
-    "join-challenge": Operation("Begin to join by a token.", ChallengeAnswer, ChallengeRequest),
-    "join": Operation("Prove a join token; the answer is sealed.", JoinAnswer, JoinRequest),
+    "tokens": DescribedOperation("All tokens.", list[TokenReport]),
+    "token-new": DescribedOperation("Create a token.", TokenReport, TokenRequest, 201),
+    "token-revoke": DescribedOperation("Revoke a token.", TokenReport),
+    "evict": DescribedOperation("Evict a machine from the fleet.", EvictionReport, EvictionRequest),
+    "join-challenge": DescribedOperation(
+        "Begin to join by a token.", ChallengeAnswer, ChallengeRequest
+    ),
+    "join": DescribedOperation(
+        "Prove a join token; the answer is sealed.", JoinAnswer, JoinRequest
+    ),
 }
 """By op of strew.security.access.routes, each of which must be here."""
 
@@ -278,7 +304,7 @@ def _who(row: Route) -> str:
     return f"For tokens of role {', '.join(sorted(role.name.lower() for role in row.admits))}."
 
 
-def _parameters(row: Route, operation: Operation) -> list[Schema]:
+def _parameters(row: Route, operation: DescribedOperation) -> list[Schema]:
     found = [
         {"name": name, "in": "path", "required": True, "schema": _PARTS[name]}
         for name in _TEMPLATE.findall(row.path)
@@ -292,7 +318,7 @@ def _parameters(row: Route, operation: Operation) -> list[Schema]:
     return found
 
 
-def _responses(operation: Operation, schema_of: dict[Any, Schema]) -> Schema:
+def _responses(operation: DescribedOperation, schema_of: dict[Any, Schema]) -> Schema:
     good: Schema = {"description": "Success.", "content": _content(operation.gives, schema_of)}
     return {
         str(operation.status): good,

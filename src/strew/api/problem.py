@@ -80,7 +80,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
 _decoder = msgspec.json.Decoder(Problem)
 
 
-class Refusal(Exception):
+class HttpRefusal(Exception):
     """Ends a handler with this answer; never leaves this room."""
 
     def __init__(
@@ -99,13 +99,13 @@ class Refusal(Exception):
         self.headers = headers or {}
 
 
-def refusal_of_error(error: StrewError) -> Refusal:
+def refusal_of_error(error: StrewError) -> HttpRefusal:
     """How an error of strew's tree is answered."""
     status = next((status for kind, status in _STATUS if isinstance(error, kind)), 500)
-    return Refusal(status, error.code, error.message, error.hint)
+    return HttpRefusal(status, error.code, error.message, error.hint)
 
 
-def refusal_of_decision(refused: Refused) -> Refusal:
+def refusal_of_decision(refused: Refused) -> HttpRefusal:
     """How a decision against a request is answered."""
     status, code = {
         "limited": (429, UnavailableError.code),
@@ -116,7 +116,7 @@ def refusal_of_decision(refused: Refused) -> Refusal:
     headers = {}
     if refused.retry_after_s > 0:
         headers["Retry-After"] = str(max(1, round(refused.retry_after_s)))
-    return Refusal(status, code, refused.message, refused.hint, headers)
+    return HttpRefusal(status, code, refused.message, refused.hint, headers)
 
 
 def untrusted_record(reference: str) -> DeniedError:

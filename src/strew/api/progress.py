@@ -6,7 +6,7 @@ from typing import Protocol
 
 from aiohttp import web
 
-from strew.api.events import Feed, kinds_of, stream
+from strew.api.events import EventFeed, kinds_of, stream
 from strew.api.gate import Handler, limit_of_caller
 from strew.api.responses import json_response
 from strew.api.turns import Turns, encoding_with, send_json
@@ -17,7 +17,7 @@ from strew.protocol.messages import PeerId
 from strew.telemetry.view import BoardView, TransferSummary
 
 
-class Progress(Protocol):
+class ProgressReader(Protocol):
     """Implemented by strew.tracker.observer, on trackers and on other nodes."""
 
     async def board_view(self, artifact: ArtifactId) -> BoardView:
@@ -33,7 +33,9 @@ class Progress(Protocol):
 class ProgressHandlers:
     """`has_publications` is true on a tracker: only its stream tells nodes of new names."""
 
-    def __init__(self, progress: Progress, feed: Feed, *, has_publications: bool) -> None:
+    def __init__(
+        self, progress: ProgressReader, feed: EventFeed, *, has_publications: bool
+    ) -> None:
         self._progress = progress
         self._feed = feed
         self._turns = Turns()

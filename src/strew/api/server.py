@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 from prometheus_client import CollectorRegistry, generate_latest
 
-from strew.api.events import Feed
+from strew.api.events import EventFeed
 from strew.api.gate import Gate, Handler
 from strew.api.openapi import document
 from strew.api.values import DATABASE
@@ -22,7 +22,7 @@ METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 """The format that every version of Prometheus reads."""
 
 
-class Health:
+class HealthHandlers:
     """Whether the process runs and takes part, and its metrics."""
 
     def __init__(
@@ -59,7 +59,7 @@ def application(
     gate: Gate,
     handlers: Mapping[str, Handler],
     running: Callable[[], AbstractAsyncContextManager[None]],
-    feed: Feed,
+    feed: EventFeed,
 ) -> web.Application:
     """The application with these handlers, by op of strew.security.access.routes. `running` is
     entered while it serves; the streams of `feed` end when it stops."""

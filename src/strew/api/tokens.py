@@ -12,7 +12,7 @@ from aiohttp import hdrs, web
 
 from strew.api.bodies import body_of
 from strew.api.gate import Gate, Handler, sealed_for_caller, shown_by, source_of
-from strew.api.problem import Refusal
+from strew.api.problem import HttpRefusal
 from strew.api.responses import json_response
 from strew.api.values import ALONE, EvictionReport, EvictionRequest, TokenReport, TokenRequest
 from strew.discovery.announce.protocol import decoded
@@ -149,7 +149,7 @@ class TokenHandlers:
     async def _join(self, request: web.Request) -> web.Response:
         try:
             return await self._let_in(request)
-        except (DeniedError, ProtocolError, Refusal):
+        except (DeniedError, ProtocolError, HttpRefusal):
             self._count_failed(source_of(request))
             raise
 
@@ -157,7 +157,7 @@ class TokenHandlers:
         """Refusal if too many attempts failed."""
         wait_s = self._attempts.take(source, time.monotonic())
         if wait_s:
-            raise Refusal(
+            raise HttpRefusal(
                 429,
                 UnavailableError.code,
                 f"more than {JOINS_PER_MINUTE} failed join attempts per minute",

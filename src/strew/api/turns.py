@@ -38,7 +38,7 @@ connection that has ended."""
 _encoder = msgspec.json.Encoder(enc_hook=str)
 
 
-class Pace:
+class LoopTurns:
     """Lets everything else on the loop have its turn in the middle of long work."""
 
     def __init__(self) -> None:
@@ -61,7 +61,7 @@ class Turns:
         """The result of `work`."""
         async with self._free:
             await asyncio.sleep(0)  # what the caller did before is a turn of its own
-            pace = Pace()
+            pace = LoopTurns()
             while True:
                 try:
                     next(work)

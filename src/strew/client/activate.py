@@ -14,7 +14,7 @@ from strew.client.connection import Deadline, connected
 from strew.client.listener import Listener
 from strew.client.rollout import Result, Rollout, command_results, keeps_versions, require_staging
 from strew.client.text import counted
-from strew.client.waves import Share, Wave
+from strew.client.waves import Share, WaveRule
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name, parse_name
 from strew.errors import NotFoundError, PartialError, UsageError
@@ -39,7 +39,7 @@ class Activate:
     name: Name
     quorum: Share
     max_failed: Share
-    waves: list[Wave]
+    waves: list[WaveRule]
     pause_s: float
     fail_if_away: bool
 
@@ -156,7 +156,7 @@ async def _wave_record(
 
 
 async def _pause(
-    rollout: Rollout, record: Publication, pause_s: float, wave: Wave, out: Listener
+    rollout: Rollout, record: Publication, pause_s: float, wave: WaveRule, out: Listener
 ) -> bool:
     """Wait after a wave. Only a pause that an earlier run began continues by the wall clock, which
     may differ from that of the tracker. Returns whether it waited."""
@@ -171,14 +171,14 @@ async def _pause(
     return True
 
 
-def _summary(name: Name, wave: Wave, result: Result, *, is_only: bool) -> str:
+def _summary(name: Name, wave: WaveRule, result: Result, *, is_only: bool) -> str:
     if not result.machines:
         return f"{name} is the current version; no machine follows it with --layout releases"
     where = "" if is_only else f"wave {wave.text}: "
     return f"{where}{name} is active on {result.done} of {len(result.machines)} machines"
 
 
-def _error(name: Name, wave: Wave, result: Result, total: int) -> PartialError:
+def _error(name: Name, wave: WaveRule, result: Result, total: int) -> PartialError:
     """Why a rollout to `total` machines ended early."""
     hint = f"repair them and run the same command again, or undo it: strew rollback {name.name}"
     error = result.error(str(name), hint)

@@ -17,7 +17,7 @@ from strew.client.connection import (
 )
 from strew.client.fleetkey import fleet_key
 from strew.client.get import Get, getting
-from strew.client.listener import Listener, Progress, Transfer
+from strew.client.listener import Listener, TransferListener, TransferState
 from strew.client.this_machine import place_at, snapshots
 from strew.client.waiting import START_S, retrying
 from strew.content.reference import Reference, parse_reference
@@ -66,7 +66,7 @@ async def _published(reference: Reference, settings: Settings, key: FleetKey) ->
 
 
 async def _installed(
-    node: NodeClient, found: Found, key: FleetKey, progress: Progress
+    node: NodeClient, found: Found, key: FleetKey, progress: TransferListener
 ) -> Path | None:
     """None if the node does not install it where this process sees it: it has a newer version, does
     not begin, or is in a container."""
@@ -87,9 +87,9 @@ async def _installed(
                 raise error_kind(report.code)(f"node {node.address}: {report.reason}")
             until_s, is_over = now() + START_S, report.stage in ("done", "failed")
             done_bytes = size_bytes * report.have_chunks // max(1, report.chunk_count)
-            progress.update(found.shown, Transfer(done_bytes, size_bytes))
+            progress.update(found.shown, TransferState(done_bytes, size_bytes))
         await asyncio.sleep(NODE_PAUSE_S)
-    progress.update(found.shown, Transfer(size_bytes, size_bytes))
+    progress.update(found.shown, TransferState(size_bytes, size_bytes))
     return Path(place.path)
 
 

@@ -17,7 +17,7 @@ from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError, ProtocolError
 from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.series import Rates
-from strew.telemetry.view import BoardChange, BoardView, MachineRow, Progress
+from strew.telemetry.view import BoardChange, BoardView, MachineRow, Totals
 
 POLL_EVERY_S = 1.0
 """The report of 1000 machines has 360 kB; polling more often would load the tracker."""
@@ -117,7 +117,7 @@ def board_of(artifact: ArtifactId, report: SwarmReport) -> BoardCopy:
     return BoardCopy(view)
 
 
-def _progress(report: SwarmReport, counted: list[SwarmNode]) -> Progress:
+def _progress(report: SwarmReport, counted: list[SwarmNode]) -> Totals:
     summary = report.summary
     whole = summary.total * summary.chunk_count
     share = summary.have_chunks / whole if whole else 1.0
@@ -129,7 +129,7 @@ def _progress(report: SwarmReport, counted: list[SwarmNode]) -> Progress:
     left_bytes = total_bytes - done_bytes
     eta_s = left_bytes / rate if rate > 0.0 and left_bytes else None
     over = summary.following_done + summary.following_failed >= summary.following
-    return Progress(
+    return Totals(
         total=summary.total,
         done=summary.done,
         failed=summary.failed,

@@ -16,7 +16,7 @@ import aiohttp
 import msgspec
 
 from strew.api.client import Clients, NodeClient
-from strew.api.failover import FailoverClient, Trackers
+from strew.api.failover import FailoverClient, TrackerChoice
 from strew.client.datafolders import is_loopback
 from strew.client.fleetkey import fleet_key
 from strew.client.text import short_id
@@ -32,7 +32,7 @@ from strew.transfer.paths import small_socket
 if TYPE_CHECKING:
     from strew.agent.trust.securing import Security
     from strew.agent.trust.trusting import Trusting
-    from strew.api.connection import Tls
+    from strew.api.connection import ClientTls
 
 
 class Found(NamedTuple):
@@ -74,7 +74,7 @@ async def connected(
         if len(clients) == 1:
             yield clients[0]
             return
-        trackers = Trackers(clients)
+        trackers = TrackerChoice(clients)
         await trackers.choose()
         yield FailoverClient(trackers)
 
@@ -86,7 +86,7 @@ async def at_one(found: Configuration) -> Configuration:
     if len(settings.at) == 1:
         return found
     async with _session() as session:
-        trackers = Trackers(
+        trackers = TrackerChoice(
             [NodeClient(session, address, None, tls=_tls(settings)) for address in settings.at]
         )
         await trackers.choose()
@@ -146,7 +146,7 @@ async def member_clients(settings: Settings, key: FleetKey) -> AsyncIterator[Cli
         await clients.close()
 
 
-def _tls(settings: Settings) -> Tls | None:
+def _tls(settings: Settings) -> ClientTls | None:
     security = _security(settings)
     return security.for_named if security is not None else None
 

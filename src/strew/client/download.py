@@ -13,12 +13,11 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from strew.agent.threads import uninterrupted
 from strew.client.connection import connected, listen_towards
 from strew.client.datafolders import is_local
 from strew.client.download_folder import download_folder, place_for, turn_at
-from strew.client.listener import Listener, Progress
-from strew.client.listener import Transfer as Row
+from strew.client.listener import Listener, TransferListener
+from strew.client.listener import TransferState as Row
 from strew.client.remote_sources import Import
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -26,6 +25,7 @@ from strew.content.reference import Address
 from strew.errors import IntegrityError, InUseError, StrewError, UnavailableError
 from strew.fleet import FleetKey
 from strew.settings.settings import Settings
+from strew.tasks import uninterrupted
 
 if TYPE_CHECKING:
     from strew.agent.artifacts.transfer import Transfer
@@ -164,7 +164,7 @@ def _fetch(
 
 
 async def _final_manifest(
-    agent: Process, early: Transfer, job: Job, progress: Progress
+    agent: Process, early: Transfer, job: Job, progress: TransferListener
 ) -> Manifest:
     """Show the progress of a provisional transfer until all of the model was read."""
     assert job.model is not None
@@ -208,7 +208,7 @@ def _abandon_others(store: DiskStore, artifact: ArtifactId | None) -> None:
 
 
 async def _watch(
-    agent: Process, transfer: Transfer, job: Job, progress: Progress, out: Listener
+    agent: Process, transfer: Transfer, job: Job, progress: TransferListener, out: Listener
 ) -> None:
     """Show progress until the transfer ends; raise if it failed or cannot continue."""
     had_chunks, since_s = -1, agent.now()

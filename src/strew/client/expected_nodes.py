@@ -16,7 +16,7 @@ from typing import Final
 
 from strew.api.values import SwarmNode, SwarmReport
 from strew.client import waiting
-from strew.client.waiting import Failure
+from strew.client.waiting import MachineFailure
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
 from strew.telemetry.stragglers import DOCTOR, parted
@@ -171,21 +171,23 @@ class ExpectedNodes:
             return idle_s >= waiting.START_S
         return idle_s >= waiting.STALLED_S
 
-    def missing(self, now: float) -> list[Failure[SwarmNode]]:
+    def missing(self, now: float) -> list[MachineFailure[SwarmNode]]:
         """Nodes that are not done, with the cause if known."""
         return [_failure(expected, now) for expected in self.nodes if not expected.done]
 
 
-def _failure(expected: ExpectedNode, now: float) -> Failure[SwarmNode]:
+def _failure(expected: ExpectedNode, now: float) -> MachineFailure[SwarmNode]:
     node = expected.node
     if now - expected.listed_s > GONE_S:
         why = f"not seen in this transfer for {now - expected.listed_s:.0f} s"
-        return Failure(node, why, f"it may have downloaded a newer version; if not, {DOCTOR}")
+        return MachineFailure(
+            node, why, f"it may have downloaded a newer version; if not, {DOCTOR}"
+        )
     why, remedy = (node.why, node.remedy) if node.why else parted(node.reason)
     if why:
-        return Failure(node, why, remedy)
+        return MachineFailure(node, why, remedy)
     if node.state == "waiting":
-        return Failure(node, "it follows the name, but has not started the download", DOCTOR)
+        return MachineFailure(node, "it follows the name, but has not started the download", DOCTOR)
     if node.state == "fetching":
-        return Failure(node, f"still downloading, has {node.have_chunks} chunks", "")
-    return Failure(node, f"its download is {node.state}", "see its log")
+        return MachineFailure(node, f"still downloading, has {node.have_chunks} chunks", "")
+    return MachineFailure(node, f"its download is {node.state}", "see its log")

@@ -16,11 +16,11 @@ from strew.client.addresses import address_of, label_of
 from strew.client.away import away_from, finish
 from strew.client.connection import Reached
 from strew.client.expected_nodes import SILENT, ExpectedNodes
-from strew.client.listener import Progress, Transfer
-from strew.client.naming import Published
+from strew.client.listener import TransferListener, TransferState
+from strew.client.naming import PublishedName
 from strew.client.pushing import Pushing
 from strew.client.text import counted, one_line
-from strew.client.waiting import NAMED_MAX, Failure
+from strew.client.waiting import NAMED_MAX, MachineFailure
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.patterns import follows
@@ -41,7 +41,7 @@ POLL_AT_END_S: Final = 0.25
 class FleetWait:
     """The wait of one push. `expected` is the number given by --expect."""
 
-    def __init__(self, pushing: Pushing, published: Published, expected: int | None) -> None:
+    def __init__(self, pushing: Pushing, published: PublishedName, expected: int | None) -> None:
         self._pushing = pushing
         self._publication = published.publication
         self._artifact = published.publication.artifact
@@ -136,7 +136,7 @@ class FleetWait:
             self._warn_of(nodes.missing(self._now()))
             raise
 
-    async def _wait(self, client: NodeClient, progress: Progress) -> SwarmReport:
+    async def _wait(self, client: NodeClient, progress: TransferListener) -> SwarmReport:
         """Apply reports of the swarm until each node is done or has failed, or the name was
         replaced. Returns the last one. UnavailableError."""
         nodes, artifact, name = self._nodes, self._artifact, self._name
@@ -181,7 +181,7 @@ class FleetWait:
         done = (expected.node for expected in self._nodes.nodes if expected.done)
         return sorted(node.done_s for node in done if node.done_s is not None)
 
-    def _failure(self, missing: list[Failure[SwarmNode]]) -> PartialError | None:
+    def _failure(self, missing: list[MachineFailure[SwarmNode]]) -> PartialError | None:
         """Why the transfer has failed, if it has."""
         nodes, name = self._nodes, self._name
         if self._replaced:
@@ -199,7 +199,7 @@ class FleetWait:
             hint="; ".join(filter(None, hints)),
         )
 
-    def _remedy(self, missing: list[Failure[SwarmNode]]) -> str:
+    def _remedy(self, missing: list[MachineFailure[SwarmNode]]) -> str:
         """Where to look for the cause; empty if each node that lacks it has a remedy of its own.
         That of a silent node is a guess: behind a firewall that drops UDP it seems dead, too."""
         explained = sum(bool(remedy) and node.cause not in SILENT for node, _, remedy in missing)
@@ -207,7 +207,7 @@ class FleetWait:
             return ""
         return "run 'strew doctor' on the machines that lack it"
 
-    def _warn_of(self, missing: list[Failure[SwarmNode]]) -> None:
+    def _warn_of(self, missing: list[MachineFailure[SwarmNode]]) -> None:
         waiting.warn_of(missing, self._out, one=" does not have it", more="do not have it")
 
     def _print_notes(self, nodes: list[SwarmNode]) -> None:
@@ -270,7 +270,7 @@ async def _follow_events(
 # --- output --------------------------------------------------------------------------------------
 
 
-def _progress_of(nodes: ExpectedNodes, report: SwarmReport) -> Transfer:
+def _progress_of(nodes: ExpectedNodes, report: SwarmReport) -> TransferState:
     size_bytes, chunk_count = report.summary.size_bytes, report.summary.chunk_count
     whole = nodes.total * chunk_count
     have = sum(
@@ -278,7 +278,7 @@ def _progress_of(nodes: ExpectedNodes, report: SwarmReport) -> Transfer:
     )
     total_bytes = nodes.total * size_bytes
     done_bytes = int(total_bytes * have / whole) if whole else total_bytes
-    return Transfer(
+    return TransferState(
         done_bytes, total_bytes, note=f"{nodes.done} of {nodes.total} nodes", stage="spreading"
     )
 
@@ -294,7 +294,7 @@ def _summary(nodes: ExpectedNodes, done_s: list[float], sent_ratio: float | None
     return f"{nodes.done} of {nodes.total} nodes have it{times}{sent}"
 
 
-def _missing_facts(missing: Failure[SwarmNode]) -> dict[str, str]:
+def _missing_facts(missing: MachineFailure[SwarmNode]) -> dict[str, str]:
     node = missing.node
     return {
         "node": node.id,

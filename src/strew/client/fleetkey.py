@@ -30,7 +30,7 @@ from strew.client.datafolders import (
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DiskError, StrewError
 from strew.fleet import SECRET_BYTES, FleetKey
-from strew.settings.config import CREDENTIALS, Source, config_folder, load
+from strew.settings.config import CREDENTIALS, Precedence, config_folder, load
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.store.system.textfile import decode_text
@@ -84,7 +84,7 @@ def _key_of_process(folder: Path) -> FleetKey | None:
     settings, source = found.settings, found.origins["fleet_key"].source
     if settings.fleet_key is None:
         return kept
-    given_in = file.with_name(KEY_FILE) if source is Source.ENVIRONMENT else file
+    given_in = file.with_name(KEY_FILE) if source is Precedence.ENVIRONMENT else file
     is_rejected = kept is not None and settings.join_token is not None and _is_newer(path, given_in)
     return kept if is_rejected else FleetKey.parse(settings.fleet_key)
 

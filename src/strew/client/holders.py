@@ -33,7 +33,7 @@ CONNECTED_WITHIN_S, LATE_S = 2.0, 0.01
 """The wait for a first connection, and the time that a busy process needs to notice the others."""
 
 
-class Holder(NamedTuple):
+class NearbyPeer(NamedTuple):
     """`shared_levels`: how many levels its zone has in common with the reader's. `wider_levels`:
     the same without their last ones, which may be racks. `is_near`: it is known to be in the
     reader's site."""
@@ -49,7 +49,7 @@ class Holder(NamedTuple):
 
 def candidates_of(
     nodes: Iterable[SwarmNode], tracker_host: str, zone: str, own_host: str, chance: random.Random
-) -> list[Holder]:
+) -> list[NearbyPeer]:
     """Up to HOLDERS_MAX machines that may be closest. Of equal ones each site gets a turn, first
     those whose address begins like `own_host`."""
     found, own_sites = [], set()
@@ -63,7 +63,7 @@ def candidates_of(
             if node.state == "seeding" or (is_here and node.state == "fetching"):
                 found.append((node, address, is_here))
     holders = [
-        Holder(
+        NearbyPeer(
             *(address, is_here, node.origin),
             is_near=node.site in own_sites or (bool(zone) and node.zone == zone),
             shared_levels=shared_levels(zone, node.zone),
@@ -76,7 +76,7 @@ def candidates_of(
     holders.sort(key=lambda holder: holder.is_origin)
     turns: Counter[str] = Counter()
 
-    def rank(holder: Holder) -> tuple[bool, bool, int, int, int]:
+    def rank(holder: NearbyPeer) -> tuple[bool, bool, int, int, int]:
         turns[holder.site] += 1
         return (
             *(not holder.is_here, not holder.is_near, -holder.shared_levels),
@@ -87,13 +87,13 @@ def candidates_of(
 
 
 def in_order(
-    holders: Iterable[Holder], round_trips_s: Mapping[Address, float], chance: random.Random
+    holders: Iterable[NearbyPeer], round_trips_s: Mapping[Address, float], chance: random.Random
 ) -> list[Address]:
     """This machine first, then its site, then the closest zones. Among equals those with a short
     round trip come first, and origins last."""
     quick_s = AS_QUICK_RATIO * min(round_trips_s.values(), default=0.0) + AS_QUICK_S
 
-    def rank(holder: Holder) -> tuple[bool, bool, int, bool, bool, int, float]:
+    def rank(holder: NearbyPeer) -> tuple[bool, bool, int, bool, bool, int, float]:
         is_quick = round_trips_s.get(holder.address, math.inf) <= quick_s
         return (
             *(not holder.is_here, not holder.is_near, -holder.wider_levels, not is_quick),

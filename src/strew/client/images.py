@@ -6,7 +6,7 @@ from contextlib import suppress
 from strew.api.client import NodeClient
 from strew.client.listener import Listener
 from strew.client.naming import own_signatory, withdraw
-from strew.client.waves import Wave
+from strew.client.waves import WaveRule
 from strew.content.image import Image
 from strew.content.reference import Name, parse_name
 from strew.discovery.announce.patterns import follows, name_of
@@ -27,7 +27,7 @@ WITHDRAWN_MAX = 16
 
 
 async def name_for(
-    client: NodeClient, image: Image, zone: str, wave: Wave | None, out: Listener
+    client: NodeClient, image: Image, zone: str, wave: WaveRule | None, out: Listener
 ) -> Name:
     """The name that is meant for the mirrors of a zone and a wave. Warns if there are none: they
     may join later. A share is one of those that are there now; UsageError without any."""

@@ -7,8 +7,8 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 
-from strew.agent.threads import Step, stoppable
 from strew.errors import StrewError
+from strew.tasks import Step, stoppable
 
 if TYPE_CHECKING:
     from strew.api.client import NodeClient
@@ -20,7 +20,7 @@ Stage = Literal["reading", "uploading", "spreading", "fetching"]
 
 
 @dataclass(slots=True)
-class Transfer:
+class TransferState:
     """State of one transfer; `origin_ratio` is a share from 0 to 1."""
 
     done_bytes: int
@@ -31,11 +31,11 @@ class Transfer:
     stage: Stage = "fetching"
 
 
-class Progress(Protocol):
+class TransferListener(Protocol):
     """Transfers by key. `update` may be called often, and from any thread; `close` at the end, also
     after a failure."""
 
-    def update(self, key: str, transfer: Transfer) -> None: ...
+    def update(self, key: str, transfer: TransferState) -> None: ...
 
     def close(self) -> None: ...
 
@@ -44,7 +44,7 @@ class Progress(Protocol):
 class Watch:
     """The display of a transfer to a fleet. `origin_sent_ratio` is set when that is over."""
 
-    progress: Progress
+    progress: TransferListener
     origin_sent_ratio: float | None = None
 
 
@@ -66,7 +66,7 @@ class Listener(Protocol):
 
     def failure(self, error: StrewError) -> None: ...
 
-    def progress(self) -> Progress: ...
+    def progress(self) -> TransferListener: ...
 
     def watch(
         self, client: "NodeClient", artifact: "ArtifactId", name: str, expected: int
@@ -75,7 +75,10 @@ class Listener(Protocol):
 
 
 async def run_with_progress(
-    work: Callable[[Callable[[int, int], None]], _T], progress: Progress, key: str, note: str
+    work: Callable[[Callable[[int, int], None]], _T],
+    progress: TransferListener,
+    key: str,
+    note: str,
 ) -> _T:
     """Run `work` in a thread, and show its progress as the row `key`.
 
@@ -89,10 +92,10 @@ async def run_with_progress(
             nonlocal size_bytes
             size_bytes = total_bytes
             step()
-            progress.update(key, Transfer(done_bytes, total_bytes, note=note, stage="reading"))
+            progress.update(key, TransferState(done_bytes, total_bytes, note=note, stage="reading"))
 
         return work(on_progress)
 
     result = await stoppable(with_progress)
-    progress.update(key, Transfer(size_bytes, size_bytes, note=note, stage="reading"))
+    progress.update(key, TransferState(size_bytes, size_bytes, note=note, stage="reading"))
     return result

@@ -54,7 +54,7 @@ def own_signatory(settings: Settings) -> Signatory | None:
 
 
 @dataclass(frozen=True, slots=True)
-class Published:
+class PublishedName:
     """A published name. `requested_s` is the time of the request on the event loop's clock; None if
     the name was already published, and valid for long enough."""
 
@@ -70,7 +70,7 @@ async def publish(
     signatory: Signatory | None,
     out: Listener | None = None,
     begun_s: float | None = None,
-) -> Published:
+) -> PublishedName:
     """Store the manifest at the tracker, then publish the name. With `signatory` the record is
     signed here, otherwise by the process. It is dated back to `begun_s`, on the event loop's clock,
     if machines have been downloading by a notice since then.
@@ -105,7 +105,7 @@ async def publish(
             if requested_s > until_s:
                 raise
         else:
-            return Published(record, None if record == present else requested_s)
+            return PublishedName(record, None if record == present else requested_s)
         await asyncio.sleep(PUBLISH_RETRY_S)
 
 

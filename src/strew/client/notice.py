@@ -30,7 +30,7 @@ Lower: each machine announces itself once more, for a gain of milliseconds."""
 RENEW_EVERY_S = NOTICE_LIFE_S / 3
 
 
-class Notice:
+class UploadNotice:
     """That of one upload to one process. With `signatory` it is signed here, otherwise there."""
 
     def __init__(

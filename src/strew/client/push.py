@@ -12,20 +12,19 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from strew.agent.threads import stoppable
 from strew.api.client import NodeClient
 from strew.client.connection import Deadline, connected
 from strew.client.images import name_for, withdraw_outdated
 from strew.client.listener import Listener
-from strew.client.naming import Published, own_signatory
-from strew.client.notice import Notice
+from strew.client.naming import PublishedName, own_signatory
+from strew.client.notice import UploadNotice
 from strew.client.pushing import HandedOver, Pushing
 from strew.client.remote_sources import Import, digest_in, file_name_in, is_address, name_in
 from strew.client.rollout import require_staging
 from strew.client.temp_folder import size_of_input, spool, temporary_folder
 from strew.client.text import counted, one_line
-from strew.client.upload import Source, check, ingested, size_of, upload
-from strew.client.waves import Wave
+from strew.client.upload import LocalInput, check, ingested, size_of, upload
+from strew.client.waves import WaveRule
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.image import Image, parse_image
 from strew.content.manifest import NEWEST_FORMAT
@@ -38,8 +37,9 @@ from strew.security.trust.signing import Signatory
 from strew.settings.quantity import format_size
 from strew.settings.setting import parse_zone
 from strew.settings.settings import Settings
-from strew.store.ingest.scanning import PLAIN, Kept
+from strew.store.ingest.scanning import PLAIN, KeptAttributes
 from strew.store.system.textfile import expanded
+from strew.tasks import stoppable
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,7 +58,7 @@ class Push:
     digest: str | None = None
     hf_cache: bool = False
     file_name: str | None = None
-    kept: Kept = PLAIN
+    kept: KeptAttributes = PLAIN
     zone: str | None = None
     wave: str | None = None
 
@@ -133,10 +133,10 @@ async def _push_image(
     zone = parse_zone(request.zone.strip()) if request.zone is not None else ""
     if request.zone is not None and not zone:
         raise UsageError("--zone is empty", hint="leave it out to reach all zones")
-    wave = Wave.parse(request.wave) if request.wave is not None else None
+    wave = WaveRule.parse(request.wave) if request.wave is not None else None
     signatory, push_id, digest = own_signatory(settings), secrets.token_hex(16), ""
 
-    async def describe(tracker: NodeClient, notice: Notice) -> HandedOver:
+    async def describe(tracker: NodeClient, notice: UploadNotice) -> HandedOver:
         nonlocal digest
         for each in filter(None, (notice.name, given)):
             await check(tracker, each, Path(each.name), 0, signatory)
@@ -160,7 +160,11 @@ async def _push_image(
 
 
 async def _finish(
-    pushing: Pushing, published: Published, request: Push, facts: dict[str, Any], limit: Deadline
+    pushing: Pushing,
+    published: PublishedName,
+    request: Push,
+    facts: dict[str, Any],
+    limit: Deadline,
 ) -> int:
     """Wait for the nodes, if that is requested, and give the result. Returns the exit code."""
     if not pushing.waits:
@@ -173,7 +177,7 @@ async def _finish(
     return await wait.run(facts, fails_if_away=request.fail_if_away)
 
 
-async def _stored(artifact: ArtifactId, tracker: NodeClient, _notice: Notice) -> HandedOver:
+async def _stored(artifact: ArtifactId, tracker: NodeClient, _notice: UploadNotice) -> HandedOver:
     """An artifact that the tracker has already."""
     known = (await tracker.artifact(artifact)).artifact
     return HandedOver(known, await tracker.manifest(known), 0)
@@ -185,7 +189,7 @@ async def _imported(
     signatory: Signatory | None,
     out: Listener,
     tracker: NodeClient,
-    notice: Notice,
+    notice: UploadNotice,
 ) -> HandedOver:
     """Have the tracker read the artifact from an address, and spread it meanwhile."""
     path = Path(request.file_name or name_in(address))
@@ -209,7 +213,7 @@ async def _imported(
 
 
 async def _uploaded(
-    settings: Settings, source: Source, out: Listener, tracker: NodeClient, notice: Notice
+    settings: Settings, source: LocalInput, out: Listener, tracker: NodeClient, notice: UploadNotice
 ) -> HandedOver:
     """Upload the artifact from this machine."""
     new_bytes = await upload(settings, tracker, source, out, notice)
@@ -224,8 +228,8 @@ async def _ingested(
     name: Name,
     signatory: Signatory | None,
     out: Listener,
-    kept: Kept,
-) -> AsyncIterator[Source]:
+    kept: KeptAttributes,
+) -> AsyncIterator[LocalInput]:
     """A path or standard input, to be uploaded while the context is open."""
     need_bytes = 0 if isinstance(source, str) else size_of_input(source)
     with temporary_folder(settings.data, need_bytes) as folder:
@@ -245,7 +249,7 @@ async def _ingested(
 
 
 def times_of(text: str) -> bool | int:
-    """What `--times` says, see strew.store.ingest.scanning.Kept. UsageError."""
+    """What `--times` says, see strew.store.ingest.scanning.KeptAttributes. UsageError."""
     word = text.strip().lower()
     if word in ("keep", ""):
         return word == "keep"

@@ -10,8 +10,8 @@ from strew.api.client import NodeClient
 from strew.api.failover import MovedError, bound
 from strew.api.values import SwarmNode
 from strew.client.listener import Listener
-from strew.client.naming import Published, keep_published, publish
-from strew.client.notice import Notice
+from strew.client.naming import PublishedName, keep_published, publish
+from strew.client.notice import UploadNotice
 from strew.client.rollout import Activation, activate_pushed
 from strew.client.upload import check
 from strew.content.digest import ArtifactId
@@ -40,7 +40,7 @@ class Pushing:
     settings: Settings
     name: Name
     signatory: Signatory | None
-    hand_over: Callable[[NodeClient, Notice], Awaitable[HandedOver]]
+    hand_over: Callable[[NodeClient, UploadNotice], Awaitable[HandedOver]]
     out: Listener
     activates: bool = True
     """Whether the version is still to be activated."""
@@ -49,7 +49,7 @@ class Pushing:
     background: bool = False
     second_name: Name | None = None
     """Is published first, for the same artifact."""
-    published: Published | None = None
+    published: PublishedName | None = None
     activation: Activation | None = None
     new_bytes: int = 0
     origin: Address | None = None
@@ -77,7 +77,7 @@ class Pushing:
                 return await _sent_bytes(origin, artifact) - self.earlier_bytes
         return sum(node.received_origin_bytes for node in nodes)
 
-    async def run(self) -> Published:
+    async def run(self) -> PublishedName:
         """Hand over, publish and activate. A later call brings the present tracker to the same
         state."""
         while True:
@@ -89,8 +89,8 @@ class Pushing:
     def _warn(self, moved: MovedError) -> None:
         self.out.warn(f"{moved.message}: continuing at {self.tracker.address}")
 
-    async def _run_at(self, tracker: NodeClient) -> Published:
-        notice = Notice(tracker, self.name, self.signatory, self.background)
+    async def _run_at(self, tracker: NodeClient) -> PublishedName:
+        notice = UploadNotice(tracker, self.name, self.signatory, self.background)
         try:
             artifact, raw, new_bytes = await self.hand_over(tracker, notice)
         finally:

@@ -10,8 +10,8 @@ from urllib.parse import unquote
 from strew.api.client import NodeClient
 from strew.api.mirror_values import ImportReport, ImportRequest
 from strew.api.problem import error_kind
-from strew.client.listener import Progress
-from strew.client.listener import Transfer as Row
+from strew.client.listener import TransferListener
+from strew.client.listener import TransferState as Row
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.paths import broken_name_rule, display_name
@@ -89,7 +89,7 @@ class Import:
         """What was read, once the process has all of it."""
         return ArtifactId(self.report.artifact) if self.report.artifact is not None else None
 
-    async def poll(self, progress: Progress | None = None) -> None:
+    async def poll(self, progress: TransferListener | None = None) -> None:
         """Get the next report. The process waits a moment for news."""
         report = await self.client.import_from(self._request, self._name)
         if report.stage == "failed":
@@ -103,7 +103,7 @@ class Import:
             row = Row(report.have_bytes, report.size_bytes, note=note, stage="reading")
             progress.update(self._shown, row)
 
-    async def finish(self, progress: Progress | None = None) -> ArtifactId:
+    async def finish(self, progress: TransferListener | None = None) -> ArtifactId:
         """Wait until the process has all of it."""
         while (artifact := self.artifact) is None:
             await self.poll(progress)

@@ -18,7 +18,7 @@ from strew.client.connection import Reached
 from strew.client.listener import Listener
 from strew.client.naming import keep_published, own_signatory, publish, withdraw
 from strew.client.text import first_few
-from strew.client.waiting import Failure
+from strew.client.waiting import MachineFailure
 from strew.client.waves import ALL, Share
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
@@ -71,9 +71,11 @@ class Result:
         return sum(machine.is_done for machine in self.machines)
 
     @property
-    def failures(self) -> list[Failure[NodeReport]]:
+    def failures(self) -> list[MachineFailure[NodeReport]]:
         return [
-            Failure(machine.node, machine.problem) for machine in self.machines if machine.problem
+            MachineFailure(machine.node, machine.problem)
+            for machine in self.machines
+            if machine.problem
         ]
 
     def is_failure(self, allowed: Share, spare: float = 0.0) -> bool:

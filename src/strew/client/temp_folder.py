@@ -14,12 +14,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from strew.agent.threads import Step
 from strew.content.sizes import format_size
 from strew.errors import DiskError
 from strew.store.system.posix import free_bytes_at
 from strew.store.system.private import make_private_folder
 from strew.store.system.temporary import LOCK, PREFIX, delete_left
+from strew.tasks import Step
 
 _STORE_BYTES: Final = 4 << 20
 """Room for the manifest and an index."""

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from strew.settings.config import SECTIONS, Configuration, Role, Source
+from strew.settings.config import SECTIONS, Configuration, Precedence, Role
 from strew.settings.settings import Settings
 
 
@@ -38,8 +38,8 @@ def as_in_unit(found: Configuration) -> Settings:
     settings = found.settings
     for unit in UNITS.values():
         if found.file == unit.settings:
-            if found.origins["data"].source is Source.DEFAULT:
+            if found.origins["data"].source is Precedence.DEFAULT:
                 settings = replace(settings, data=unit.data)
-            if found.origins["into"].source is Source.DEFAULT:
+            if found.origins["into"].source is Precedence.DEFAULT:
                 settings = replace(settings, into=unit.into)
     return settings

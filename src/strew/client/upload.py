@@ -17,16 +17,15 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from strew.agent.threads import uninterrupted
 from strew.api.client import NodeClient
 from strew.api.values import CheckReport, CheckRequest, ProbeRequest, TransferReport
 from strew.client import waiting
 from strew.client.connection import listen_towards
 from strew.client.fleetkey import fleet_key
-from strew.client.listener import Listener, Progress, run_with_progress
-from strew.client.listener import Transfer as Row
+from strew.client.listener import Listener, TransferListener, run_with_progress
+from strew.client.listener import TransferState as Row
 from strew.client.loading import without_collection
-from strew.client.notice import Notice
+from strew.client.notice import UploadNotice
 from strew.content.manifest import Manifest
 from strew.content.paths import display_name
 from strew.content.reference import Address, Name
@@ -43,7 +42,8 @@ from strew.errors import (
 from strew.limits.backoff import Backoff
 from strew.protocol.messages import Dial
 from strew.settings.settings import Settings
-from strew.store.ingest.scanning import PLAIN, Kept
+from strew.store.ingest.scanning import PLAIN, KeptAttributes
+from strew.tasks import uninterrupted
 from strew.transfer.paths import is_own_address
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ _ERRORS: dict[str, type[StrewError]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class LocalInput:
     """A file or folder to publish. The store serves it from its original place."""
 
     manifest: Manifest
@@ -112,8 +112,8 @@ def _stored_bytes(status: os.stat_result) -> int:
 
 @asynccontextmanager
 async def ingested(
-    path: Path, folder: Path, out: Listener, kept: Kept = PLAIN
-) -> AsyncIterator[Source]:
+    path: Path, folder: Path, out: Listener, kept: KeptAttributes = PLAIN
+) -> AsyncIterator[LocalInput]:
     """Cut and hash a file or folder, into a store in `folder`. UsageError, InputChangedError,
     NotFoundError, DiskError."""
     with without_collection():
@@ -132,14 +132,14 @@ async def ingested(
         progress.close()
         for note in store.notes(manifest.id):
             out.note(note)
-        yield Source(manifest, store)
+        yield LocalInput(manifest, store)
     finally:
         progress.close()
         await uninterrupted(asyncio.to_thread(store.close))
 
 
 async def upload(
-    settings: Settings, client: NodeClient, source: Source, out: Listener, notice: Notice
+    settings: Settings, client: NodeClient, source: LocalInput, out: Listener, notice: UploadNotice
 ) -> int:
     """Let the origin download the chunks it lacks. Returns their size in bytes. `notice` is given
     if it is worth it.
@@ -191,11 +191,11 @@ async def _is_elsewhere(origin: Address, agent: Process) -> bool:
 
 async def _wait_for_origin(
     client: NodeClient,
-    source: Source,
+    source: LocalInput,
     report: TransferReport,
-    progress: Progress,
+    progress: TransferListener,
     agent: Process,
-    notice: Notice,
+    notice: UploadNotice,
 ) -> int:
     """Poll until the transfer is done. Returns the number of bytes downloaded by the origin.
 

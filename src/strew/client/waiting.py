@@ -102,7 +102,7 @@ NAMED_MAX: Final = 20
 """Machines named one by one; `strew status` shows all."""
 
 
-class Failure(NamedTuple, Generic[Node]):
+class MachineFailure(NamedTuple, Generic[Node]):
     """Why a machine lacks a version or has not activated it. `remedy` is empty if none is known."""
 
     node: Node
@@ -110,7 +110,9 @@ class Failure(NamedTuple, Generic[Node]):
     remedy: str = ""
 
 
-def warn_of(failures: Sequence[Failure[Node]], out: Listener, *, one: str = "", more: str) -> None:
+def warn_of(
+    failures: Sequence[MachineFailure[Node]], out: Listener, *, one: str = "", more: str
+) -> None:
     """A warning for each machine. `one` follows its name, `more` the number of those left out."""
     for node, why, remedy in failures[:NAMED_MAX]:
         hint = f" ({one_line(remedy)})" if remedy else ""

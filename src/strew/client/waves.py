@@ -44,7 +44,7 @@ def parse_share(text: str) -> Share:
     return Share(value / 100 if found[2] else value, bool(found[2]))
 
 
-class Wave(NamedTuple):
+class WaveRule(NamedTuple):
     """The machines with a label, or a share of all."""
 
     text: str
@@ -85,12 +85,12 @@ class Wave(NamedTuple):
         return f"{CURRENT}.{last:0{len(str(NUMBERS - 1))}}", chosen
 
 
-EVERY_MACHINE: Final = Wave("100%", share=ALL)
+EVERY_MACHINE: Final = WaveRule("100%", share=ALL)
 
 
-def parse_waves(text: str) -> list[Wave]:
+def parse_waves(text: str) -> list[WaveRule]:
     """Waves separated by commas. UsageError."""
-    waves = [Wave.parse(part) for part in text.split(",") if part.strip()]
+    waves = [WaveRule.parse(part) for part in text.split(",") if part.strip()]
     if not waves:
         raise UsageError("no wave given", hint="for example canary,10%,100%")
     return waves

@@ -19,7 +19,7 @@ from functools import wraps
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from strew.client.connection import Deadline, deadline
-from strew.client.listener import Transfer, Watch
+from strew.client.listener import TransferState, Watch
 from strew.client.text import one_line
 from strew.errors import StrewError, UsageError
 from strew.library.results import Progress
@@ -127,7 +127,7 @@ class Reporter:
     ) -> AsyncIterator[Watch]:
         yield Watch(self)
 
-    def update(self, key: str, transfer: Transfer) -> None:
+    def update(self, key: str, transfer: TransferState) -> None:
         done, total, last = transfer.done_bytes, transfer.total_bytes, self._last
         progress = Progress(name=key, stage=transfer.stage, done_bytes=done, total_bytes=total)
         is_due = time.monotonic() - self._last_s >= PROGRESS_EVERY_S

@@ -20,7 +20,7 @@ from strew.library.options import Options, StrPath, settings_of
 from strew.library.results import Activated, Fetched, Pushed, Status, result_of
 from strew.protocol.prefetches import is_image_address
 from strew.settings.quantity import parse_duration
-from strew.store.ingest.scanning import Kept
+from strew.store.ingest.scanning import KeptAttributes
 from strew.store.system.textfile import expanded
 
 
@@ -122,7 +122,7 @@ def push(
         digest=digest,
         hf_cache=hf_cache,
         file_name=file_name,
-        kept=Kept(times_of(times), keep_owners, follow_links, any_name),
+        kept=KeptAttributes(times_of(times), keep_owners, follow_links, any_name),
         zone=options.get("zone") if is_image_address(source) else None,
         wave=str(wave) if wave is not None else None,
     )

@@ -8,7 +8,7 @@ import msgspec
 
 from strew.client.this_machine import nodes_here
 from strew.fleet import FleetKey
-from strew.settings.config import FlagValue, Source, load
+from strew.settings.config import FlagValue, Precedence, load
 from strew.settings.settings import Settings
 
 StrPath = str | os.PathLike[str]
@@ -45,7 +45,7 @@ def settings_of(options: Options) -> Settings:
     config = flags.pop("config", None)
     found = load(flags, config_path=str(config) if config else None)
     settings = found.settings
-    if found.origins["at"].source is Source.DEFAULT:
+    if found.origins["at"].source is Precedence.DEFAULT:
         key = FleetKey.parse(settings.fleet_key) if settings.fleet_key is not None else None
         nodes = nodes_here(key)
         if nodes and settings.at[0] not in nodes:

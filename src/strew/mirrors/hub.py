@@ -19,12 +19,18 @@ from aiohttp import hdrs, web
 
 from strew.api.bodies import body_of
 from strew.api.mirror_values import SourceRecord
-from strew.api.problem import Refusal, refusal_of_error
+from strew.api.problem import HttpRefusal, refusal_of_error
 from strew.api.responses import json_response
 from strew.errors import DeniedError, NotFoundError, PeerError, StrewError, UsageError
 from strew.fleet import bearer_of
 from strew.mirrors.serving.sending import refusal_of, response_to
-from strew.mirrors.sources.repositories import KINDS, Caller, Repositories, Repository, Snapshot
+from strew.mirrors.sources.repositories import (
+    KINDS,
+    CommitView,
+    HubCaller,
+    HubRepository,
+    Repositories,
+)
 from strew.mirrors.sources.web import ERROR_CODE, ERROR_MESSAGE, REPO_COMMIT, Location
 
 PATHS_BYTES_MAX = 1 << 20
@@ -55,8 +61,8 @@ def reasons_for_clients() -> Iterator[None]:
     """Put the reason of each refusal into the header that Hugging Face's clients show."""
     try:
         yield
-    except (Refusal, StrewError) as error:
-        if isinstance(error, Refusal):
+    except (HttpRefusal, StrewError) as error:
+        if isinstance(error, HttpRefusal):
             refusal = error
         else:
             refusal = refusal_of(error) if isinstance(error, PeerError) else refusal_of_error(error)
@@ -77,13 +83,13 @@ class Hub:
         """Any request that a client makes. Refusal, StrewError."""
         path, _, query = request.raw_path.removeprefix("/hf/").partition("?")
         path = path.strip("/")  # HF_ENDPOINT may end with a slash
-        caller = Caller(_token_in(request))
+        caller = HubCaller(_token_in(request))
         api = _API.fullmatch(path)
         parts = [unquote(part) for part in ((api and api["below"]) or "").split("/") if part]
         if request.method == hdrs.METH_POST and parts[:1] != ["paths-info"]:
             raise DeniedError("this is a read-only mirror", hint="unset HF_ENDPOINT to upload")
         if api is None and (file := _FILE.fullmatch(path)):
-            repository = Repository(file["kind"] or "models", unquote(file["id"]))
+            repository = HubRepository(file["kind"] or "models", unquote(file["id"]))
             revision = unquote(file["revision"])
             snapshot = await self._repositories.snapshot(repository, revision, caller)
             return await self._file(request, snapshot, unquote(file["path"]))
@@ -94,7 +100,7 @@ class Hub:
                 "the client has a list of files from the hub itself, and wants to use Xet",
                 hint="set HF_HUB_DISABLE_XET=1 beside HF_ENDPOINT",
             )
-        repository = Repository(api["kind"], unquote(api["id"]))
+        repository = HubRepository(api["kind"], unquote(api["id"]))
         if request.method == hdrs.METH_POST:
             paths = await _paths_in(request)
             revision = "/".join(parts[1:]) or "main"
@@ -105,10 +111,10 @@ class Hub:
     async def _api(
         self,
         request: web.Request,
-        repository: Repository,
+        repository: HubRepository,
         parts: list[str],
         query: str,
-        caller: Caller,
+        caller: HubCaller,
     ) -> web.Response:
         """What the hub answers, without Xet."""
         now = asyncio.get_running_loop().time
@@ -134,18 +140,18 @@ class Hub:
         return response
 
     async def _file(
-        self, request: web.Request, snapshot: Snapshot, path: str
+        self, request: web.Request, snapshot: CommitView, path: str
     ) -> web.StreamResponse:
         headers = {REPO_COMMIT: snapshot.commit}
         file = await snapshot.file(path)
         if file is None:
             headers[ERROR_CODE] = "EntryNotFound"
-            raise Refusal(404, NotFoundError.code, "no such file in this revision", "", headers)
+            raise HttpRefusal(404, NotFoundError.code, "no such file in this revision", "", headers)
         location, size_bytes = snapshot.location(file), file.expected.size_bytes or 0
         if size_bytes > PLAIN_BYTES_MAX:
             hint = f"strew get hf://{snapshot.repository.name}"
             reason = "clients refuse files above 50 GB here"
-            raise Refusal(403, DeniedError.code, reason, hint, headers)
+            raise HttpRefusal(403, DeniedError.code, reason, hint, headers)
         etag = f'"{file.expected.digest}"'
         headers |= {hdrs.ETAG: etag, "X-Linked-Etag": etag, "X-Linked-Size": str(size_bytes)}
         record = SourceRecord(snapshot.commit, size_bytes, headers)

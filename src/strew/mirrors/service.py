@@ -11,10 +11,11 @@ from functools import partial
 from aiohttp import hdrs, web
 from yarl import URL
 
+from strew import tasks
 from strew.agent.process import Process
 from strew.api.gate import Handler, source_of
 from strew.api.mirror_values import SourceRecord
-from strew.api.problem import Refusal
+from strew.api.problem import HttpRefusal
 from strew.api.responses import json_response
 from strew.discovery.gossip.protocol import Member
 from strew.errors import (
@@ -32,10 +33,10 @@ from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.external import AtLocation
 from strew.mirrors.hub import Hub, reasons_for_clients
 from strew.mirrors.imports.imports import ImportHandlers, Imports
-from strew.mirrors.imports.stored_files import HeldFiles
+from strew.mirrors.imports.stored_files import StoredFiles
 from strew.mirrors.oci.images import Images
 from strew.mirrors.oci.prefetch import Prefetcher
-from strew.mirrors.oci.registry import Registry
+from strew.mirrors.oci.registry import RegistryHandlers
 from strew.mirrors.serving.resumes import Resumes
 from strew.mirrors.serving.sending import Sender, read_all, refusal_of
 from strew.mirrors.sources.addresses import Sources
@@ -45,7 +46,6 @@ from strew.mirrors.sources.web import Location
 from strew.protocol.messages import PeerId
 from strew.security.access.routes import OCI_WRITES
 from strew.settings.settings import Settings
-from strew.transfer import background
 
 
 class Mirrors:
@@ -82,13 +82,13 @@ class Mirrors:
         try:
             await asyncio.to_thread(running.open)
             contents = running.contents
-            works: dict[str, background.Work] = {
+            works: dict[str, tasks.Work] = {
                 "held contents": contents.report,
                 "migration": contents.migration.run,
                 "resumes": running.resumes.run,
                 "images": partial(process.prefetches.run, running.prefetcher.fetch),
             }
-            async with background.running(works):
+            async with tasks.running(works):
                 yield
         finally:
             self._running = None
@@ -130,7 +130,7 @@ class Mirrors:
         """Refuse all but this machine and the networks of the setting `mirror-allow`, and everybody
         if the mirror is not open."""
         if mirror not in self._settings.mirror:
-            raise Refusal(
+            raise HttpRefusal(
                 404,
                 NotFoundError.code,
                 f"/{'v2' if mirror == 'oci' else mirror}/ is off here",
@@ -144,7 +144,7 @@ class Mirrors:
         if address is None or not (
             address.is_loopback or any(address in network for network in self._allowed)
         ):
-            raise Refusal(
+            raise HttpRefusal(
                 403,
                 DeniedError.code,
                 "only programs on this machine may download through it",
@@ -181,7 +181,7 @@ class _Running:
         # in profile strict no other node has a say in which digests a model has
         read_page = None if settings.profile == "strict" else self._page
         self.sources = Sources(
-            settings, process.metrics.source_bytes.inc, read_page, HeldFiles(process).find
+            settings, process.metrics.source_bytes.inc, read_page, StoredFiles(process).find
         )
         self.hub = Hub(self.sources.repositories, self.send)
         self.contents = Contents(process, leases)
@@ -189,7 +189,9 @@ class _Running:
         self._sender = Sender(self.resumes)
         self.images = Images(settings, self.contents, process.metrics.source_bytes.inc)
         asks_login = settings.oci_private == "challenge"
-        self.registry = Registry(self.images, self.contents, self._sender, asks_login=asks_login)
+        self.registry = RegistryHandlers(
+            self.images, self.contents, self._sender, asks_login=asks_login
+        )
         self.prefetcher = Prefetcher(settings, self.images, self.contents, process.swarms)
         self.imports = Imports(process, self.sources, self.prefetcher, self.contents)
 

@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from strew.discovery.announce.protocol import Peer
 from strew.node.participation import Participation
-from strew.node.peers import PLAN, KnownPeer, Link, PeerBook
+from strew.node.peers import PLAN, KnownPeer, OpenLink, PeerBook
 from strew.protocol.messages import Dial, DialDone, DialFailed, PeerId, PlanMember
 
 NEIGHBOURS_DEFAULT = 40
@@ -144,7 +144,7 @@ class Dialler:
             self.book.failed(address, now, self._isolated)
 
     def choose(
-        self, key: int, part: Participation | None, linked: Mapping[PeerId, Link], now: float
+        self, key: int, part: Participation | None, linked: Mapping[PeerId, OpenLink], now: float
     ) -> tuple[list[Dial], list[PeerId]]:
         """The peers to dial for a swarm now, and those of its peers that are linked already."""
         if part is not None and not (part.swarm.have.complete or part.swarm.neighbours):

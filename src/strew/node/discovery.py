@@ -26,7 +26,7 @@ from strew.node.dialling import MESH, MESH_MEMBERS_MAX, Dialler
 from strew.node.invitations import PER_LINK_MAX, Invitations, invites, terms_of
 from strew.node.mesh import Successors
 from strew.node.participation import Participation, inactive_holding
-from strew.node.peers import Address, Link, PeerBook
+from strew.node.peers import Address, OpenLink, PeerBook
 from strew.node.pending import (
     PEERS_WITHIN_S,
     Obtain,
@@ -37,7 +37,7 @@ from strew.node.pending import (
     Remembered,
     Withdrawn,
 )
-from strew.node.sources import SAMPLE, Sources
+from strew.node.sources import SAMPLE, PeerSources
 from strew.protocol.hidden import NewName
 from strew.protocol.messages import (
     NOTICE_BYTES_MAX,
@@ -131,10 +131,10 @@ class Discovery:
     what the node must do. Publications that `admits` rejects are ignored, whatever their source."""
 
     def __init__(
-        self, me: PeerId, rng: random.Random, sources: Sources, neighbours: int, admits: Admits
+        self, me: PeerId, rng: random.Random, sources: PeerSources, neighbours: int, admits: Admits
     ) -> None:
         self.sources = sources
-        self.links: dict[PeerId, Link] = {}
+        self.links: dict[PeerId, OpenLink] = {}
         """To be read only."""
         self._me = me
         self._rng = rng
@@ -331,7 +331,7 @@ class Discovery:
     # --- links -----------------------------------------------------------------------------------
 
     def on_link_up(self, event: LinkUp, now: float) -> None:
-        self.links[event.peer] = Link(event.host, event.port, event.dialled, now)
+        self.links[event.peer] = OpenLink(event.host, event.port, event.dialled, now)
 
     def on_link_lost(self, peer: PeerId, now: float) -> list[Action]:
         """A link ended. One of the mesh is replaced."""
@@ -487,7 +487,7 @@ class Discovery:
         joined = (link for link in self.links.values() if key in link.early_joins)
         return [action for link in joined for action in self._obtain_from(key, link)]
 
-    def _obtain_from(self, key: int, link: Link) -> list[Action]:
+    def _obtain_from(self, key: int, link: OpenLink) -> list[Action]:
         return self._pending.obtain_from(key, (link.host, link.port)) if link.port else []
 
     def _on_handout(self, handout: Handout, tracker: str, now: float) -> list[Action]:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from strew.content.digest import ArtifactId, is_artifact_id
 from strew.limits.bounded import BoundedMap
 from strew.limits.token_bucket import TokenBucket
-from strew.node.peers import Link
+from strew.node.peers import OpenLink
 from strew.protocol.messages import NOTICE_BYTES_MAX, Invited, Join, swarm_key_of
 
 OPEN_MAX = 256
@@ -63,7 +63,7 @@ class Invitations:
     def __contains__(self, key: int) -> bool:
         return key in self._open
 
-    def add(self, join: Join, link: Link, now: float) -> Invited | None:
+    def add(self, join: Join, link: OpenLink, now: float) -> Invited | None:
         """Open an invitation for a swarm that has none. None if it was declined, or is one too
         many."""
         terms, declined = terms_of(join), self._declined.get(join.swarm)

@@ -22,7 +22,7 @@ from strew.node.participation import Participation
 from strew.node.peers import Address, PeerBook
 from strew.node.pending import SourceNamed
 from strew.node.sites import Sites
-from strew.node.sources import Sources
+from strew.node.sources import PeerSources
 from strew.protocol.gateways import InletIsSlow, MemberIsFar
 from strew.protocol.hidden import NewName
 from strew.protocol.messages import (
@@ -132,7 +132,7 @@ class Node:
         self.slots = UploadSlots(slots)
         self._credit = credit
         self._stall_s = stall_s
-        sources = Sources(
+        sources = PeerSources(
             Member(me, reached_at or host, port, zone, tuple(follows), incarnation),
             rng,
             now,
@@ -260,7 +260,7 @@ class Node:
 
     @property
     def lookups(self) -> tuple[int, float]:
-        """See `Sources.lookups`."""
+        """See `PeerSources.lookups`."""
         return self._discovery.sources.lookups
 
     def deadline(self) -> float | None:

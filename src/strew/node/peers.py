@@ -64,7 +64,7 @@ class KnownPeer:
 
 
 @dataclass(slots=True)
-class Link:
+class OpenLink:
     """An open link to a peer. `port` is 0 if the peer does not listen."""
 
     host: str

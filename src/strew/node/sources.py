@@ -90,7 +90,7 @@ SEARCHED_MAX = 1024
 _FOR_TRACKERS = (AnnounceAnswered, AnnounceFailed, Nudge)
 
 
-class Sources:
+class PeerSources:
     """The trackers, gossip and hash table of one node. `seeds` are the addresses of bootstrap
     nodes; with None there is neither gossip nor hash table. A process that runs for one transfer is
     not a member: it uses the hash table alone, and only to search."""

@@ -17,7 +17,7 @@ _PLACE = re.compile(r"^\S*sh: (-c: )?(line )?[0-9]+: (syntax error: )?", re.IGNO
 """What a shell puts before an error."""
 
 
-class Command(NamedTuple):
+class HookCommand(NamedTuple):
     """A command line for the shell, and the pattern of the names it is for."""
 
     pattern: str
@@ -27,7 +27,7 @@ class Command(NamedTuple):
         return self.line if self.pattern == "*:*" else f"{self.pattern}: {self.line}"
 
 
-def parse_command(text: str) -> Command:
+def parse_command(text: str) -> HookCommand:
     """A command line for all followed names, or `PATTERN: LINE` for some. UsageError."""
     found = _WITH_PATTERN.fullmatch(text)
     pattern, line = found.groups() if found is not None else ("*", text)
@@ -37,10 +37,10 @@ def parse_command(text: str) -> Command:
     wrong = _syntax_error(line)
     if wrong:
         raise UsageError(f"{quoted(text)} is not a command: {wrong}", hint=hint)
-    return Command(parse_pattern(pattern), line)
+    return HookCommand(parse_pattern(pattern), line)
 
 
-def command_for(commands: tuple[Command, ...], reference: str) -> str:
+def command_for(commands: tuple[HookCommand, ...], reference: str) -> str:
     """The command line for a name; empty if there is none. The first pattern that matches
     counts."""
     return next((command.line for command in commands if matches(command.pattern, reference)), "")

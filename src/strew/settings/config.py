@@ -56,7 +56,7 @@ CREDENTIALS = "CREDENTIALS_DIRECTORY"
 _ROLE_LISTEN: dict[Role, str] = {"serve": f"127.0.0.1:{TRACKER_PORT}", "client": "127.0.0.1:0"}
 
 
-class Source(IntEnum):
+class Precedence(IntEnum):
     """Source of a value; higher ones take precedence."""
 
     DEFAULT = 0
@@ -69,7 +69,7 @@ class Source(IntEnum):
 class Origin:
     """Source of a value, and the name of the flag, variable or file."""
 
-    source: Source
+    source: Precedence
     where: str
 
     def __str__(self) -> str:
@@ -130,7 +130,7 @@ def load(
         chosen = _choose(setting, layers)
         if chosen is None:
             values[field] = () if setting.many else "" if setting.key == "zone" else None
-            origins[field] = Origin(Source.DEFAULT, "default")
+            origins[field] = Origin(Precedence.DEFAULT, "default")
         else:
             values[field] = _parse(setting, chosen, role)
             origins[field] = chosen.origin
@@ -191,7 +191,7 @@ def _parse(setting: Setting, given: _Given, role: str) -> Any:
 
 def _with_origin(origin: Origin, error: StrewError) -> StrewError:
     """Prefix an error with the source of the value."""
-    kind = UsageError if origin.source is Source.FLAG else ConfigurationError
+    kind = UsageError if origin.source is Precedence.FLAG else ConfigurationError
     return kind(f"{origin.where}: {error.message}", hint=error.hint)
 
 
@@ -206,7 +206,7 @@ def _from_flags(flags: Mapping[str, FlagValue]) -> dict[str, _Given]:
             if not setting.many:
                 raise UsageError(f"{flag}: given twice", hint=f"also as {other.origin}")
             texts, flag = other.texts + texts, f"{other.origin} or {flag}"
-        layer[setting.key] = _Given(texts, Origin(Source.FLAG, flag))
+        layer[setting.key] = _Given(texts, Origin(Precedence.FLAG, flag))
     return layer
 
 
@@ -221,30 +221,30 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, _Given]:
         if len(text) > 1 and text[0] == text[-1] and text[0] in "\"'":
             text = text[1:-1]
         if text:
-            layer.setdefault(setting.key, _Given((text,), Origin(Source.ENVIRONMENT, variable)))
+            layer.setdefault(setting.key, _Given((text,), Origin(Precedence.ENVIRONMENT, variable)))
     credential = Path(environ.get(CREDENTIALS, ""), FLEET_KEY_FILE)
     if CREDENTIALS in environ and "fleet-key" not in layer and _is_readable_file(credential):
         text = str(credential)
         if read_secret(credential, "key file"):
-            layer["fleet-key"] = _Given((text,), Origin(Source.ENVIRONMENT, text))
+            layer["fleet-key"] = _Given((text,), Origin(Precedence.ENVIRONMENT, text))
     return layer
 
 
 def _from_defaults(environ: Mapping[str, str], role: Role) -> dict[str, _Given]:
     layer = {
-        setting.key: _Given((setting.default,), Origin(Source.DEFAULT, "default"))
+        setting.key: _Given((setting.default,), Origin(Precedence.DEFAULT, "default"))
         for setting in SETTINGS.values()
         if setting.default
     }
     if role in _ROLE_LISTEN:
-        layer["listen"] = _Given((_ROLE_LISTEN[role],), Origin(Source.DEFAULT, "default"))
+        layer["listen"] = _Given((_ROLE_LISTEN[role],), Origin(Precedence.DEFAULT, "default"))
     folder = default_data_folder(environ, role)
     if folder:
-        layer["data"] = _Given((str(folder),), Origin(Source.DEFAULT, "default"))
+        layer["data"] = _Given((str(folder),), Origin(Precedence.DEFAULT, "default"))
     settings_folder = config_folder(environ)
     key_file = settings_folder / FLEET_KEY_FILE if settings_folder else None
     if key_file and _is_readable_file(key_file):
-        layer["fleet-key"] = _Given((str(key_file),), Origin(Source.DEFAULT, str(key_file)))
+        layer["fleet-key"] = _Given((str(key_file),), Origin(Precedence.DEFAULT, str(key_file)))
     return layer
 
 
@@ -268,7 +268,7 @@ def _from_file(path: Path) -> dict[str, dict[str, _Given]]:
 
 def _add(layer: dict[str, _Given], path: Path, where: str, key: str, value: object) -> None:
     """Add a value from the file; `rate_up` is accepted for `rate-up`."""
-    origin = Origin(Source.FILE, f"{path}: {where}{key}")
+    origin = Origin(Precedence.FILE, f"{path}: {where}{key}")
     setting = ANY_KEYS.get(key.lower().replace("_", "-"))
     if setting is None:
         near = nearest_key(key)

@@ -18,7 +18,7 @@ from strew.protocol.releases import LABELS_MAX
 from strew.security.access.tokens import parse_token
 from strew.security.trust.policy import Anchor
 from strew.security.trust_file import parse_anchor
-from strew.settings.command import Command, parse_command
+from strew.settings.command import HookCommand, parse_command
 from strew.settings.networks import BACKGROUND, SITE_RATE
 from strew.settings.quantity import (
     MIB,
@@ -172,7 +172,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ]
     run: Annotated[
-        tuple[Command, ...],
+        tuple[HookCommand, ...],
         Setting(
             "run",
             parse_command,

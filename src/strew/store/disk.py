@@ -25,7 +25,7 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, InUseError, NotFoundError, StrewError, UsageError
 from strew.store.cache.cache import Cache, promote
 from strew.store.chunks.copy import LocalCopy, OldVersion
-from strew.store.chunks.intake import Intake
+from strew.store.chunks.intake import ProvisionalWriter
 from strew.store.chunks.placement import Placement
 from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.chunks.reader import FileReader
@@ -35,7 +35,7 @@ from strew.store.compat.earlier_names import rename_earlier
 from strew.store.index import collection as retention
 from strew.store.index.catalogue import Catalogue
 from strew.store.ingest.ingest import read_manifest
-from strew.store.ingest.scanning import PLAIN, Kept, Source, scan
+from strew.store.ingest.scanning import PLAIN, KeptAttributes, ScannedInput, scan
 from strew.store.install import installing, recovery
 from strew.store.ranges import Ranges
 from strew.store.reuse.borrowing import Repayment
@@ -56,7 +56,7 @@ from strew.store.system.private import (
 from strew.store.target import hidden, parts, repair, shape, swap, user_files
 from strew.store.target.changes import Changes
 from strew.store.target.mark import Mark
-from strew.store.target.sharing import Sharing
+from strew.store.target.sharing import FileLinker
 
 
 class DiskStore:
@@ -91,7 +91,7 @@ class DiskStore:
         *,
         name: str | None = None,
         on_progress: ProgressCallback | None = None,
-        kept: Kept = PLAIN,
+        kept: KeptAttributes = PLAIN,
     ) -> Manifest:
         """See ChunkStore.ingest. `kept`: of files, beside names, content, permissions and links."""
         source = scan(path, name, kept)
@@ -123,7 +123,7 @@ class DiskStore:
             self._add(scan(held, None), manifest, "held")
         return manifest
 
-    def _add(self, source: Source, manifest: Manifest, kind: Kind) -> None:
+    def _add(self, source: ScannedInput, manifest: Manifest, kind: Kind) -> None:
         """Serve files that are complete from where they are."""
         catalogue = self._catalogue
         catalogue.manifest_files.add(manifest, durable=True)
@@ -189,9 +189,9 @@ class DiskStore:
 
     def open_intake(
         self, artifact: ArtifactId, sealer: Sealer, earlier: Manifest | None = None
-    ) -> Intake:
+    ) -> ProvisionalWriter:
         """See ChunkStore.open_intake."""
-        return Intake(self._provisional(artifact), sealer, earlier)
+        return ProvisionalWriter(self._provisional(artifact), sealer, earlier)
 
     def _provisional(self, artifact: ArtifactId) -> ProvisionalCopy:
         copy = self._catalogue.places(artifact)[-1]
@@ -570,7 +570,7 @@ class DiskStore:
                     raise
                 return catalogue.open_part(manifest, root, kind, sharing)
 
-    def _sharing_for(self, manifest: Manifest, root: str, kind: Kind) -> Sharing | None:
+    def _sharing_for(self, manifest: Manifest, root: str, kind: Kind) -> FileLinker | None:
         """Share files with the version that is replaced, or with the last of that name in the
         store."""
         if not manifest.is_tree or manifest.is_provisional or self._catalogue.is_in_cache(root):
@@ -593,7 +593,7 @@ class DiskStore:
         ):
             return None
         try:
-            return Sharing(old, manifest)
+            return FileLinker(old, manifest)
         except OSError:
             return None
 

@@ -16,7 +16,7 @@ from strew.store.chunks.comparing import compare
 from strew.store.chunks.loans import Loans
 from strew.store.chunks.placement import Placement
 from strew.store.index import collection as retention
-from strew.store.index.database import STATE_FILE, Row, cache_usage_of, rows_of
+from strew.store.index.database import STATE_FILE, IndexRow, cache_usage_of, rows_of
 from strew.store.index.manifests import ManifestFiles
 from strew.store.store import CacheUsage, ProgressCallback
 from strew.store.system.pool import FilePool
@@ -63,17 +63,17 @@ class StoreInspection:
         """The manifest of an artifact. NotFoundError, IntegrityError."""
         return ManifestFiles(self.folder / "manifests").get(artifact)
 
-    def complete_at(self, root: str) -> Row | None:
+    def complete_at(self, root: str) -> IndexRow | None:
         """The artifact that was installed at that absolute path, or published from there."""
         found = [row for row in self.rows if row.root == root and row.state == "complete"]
         return found[-1] if found else None
 
-    def complete(self, artifact: ArtifactId) -> Row | None:
+    def complete(self, artifact: ArtifactId) -> IndexRow | None:
         """The artifact, if it is complete."""
         found = [row for row in self.rows if row.artifact == artifact and row.state == "complete"]
         return found[0] if found else None
 
-    def droppable(self, limit_bytes: int | None) -> list[Row]:
+    def droppable(self, limit_bytes: int | None) -> list[IndexRow]:
         """What ChunkStore.gc would delete, if nothing is being downloaded."""
         return retention.choose(self.rows, limit_bytes, is_busy=lambda artifact: False)
 
@@ -116,7 +116,7 @@ def inspect(manifest: Manifest, path: Path, on_progress: ProgressCallback | None
     return Damage(tuple(bad), bad_bytes, tuple(differences))
 
 
-def _read_index(folder: Path) -> tuple[list[Row], CacheUsage]:
+def _read_index(folder: Path) -> tuple[list[IndexRow], CacheUsage]:
     path = folder / STATE_FILE
     if not path.exists():
         return [], CacheUsage(0, 0)

@@ -18,7 +18,7 @@ from strew.content.manifest import Manifest
 
 if TYPE_CHECKING:
     from strew.store.cache.cache import Cache
-    from strew.store.chunks.intake import Intake
+    from strew.store.chunks.intake import ProvisionalWriter
     from strew.store.chunks.seals import Sealer
 
 State = Literal["partial", "complete"]
@@ -152,7 +152,7 @@ class ChunkStore(Protocol):
 
     def open_intake(
         self, artifact: ArtifactId, sealer: "Sealer", earlier: Manifest | None = None
-    ) -> "Intake":
+    ) -> "ProvisionalWriter":
         """Fill a provisional artifact that was begun, as its reader. `earlier`: the version whose
         chunks other machines have."""
 

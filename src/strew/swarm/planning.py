@@ -14,7 +14,7 @@ from strew.protocol.messages import Gone, MembersNamed, PeerId, Plan, Scope, Unf
 from strew.swarm.assignment import ANNOUNCED_S, Assignment
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.planner import Planner
-from strew.swarm.push import Push
+from strew.swarm.push import Forwarding
 from strew.swarm.routes import NO_ROUTE, Routes
 from strew.swarm.sites.election import Election, Members
 from strew.swarm.state import SwarmState
@@ -25,7 +25,7 @@ from strew.swarm.upkeep import Upkeep
 class Planning:
     """`assignment` and `upkeep` are replaced when the part changes."""
 
-    def __init__(self, state: SwarmState, routes: Routes, push: Push) -> None:
+    def __init__(self, state: SwarmState, routes: Routes, push: Forwarding) -> None:
         self._state = state
         self._routes = routes
         self._push = push

@@ -27,7 +27,7 @@ BUSY_MIN = 4
 """With more chunks than this to pass on, a node sends nothing else. Equal machines have 1 or 2."""
 
 
-class Push:
+class Forwarding:
     """Decides which chunks this node passes on, and to which machines."""
 
     def __init__(self, state: SwarmState, routes: Routes) -> None:

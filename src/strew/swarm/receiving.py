@@ -19,7 +19,7 @@ from strew.swarm.misbehaviour import DUPLICATES_CORRECTED, Misbehaviour
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.planning import Planning
 from strew.swarm.pull import Pull
-from strew.swarm.push import Push
+from strew.swarm.push import Forwarding
 from strew.swarm.routes import Routes
 from strew.swarm.sites.importing import Importing
 from strew.swarm.state import PUSHING_MAX_S, SwarmState
@@ -34,7 +34,7 @@ class Receiving:
         state: SwarmState,
         routes: Routes,
         planning: Planning,
-        push: Push,
+        push: Forwarding,
         pull: Pull,
         filling: Filling,
         importing: Importing,

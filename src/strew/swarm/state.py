@@ -21,7 +21,7 @@ from strew.swarm.incoming import Incoming
 from strew.swarm.neighbour import Neighbour, by_joining
 from strew.swarm.slots import Slot, UploadSlots
 from strew.swarm.states import ChunkState
-from strew.swarm.timing import MEMORY, SEND, SLOW_SHARES, UNTIMED_S, Pace, UplinkRate
+from strew.swarm.timing import MEMORY, SEND, SLOW_SHARES, UNTIMED_S, ChunkTimes, UplinkRate
 
 FEW_CHUNKS = 16
 """An artifact of this many chunks is over in a moment: its messages are not collected."""
@@ -113,8 +113,8 @@ class SwarmState:
         self._push_gap_s = PUSHING_MIN_S / PUSH_GAPS
 
         # speeds and totals
-        self.send_pace = Pace()
-        self.arrival_pace = Pace()
+        self.send_pace = ChunkTimes()
+        self.arrival_pace = ChunkTimes()
         self.uplink = UplinkRate()
         self.duplicate_bytes = 0
         self.received_bytes = 0

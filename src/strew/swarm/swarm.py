@@ -79,7 +79,7 @@ from strew.swarm.misbehaviour import Misbehaviour
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.planning import Planning
 from strew.swarm.pull import CREDIT_DEFAULT, STALL_DEFAULT_S, Pull
-from strew.swarm.push import Push
+from strew.swarm.push import Forwarding
 from strew.swarm.receiving import Receiving
 from strew.swarm.routes import Routes
 from strew.swarm.serving import Serving
@@ -130,7 +130,7 @@ class Swarm:
         self._state = state
         state.takes_offers = not origin or takes_over or have.complete
         self._routes = Routes(me, lengths)
-        self._push = Push(state, self._routes)
+        self._push = Forwarding(state, self._routes)
         self._planning = Planning(state, self._routes, self._push)
         self._haves = Haves(state)
         self._pull = Pull(state, credit, stall_s)

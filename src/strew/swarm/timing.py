@@ -1,9 +1,9 @@
 """How long chunks take, and from when on a peer is slow.
 
 Each peer has one estimate for each direction, in seconds per byte (`Neighbour`), and a swarm has
-the usual time of all its chunks (`Pace`). Every timeout is a multiple of one of them: a chunk of 1
-MB takes 15 ms where eight peers share a link of 5 Gbit/s, and 5 s where fifteen share one of 25
-Mbit/s. The multiples stand here side by side. A reaction that costs little comes early.
+the usual time of all its chunks (`ChunkTimes`). Every timeout is a multiple of one of them: a chunk
+of 1 MB takes 15 ms where eight peers share a link of 5 Gbit/s, and 5 s where fifteen share one of
+25 Mbit/s. The multiples stand here side by side. A reaction that costs little comes early.
 
 What else may be wrong with a peer is no matter of time, and stands elsewhere: a chunk that is never
 seen after its owner passed it on (`assignment`), refusals and idle downlinks (`pull`), and machines
@@ -74,7 +74,7 @@ def blend(pace: float, sample: float) -> float:
     return sample if pace == 0.0 else pace + MEMORY * (sample - pace)
 
 
-class Pace:
+class ChunkTimes:
     """The usual time of chunks in one direction, and how many are under way at once."""
 
     __slots__ = ("_at_once", "_s_per_byte", "_timed")

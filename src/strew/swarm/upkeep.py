@@ -17,7 +17,7 @@ from collections.abc import Iterable
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import Gone, PeerId, Plan, Unfit
 from strew.swarm.neighbour import Neighbour, by_joining
-from strew.swarm.push import Push
+from strew.swarm.push import Forwarding
 from strew.swarm.routes import Routes
 from strew.swarm.state import SwarmState
 from strew.swarm.targets import Targets
@@ -47,7 +47,9 @@ GONE_MAX = 128
 class Upkeep:
     """Follows plans, and reports gone and slow machines."""
 
-    def __init__(self, state: SwarmState, routes: Routes, targets: Targets, push: Push) -> None:
+    def __init__(
+        self, state: SwarmState, routes: Routes, targets: Targets, push: Forwarding
+    ) -> None:
         self._state = state
         self._routes = routes
         self._targets = targets

@@ -22,7 +22,7 @@ from strew.content.bitfield import Bitfield
 from strew.errors import ProtocolError
 from strew.protocol.messages import PeerId
 from strew.telemetry.cells import columns_of
-from strew.telemetry.changes import Changes
+from strew.telemetry.changes import BoardChanges
 from strew.telemetry.progress import (
     Facts,
     counted_of,
@@ -52,8 +52,8 @@ from strew.telemetry.view import (
     Cause,
     Flow,
     Previous,
-    Progress,
     RarestChunk,
+    Totals,
     TransferSummary,
 )
 
@@ -121,7 +121,7 @@ class Board:
         self.times_s: list[float] = []
         """Completion times of machines since the publication, in the order of their reports."""
         self.series = Series()
-        self.changes = Changes(self)
+        self.changes = BoardChanges(self)
         self._numbers: dict[PeerId, int] = {}
         self._members: list[Row] = []
         """The rows of the last `set_members`, which was called at `_members_s`."""
@@ -490,7 +490,7 @@ class Board:
             flows=flows,
         )
 
-    def progress(self, now: float) -> Steps[Progress]:
+    def progress(self, now: float) -> Steps[Totals]:
         """The current figures."""
         rarest = None
         if self._full and not self.facts.is_image:

@@ -12,7 +12,7 @@ import msgspec
 from strew.errors import ProtocolError
 from strew.telemetry.places import Place, places_of
 from strew.telemetry.series import Rates, Series
-from strew.telemetry.view import BoardChange, BoardView, Flow, MachineRow, Previous, Progress
+from strew.telemetry.view import BoardChange, BoardView, Flow, MachineRow, Previous, Totals
 
 _KINDS: dict[str, Any] = {
     field.name: field.type for field in msgspec.structs.fields(MachineRow) if field.name != "id"
@@ -36,7 +36,7 @@ class BoardCopy:
         self.published_unix_s = view.published_unix_s
         self.previous: Previous | None = view.previous
         self.now_s = view.now_s
-        self.progress: Progress = view.progress
+        self.progress: Totals = view.progress
         self.zones: Sequence[str] = view.zones
         self.machines: list[MachineRow] = view.machines
         self.times_s: list[float] = view.times_s

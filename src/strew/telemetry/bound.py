@@ -19,7 +19,7 @@ LinkFrom = Literal["rate", "measured", ""]
 """Source of a link's rate: its configuration, or the best second of any machine."""
 
 
-class Fetch(NamedTuple):
+class BoundedDownload(NamedTuple):
     """A machine's download. `wanted_bytes`: payload through its link; `rate_down`: configured
     limit, 0 without; `fastest`: its best second in either direction; `began_s`: since the
     publication."""
@@ -110,7 +110,7 @@ def equal_links_s(line_s: float, machines: int, chunks: int) -> float:
     return line_s * (1 + (max(1, machines).bit_length() - 1) / max(1, chunks))
 
 
-def links_of(fetches: Sequence[Fetch]) -> tuple[list[float], LinkFrom]:
+def links_of(fetches: Sequence[BoundedDownload]) -> tuple[list[float], LinkFrom]:
     """The rate of each machine's link: the configured ones if all machines have one, otherwise the
     best second of any machine for all. Zeros while nothing is known.
 

@@ -16,7 +16,7 @@ from strew.limits.token_bucket import TokenBucket
 from strew.telemetry.cells import runs_changed
 from strew.telemetry.rows import Row
 from strew.telemetry.steps import ROWS, Steps
-from strew.telemetry.view import BoardChange, Flow, Progress
+from strew.telemetry.view import BoardChange, Flow, Totals
 
 if TYPE_CHECKING:
     from strew.telemetry.board import Board
@@ -42,7 +42,7 @@ IDLE_EVERY_S: Final = 1.0
 _encoder = msgspec.json.Encoder()
 
 
-class Changes:
+class BoardChanges:
     """Tracks what was sent for one board, and what has changed since."""
 
     def __init__(self, board: Board) -> None:
@@ -53,7 +53,7 @@ class Changes:
         self._times_sent = 0
         self._zones_sent = 0
         self._point_sent_s = float("-inf")
-        self._progress_sent: Progress | None = None
+        self._progress_sent: Totals | None = None
         self._flows_sent: list[Flow] = []
         self._flows_due_s = 0.0
         self._frame_s = 0.0
@@ -76,7 +76,7 @@ class Changes:
         """Whether flows can be sent again."""
         return now >= self._flows_due_s
 
-    def frame(self, progress: Progress, flows: list[Flow] | None, now: float) -> bytes | None:
+    def frame(self, progress: Totals, flows: list[Flow] | None, now: float) -> bytes | None:
         """The next frame as a line of JSON; None if nothing has changed, or the rate limit is
         reached. `flows` must be given if they are due."""
         room = self._rate_limit.balance(now)

@@ -14,7 +14,7 @@ from strew.content.pattern import matches
 from strew.protocol.prefetches import layers_id
 from strew.protocol.publication import ReferenceText
 from strew.telemetry.bound import (
-    Fetch,
+    BoundedDownload,
     Inflow,
     LinkFrom,
     SiteLink,
@@ -26,7 +26,7 @@ from strew.telemetry.bound import (
 from strew.telemetry.rows import CountedState, Row, rounded
 from strew.telemetry.steps import Steps
 from strew.telemetry.stragglers import FleetMedians
-from strew.telemetry.view import Cause, Progress, RarestChunk
+from strew.telemetry.view import Cause, RarestChunk, Totals
 
 STUCK: Final[frozenset[Cause]] = frozenset(
     ("ended", "cut-off", "stalled", "paused", "no-holder", "few-neighbours", "failed")
@@ -69,7 +69,7 @@ def progress_of(
     rarest: RarestChunk | None,
     now: float,
     away: int = 0,
-) -> Steps[Progress]:
+) -> Steps[Totals]:
     """The current figures. `site_rates` are configured ones; `away` is as in Progress."""
     counted = counted_of(facts, rows, now)
     yield
@@ -98,7 +98,7 @@ def progress_of(
     yield
     ends_s = None if eta_s is None or least is None or least.waits_for_late else elapsed_s + eta_s
     last_s = None if least is None or states["failed"] else least.last_s
-    return Progress(
+    return Totals(
         total=len(counted),
         done=states["seeding"],
         failed=states["failed"],
@@ -199,11 +199,11 @@ def least_of(
 
 
 def _last_of(
-    fetches: Sequence[tuple[Fetch, float]], sites: Mapping[str, SiteLink]
-) -> tuple[Fetch, float]:
+    fetches: Sequence[tuple[BoundedDownload, float]], sites: Mapping[str, SiteLink]
+) -> tuple[BoundedDownload, float]:
     """Of downloads with the rates of their own links, the one for which the bound is calculated."""
 
-    def line_s(pair: tuple[Fetch, float]) -> float:
+    def line_s(pair: tuple[BoundedDownload, float]) -> float:
         return pair[0].wanted_bytes / _limited(*pair, sites)
 
     last = max(fetches, key=lambda pair: (pair[0].done_s or 0.0, pair[0].wanted_bytes))
@@ -211,7 +211,7 @@ def _last_of(
     return max([last, *waiting], key=line_s)
 
 
-def _limited(fetch: Fetch, link: float, sites: Mapping[str, SiteLink]) -> float:
+def _limited(fetch: BoundedDownload, link: float, sites: Mapping[str, SiteLink]) -> float:
     return sites[fetch.site].limit(fetch.wanted_bytes, link) if fetch.site in sites else link
 
 
@@ -237,10 +237,10 @@ def _inflow_of(row: Row, facts: Facts) -> Inflow:
     )
 
 
-def _fetch_of(row: Row, facts: Facts) -> Fetch:
+def _fetch_of(row: Row, facts: Facts) -> BoundedDownload:
     telemetry = row.telemetry
     assert telemetry is not None
-    return Fetch(
+    return BoundedDownload(
         _wanted_bytes(row, facts),
         row.done_s(facts.published_unix_s),
         row.rates[0],

@@ -14,7 +14,7 @@ from strew.content.bitfield import Bitfield
 from strew.errors import ProtocolError
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import COUNT_MAX, Publication
-from strew.telemetry.bound import Fetch, Inflow, LinkFrom, links_of, site_links_of
+from strew.telemetry.bound import BoundedDownload, Inflow, LinkFrom, links_of, site_links_of
 from strew.telemetry.causes import losses_of
 from strew.telemetry.protocol import TICKS_PER_S, SwarmTelemetry, Telemetry, Timeline, Uplink
 from strew.telemetry.recording import (
@@ -397,7 +397,7 @@ def _links(rows: list[RecordedMachine]) -> tuple[dict[PeerId, float], LinkFrom]:
     """The rate of each machine's link, and its source."""
     fetching = [row for row in rows if not (row.origin or row.held)]
     fetches = [
-        Fetch(
+        BoundedDownload(
             row.fetched_bytes,
             row.done_s,
             row.rate_down_bytes_per_s,

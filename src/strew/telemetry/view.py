@@ -89,7 +89,7 @@ class RarestChunk(msgspec.Struct, frozen=True):
     first: int
 
 
-class Progress(msgspec.Struct, frozen=True, kw_only=True):
+class Totals(msgspec.Struct, frozen=True, kw_only=True):
     """The figures of a transfer. `total` = done + failed + paused + fetching + waiting; origins
     count if they follow the name. `missing` is the part of `failed` that left and did not
     return."""
@@ -160,7 +160,7 @@ class BoardView(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int
     chunk_count: int
     columns: int
-    progress: Progress
+    progress: Totals
     zones: list[str]
     machines: list[MachineRow]
     times_s: list[float]
@@ -176,7 +176,7 @@ class BoardChange(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True)
 
     artifact: ArtifactText
     now_s: float
-    progress: Progress
+    progress: Totals
     zones: list[str] | None = None
     """All zones, if there are new ones."""
     joined: list[MachineRow] = []

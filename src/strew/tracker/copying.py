@@ -42,7 +42,7 @@ class Copied(NamedTuple):
     audit_lines: int
 
 
-class Place(Protocol):
+class StateLocation(Protocol):
     """Where the state of a tracker is."""
 
     state: StateStore
@@ -55,7 +55,7 @@ class Place(Protocol):
     def put_audit(self, lines: Sequence[bytes]) -> None: ...
 
 
-def copy_state(source: Place, target: Place) -> Copied:
+def copy_state(source: StateLocation, target: StateLocation) -> Copied:
     """UsageError if the target has names already."""
     if target.state.last_version():
         raise UsageError("the target already has names", hint="copy to an empty one")
@@ -80,7 +80,7 @@ def copy_state(source: Place, target: Place) -> Copied:
 
 
 @contextmanager
-def opened(place: str, *, is_source: bool) -> Iterator[Place]:
+def opened(place: str, *, is_source: bool) -> Iterator[StateLocation]:
     """A data folder of `strew serve`, or a database: its URL, or a file with it, as for the setting
     `state`. NotFoundError if the source has no state; DiskError while a tracker uses the folder."""
     if "://" not in place and Path(place).is_file():

@@ -125,7 +125,7 @@ _TABLES: Final = (
 _log = Logger(__name__)
 
 
-class Turns:
+class ConnectionLock:
     """The lock of one connection. One thread waits for a server that does not answer, the others
     get DatabaseAwayError: threads are few, and other requests need them."""
 
@@ -181,7 +181,7 @@ class SilentError(psycopg.OperationalError):
 class _Connection(psycopg.Connection[Any]):
     """A connection that is closed if the server is silent."""
 
-    turns: Turns
+    turns: ConnectionLock
 
     def wait(self, gen: Work, *args: Any, **named: Any) -> Any:
         try:
@@ -212,7 +212,7 @@ class Database:
             "prepare_threshold": None,  # PgBouncer gives each transaction another connection
         }
         self._password = str(parameters.get("password") or "")
-        self.turns = Turns()
+        self.turns = ConnectionLock()
         self.moves = 0
         """How often the server turned out to take no changes any more."""
         self._connection: Any = None

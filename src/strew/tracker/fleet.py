@@ -19,7 +19,7 @@ from strew.api.arriving import Arriving
 from strew.api.client import Clients
 from strew.api.snapshots import AT_ONCE, snapshot_of, with_snapshots
 from strew.api.targets import Caller, targeting
-from strew.api.turns import Pace
+from strew.api.turns import LoopTurns
 from strew.api.values import ArtifactReport, NodeReport, TargetGroup
 from strew.content.digest import ArtifactId
 from strew.content.manifest import CHUNKS_MAX, Manifest
@@ -221,7 +221,7 @@ class FleetView:
 
     async def deployments(self, clients: Clients) -> list[NodeReport]:
         nodes: dict[PeerId, NodeReport] = {}
-        pace = Pace()
+        pace = LoopTurns()
         for node in self.nodes():
             nodes[node.id] = node
             await pace.step()
@@ -257,7 +257,7 @@ class FleetView:
         opened = dict.fromkeys(gossip.open_artifacts() if gossip is not None else ())
         named = [name.artifact for name in self.names()]
         catalogued = [facts.artifact for facts in self._state.artifacts()]
-        reports, pace = [], Pace()
+        reports, pace = [], LoopTurns()
         for artifact in dict.fromkeys([*named, *opened, *catalogued]):
             await pace.step()
             report = self._artifact_report(artifact, stored_s.get(artifact) or self._clock())

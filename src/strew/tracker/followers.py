@@ -48,7 +48,7 @@ FORGET_AFTER_S: Final = 3600.0
 """No machine is forgotten in the first hour of a process: the clock may have been wrong at boot."""
 
 
-class Follower(msgspec.Struct, frozen=True, omit_defaults=True):
+class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     """What is remembered of a machine. `heard_s`: the unix time at which it last showed that it
     lives; 0 while it is here."""
 
@@ -60,7 +60,7 @@ class Follower(msgspec.Struct, frozen=True, omit_defaults=True):
     heard_s: float = 0.0
 
 
-Saved = dict[PeerId, Follower | tuple[str, ...]]
+Saved = dict[PeerId, KnownFollower | tuple[str, ...]]
 """By peer id. Up to version 0.1 a machine had its patterns only."""
 
 
@@ -79,8 +79,8 @@ class Followers:
         self._away_for_s = away_for_s
         self._steady = steady
         self._started_s = self._kept_s = steady()
-        self._here: dict[PeerId, Follower] = {}
-        self._away: dict[PeerId, Follower] = {}
+        self._here: dict[PeerId, KnownFollower] = {}
+        self._away: dict[PeerId, KnownFollower] = {}
         """Machines that are away, in the order in which they left."""
         self._addresses: dict[tuple[str, int], PeerId] = {}
         """The machine that is away from each address."""
@@ -94,7 +94,7 @@ class Followers:
         """The living members, as gossip reported them last."""
         self._gone: set[PeerId] = set()
         """Members that are known to have left or died, as long as gossip remembers them."""
-        self._returning: dict[PeerId, Follower] = {}
+        self._returning: dict[PeerId, KnownFollower] = {}
         """Machines that were here before this process was started, and may still come back."""
         self._changes = 0
         """Counts the changes of machines that are here or away."""
@@ -125,7 +125,9 @@ class Followers:
             self._replaced.remove(peer.id)
             self._changed()
         name = machine.name if machine is not None else ""
-        self._set_here(peer.id, Follower(peer.host, peer.port, record.follows, peer.zone, name))
+        self._set_here(
+            peer.id, KnownFollower(peer.host, peer.port, record.follows, peer.zone, name)
+        )
         self._is_first &= not record.follows
 
     def on_leave(self, peer: PeerId, heard_s: float) -> None:
@@ -154,7 +156,9 @@ class Followers:
             address = member.host, member.port
             is_known = any(member.id in known for known in self._known())
             if not (is_known or address in self._last_at or address in self._addresses):
-                follower = Follower(*address, member.follows, member.zone, heard_s=self._clock())
+                follower = KnownFollower(
+                    *address, member.follows, member.zone, heard_s=self._clock()
+                )
                 self._set_away(member.id, follower)
         self._gone = {member.id for member in members}
 
@@ -181,7 +185,7 @@ class Followers:
                     self._changed()
                     self.on_replaced(peer)
 
-    def _known(self) -> tuple[dict[PeerId, Follower], ...]:
+    def _known(self) -> tuple[dict[PeerId, KnownFollower], ...]:
         return self._here, self._away, self._returning
 
     def _set_member(self, member: Member) -> None:
@@ -189,10 +193,10 @@ class Followers:
         name = known.name if known is not None else ""
         was_here = self._returning.pop(member.id, None) is not None
         self._is_first &= not (member.follows and (was_here or self.joins_others))
-        follower = Follower(member.host, member.port, member.follows, member.zone, name)
+        follower = KnownFollower(member.host, member.port, member.follows, member.zone, name)
         self._set_here(member.id, follower)
 
-    def _set_here(self, peer: PeerId, follower: Follower) -> None:
+    def _set_here(self, peer: PeerId, follower: KnownFollower) -> None:
         if not follower.follows:
             if peer in self._here:
                 self._vacate(peer, self._here.pop(peer))
@@ -225,13 +229,13 @@ class Followers:
             self._replaced.add(earlier)
         self._last_at[address] = peer
 
-    def _vacate(self, peer: PeerId, follower: Follower) -> None:
+    def _vacate(self, peer: PeerId, follower: KnownFollower) -> None:
         """A machine is not at its address any more."""
         self._replaced.discard(peer)
         if self._last_at.get((follower.host, follower.port)) == peer:
             del self._last_at[follower.host, follower.port]
 
-    def _depart(self, peer: PeerId, follower: Follower) -> None:
+    def _depart(self, peer: PeerId, follower: KnownFollower) -> None:
         """A machine is away now, unless it is back with another id."""
         if peer in self._replaced:
             self.on_replaced(peer)
@@ -248,7 +252,7 @@ class Followers:
         if follower is not None:
             self._depart(peer, msgspec.structs.replace(follower, heard_s=heard_s))
 
-    def _set_away(self, peer: PeerId, follower: Follower) -> None:
+    def _set_away(self, peer: PeerId, follower: KnownFollower) -> None:
         while len(self._away) >= AWAY_MAX:
             self._drop_away(next(iter(self._away)))
         self._away[peer] = follower
@@ -332,8 +336,8 @@ class Followers:
     def _read(self) -> None:
         now = self._clock()
         for peer, known in (self._file.load() or {}).items():
-            if not isinstance(known, Follower):
-                self._returning[peer] = Follower("", 0, known, heard_s=now)
+            if not isinstance(known, KnownFollower):
+                self._returning[peer] = KnownFollower("", 0, known, heard_s=now)
             elif known.heard_s:
                 self._set_away(peer, known)
             else:
@@ -342,7 +346,7 @@ class Followers:
         self._saved_changes = self._changes
 
 
-def _report(peer: PeerId, follower: Follower, now: float) -> NodeReport:
+def _report(peer: PeerId, follower: KnownFollower, now: float) -> NodeReport:
     silent_s = max(0.1, now - follower.heard_s)
     return NodeReport(
         id=peer,

@@ -29,7 +29,7 @@ EXPIRED_MAX: Final = 100
 a power failure those of thousands of nodes are due."""
 
 
-class Leases:
+class NodeLeases:
     """Node records, the roster of each swarm, and the ends of leases."""
 
     def __init__(self) -> None:

@@ -20,7 +20,7 @@ from typing import Final
 
 import msgspec
 
-from strew.api.events import BOARD, Feed
+from strew.api.events import BOARD, EventFeed
 from strew.api.turns import Turns
 from strew.api.values import MachineView, SwarmReport, SwarmSummary
 from strew.content.digest import ArtifactId
@@ -30,6 +30,7 @@ from strew.errors import NotFoundError
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.security.access.budgets import Budgets
+from strew.tasks import Work, running
 from strew.telemetry.board import Board
 from strew.telemetry.progress import Facts
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
@@ -44,7 +45,6 @@ from strew.tracker.recordings import Recordings
 from strew.tracker.reporting_nodes import ReportingNodes, machine_view
 from strew.tracker.summaries import board_machine, report_of_board
 from strew.tracker.telemetry_interval import TelemetryInterval
-from strew.transfer.background import Work, running
 
 LISTED_MAX: Final = 16
 """Artifacts, those that were published last, that get a board for the list of transfers."""
@@ -122,7 +122,7 @@ class Observer:
     def __init__(
         self,
         fleet: FleetView,
-        feed: Feed,
+        feed: EventFeed,
         clock: Callable[[], float],
         *,
         local_telemetry: LocalTelemetry = lambda _: (),

@@ -22,11 +22,11 @@ from prometheus_client import CollectorRegistry, Gauge
 
 from strew.api.announces import AnnounceHandlers
 from strew.api.client import Clients
-from strew.api.events import Feed
+from strew.api.events import EventFeed
 from strew.api.fleet import FleetHandlers
 from strew.api.gate import Gate, Guard, Handler, RequestMetrics
 from strew.api.names import NameHandlers, OnChange, require_final
-from strew.api.problem import Refusal, refusal_of_decision, untrusted_record
+from strew.api.problem import HttpRefusal, refusal_of_decision, untrusted_record
 from strew.api.progress import ProgressHandlers
 from strew.api.turns import Turns, rare_full_collections
 from strew.api.values import ArtifactReport, PublicationEvent, PublishRequest
@@ -74,6 +74,7 @@ from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature, is_withdrawn
 from strew.security.trust.signing import UNSIGNED, Signatory
+from strew.tasks import Work, running
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.telemetry.steps import Steps
 from strew.tracker.copies import OriginCopies
@@ -86,7 +87,6 @@ from strew.tracker.recording_files import RecordingFiles
 from strew.tracker.recordings import Recordings
 from strew.tracker.state import Overtaken, StateStore
 from strew.tracker.summaries import artifact_report, summary_of
-from strew.transfer.background import Work, running
 
 if TYPE_CHECKING:  # its driver is an extra
     from strew.tracker.sharing import Sharing
@@ -190,7 +190,7 @@ class Tracker:
         self.recordings = Recordings(state, files or RecordingFiles(None))
         self.followers = Followers(self.recordings.folder, clock, away_for_s)
         self.fleet = FleetView(clock, self.followers, state=state, recordings=self.recordings)
-        self.feed = Feed()
+        self.feed = EventFeed()
         self.observer = Observer(self.fleet, self.feed, clock, on_change=self._note_change)
         self.takes_over = False
         """Whether names that were published at other members are kept here too."""
@@ -376,7 +376,9 @@ class Tracker:
     async def announce(self, announce: Announce, source: str, reached: str) -> tuple[Handout, bool]:
         may_ask_others = not announce.leaving and announce.node != self._registry.own
         if self._cut_off and may_ask_others and self._cut_off.sends_away(announce.node):
-            raise Refusal(503, UnavailableError.code, "database unreachable; use another tracker")
+            raise HttpRefusal(
+                503, UnavailableError.code, "database unreachable; use another tracker"
+            )
         host = address_of(source, announce.host, reached)
         is_gone = await self._is_gone(announce, host)
         is_new = self.state.node(announce.node) is None and not announce.leaving
@@ -441,7 +443,7 @@ class Tracker:
         return Address(own.peer.host, own.peer.port) if own is not None else None
 
     def joined(self, group: str) -> None:
-        """As strew.tracker.sharing.Neighbour."""
+        """As strew.tracker.sharing.SharingTracker."""
         self.feed.group = group
 
     async def published_elsewhere(self, publication: Publication) -> None:
@@ -580,7 +582,7 @@ class Tracker:
                 del self._to_take[record.reference]
             except DatabaseAwayError:
                 return  # the next round does it
-            except (StrewError, Refusal) as error:
+            except (StrewError, HttpRefusal) as error:
                 if self._not_taken.get(record.reference) != str(error):
                     self._not_taken[record.reference] = str(error)
                     _log.error("cannot take over a name", name=record.reference, reason=str(error))

@@ -67,7 +67,7 @@ class SharedNode(msgspec.Struct, frozen=True, array_like=True):
     site_links: SiteLinks | None = None
 
 
-class Row(NamedTuple):
+class NodeRow(NamedTuple):
     """A row that another tracker wrote; without `node` it has left."""
 
     tracker: str
@@ -223,7 +223,7 @@ class SharedNodes:
 
     # --- what is read ----------------------------------------------------------------------------
 
-    def read(self, tracker: str = "") -> list[Row]:
+    def read(self, tracker: str = "") -> list[NodeRow]:
         """What a tracker wrote since the last call; without one, all rows. DatabaseAwayError."""
         where, values = "true", ()
         if tracker:
@@ -237,11 +237,11 @@ class SharedNodes:
         rows = []
         for writer, change, peer, record in found:
             self._read[writer] = max(change, self._read.get(writer, 0))
-            rows.append(Row(writer, peer, _decoder.decode(record) if record else None))
+            rows.append(NodeRow(writer, peer, _decoder.decode(record) if record else None))
         return rows
 
     def taken(
-        self, row: Row, known: NodeRecord | None, living: Collection[str], now: float
+        self, row: NodeRow, known: NodeRecord | None, living: Collection[str], now: float
     ) -> NodeRecord | None:
         """What is to be known of a node after this row; None if nothing. `known` is what is."""
         if row.node is None:

@@ -30,6 +30,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.security.audit import AuditLog
 from strew.security.vault import Vault
+from strew.tasks import Work, running
 from strew.tracker.clock import SteadyClock, follow
 from strew.tracker.database import CHANNEL, Database, notify
 from strew.tracker.postgres import NAMES, PostgresState, copy_path
@@ -41,8 +42,7 @@ from strew.tracker.shared_files import (
     SharedVault,
     stored_file,
 )
-from strew.tracker.shared_nodes import NODES, Row, SharedNodes
-from strew.transfer.background import Work, running
+from strew.tracker.shared_nodes import NODES, NodeRow, SharedNodes
 
 GROUP: Final = "group"
 """The row with the id of the database."""
@@ -84,7 +84,7 @@ def _date_of(database: Database) -> float:
         return float(cursor.fetchone()[0]) + (time.monotonic() - sent_s) / 2
 
 
-class Neighbour(Protocol):
+class SharingTracker(Protocol):
     """The tracker that hears of the others: strew.tracker.service."""
 
     def joined(self, group: str) -> None:
@@ -205,7 +205,7 @@ class Sharing:
         with self._database.transaction() as cursor:
             cursor.execute("DELETE FROM strew.trackers WHERE id = %s", (self.nodes.me,))
 
-    async def run(self, tracker: Neighbour, address: Callable[[], Address | None]) -> None:
+    async def run(self, tracker: SharingTracker, address: Callable[[], Address | None]) -> None:
         """Until cancelled. `address` is where the tracker listens, once that is known."""
         works: dict[str, Work] = {
             "database notifications": self._listen,
@@ -218,7 +218,7 @@ class Sharing:
         async with running(works):
             await asyncio.Event().wait()
 
-    async def pass_on(self, tracker: Neighbour) -> None:
+    async def pass_on(self, tracker: SharingTracker) -> None:
         """Tell the tracker what was read."""
         for publication in self.state.take_news():
             await tracker.published_elsewhere(publication)
@@ -259,7 +259,7 @@ class Sharing:
                 self._ask_for(NAMES)  # finds out whether the database is away
             await asyncio.sleep(RETRY_S)
 
-    async def _keep_reading(self, tracker: Neighbour) -> None:
+    async def _keep_reading(self, tracker: SharingTracker) -> None:
         while True:
             await self._due.wait()
             self._due.clear()
@@ -275,7 +275,7 @@ class Sharing:
             except Exception:
                 _log.exception("cannot take over the changes of another tracker")
 
-    async def _read_all(self, tracker: Neighbour) -> None:
+    async def _read_all(self, tracker: SharingTracker) -> None:
         await asyncio.to_thread(self.state.refresh, whole=True)
         for reader in self._readers.values():
             await asyncio.to_thread(reader)
@@ -294,7 +294,7 @@ class Sharing:
             )
             return (stored_file(cursor, GROUP) or b"").decode()
 
-    async def _read(self, word: str, tracker: Neighbour) -> None:
+    async def _read(self, word: str, tracker: SharingTracker) -> None:
         what, _, who = word.partition(" ")
         if what == NODES and who != self.nodes.me:
             self._live_now(self._living | {who})
@@ -317,7 +317,7 @@ class Sharing:
             self._is_deaf = True
             self._ask_for(*self._readers, *(f"{NODES} {who}" for who in self._living))
 
-    async def _take(self, rows: Sequence[Row], tracker: Neighbour) -> None:
+    async def _take(self, rows: Sequence[NodeRow], tracker: SharingTracker) -> None:
         now = self._clock()
         for number, row in enumerate(rows, 1):
             known = self.state.node(row.peer)
@@ -349,7 +349,9 @@ class Sharing:
             except Exception:  # a fault of ours must not end what is shared of everything else
                 _log.exception("cannot write what other trackers need")
 
-    async def _keep_living(self, tracker: Neighbour, address: Callable[[], Address | None]) -> None:
+    async def _keep_living(
+        self, tracker: SharingTracker, address: Callable[[], Address | None]
+    ) -> None:
         while True:
             own_address = address()
             try:
@@ -379,7 +381,7 @@ class Sharing:
         self._is_outdated |= trackers != self._living
         self._living = trackers
 
-    async def _renew_leases(self, tracker: Neighbour) -> None:
+    async def _renew_leases(self, tracker: SharingTracker) -> None:
         """The leases of nodes whose tracker has died begin to end; those of one that lives again do
         not end any more."""
         if not self._is_outdated:

@@ -26,7 +26,7 @@ from strew.errors import DeniedError
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, ReferenceText
-from strew.tracker.leases import Leases
+from strew.tracker.leases import NodeLeases
 
 ARTIFACTS_MAX = 10_000
 """Manifests a tracker keeps. At the 100 to 200 kB of a usual one that is 2 GB on disk."""
@@ -84,7 +84,7 @@ class MemoryState:
         """Held over the working copy in memory; never while a disk is written."""
         self._catalogue_lock: AbstractContextManager[object] = RLock()
         """Held over a change of the catalogue, disk included; taken before the other."""
-        self._leases = Leases()
+        self._leases = NodeLeases()
         self._facts: dict[ArtifactId, ArtifactFacts] = {}
         self._raw: dict[ArtifactId, bytes] = {}
         self.names = NameIndex(self._lock)

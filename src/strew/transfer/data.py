@@ -20,7 +20,7 @@ from strew.transfer.payload_loops import DataLoop, PayloadLoops, ThreadLoop
 from strew.transfer.receiving import ChunkReceiver, SliceBuffer
 from strew.transfer.secured import HELD_BYTES_MAX, SecuredTransport
 from strew.transfer.secured_sending import SecuredChunkSender
-from strew.transfer.sending import ChunkSender, Rates
+from strew.transfer.sending import ChunkSender, RateLimits
 from strew.transfer.turns import Outgoing
 from strew.transfer.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
 
@@ -111,7 +111,7 @@ class DataConnection:
     def interleave(self, *, is_distant: bool) -> None:
         self.data_loop.run(self._do, lambda sender: sender.interleave(is_distant=is_distant))
 
-    def set_rates(self, rates: Rates) -> None:
+    def set_rates(self, rates: RateLimits) -> None:
         self.data_loop.run(self._do, lambda sender: sender.set_rates(rates))
 
     def set_far(self, is_far: bool) -> None:

@@ -34,7 +34,7 @@ from strew.limits.token_bucket import TokenBucket
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import Datagram, DatagramReceived
 from strew.transfer.listening import V4_MAPPED, datagram_socket, is_mapped
-from strew.transfer.sealing import DATAGRAM_BYTES_MAX, Fault, Seal
+from strew.transfer.sealing import DATAGRAM_BYTES_MAX, DatagramFault, Seal
 
 STRANGER_PER_S = 50
 """Rate limit and burst for datagrams of one host without proof of the fleet key, per second. Lower:
@@ -83,7 +83,7 @@ class Kind(Generic[M]):
     decode: Callable[[bytes], M]
 
 
-class Source:
+class UnprovenHost:
     """A host that sent datagrams without proof of the fleet key."""
 
     __slots__ = ("blocked_until_s", "rate_limit")
@@ -93,11 +93,11 @@ class Source:
         self.blocked_until_s = now
 
 
-class Sources:
+class UnprovenHosts:
     """Rate limits for hosts that send datagrams without proof of the fleet key."""
 
     def __init__(self) -> None:
-        self._sources: BoundedMap[str, Source] = BoundedMap(SOURCES_MAX)
+        self._sources: BoundedMap[str, UnprovenHost] = BoundedMap(SOURCES_MAX)
 
     def __len__(self) -> int:
         return len(self._sources)
@@ -114,7 +114,7 @@ class Sources:
         """Count a datagram without proof; False if its host is blocked."""
         if self.is_blocked(host, now):
             return False
-        source = self._sources.get(host) or Source(now)
+        source = self._sources.get(host) or UnprovenHost(now)
         self._sources[host] = source
         if not source.rate_limit.wait_s(now):
             source.rate_limit = source.rate_limit.spent(now)
@@ -138,14 +138,14 @@ class DatagramPort(asyncio.DatagramProtocol):
         self._received = received
         self._clock = clock
         self._seal = Seal(key)
-        self._sources = Sources()
+        self._sources = UnprovenHosts()
         self._transport: asyncio.DatagramTransport | None = None
         self._socket: socket.socket | None = None
         self._is_mapped = False
         """Whether IPv4 addresses are written as IPv6."""
         self._full = False
         self.port = 0
-        self.dropped: dict[Fault, int] = dict.fromkeys(Fault, 0)
+        self.dropped: dict[DatagramFault, int] = dict.fromkeys(DatagramFault, 0)
 
     async def listen(self, host: str, port: int) -> None:
         """Use host:port. Port 0 takes a free one; see `port` afterwards. As with TCP, an IPv6
@@ -170,10 +170,10 @@ class DatagramPort(asyncio.DatagramProtocol):
         if self._transport is None:
             return
         if not (0 < port < 65536 and is_dialable(host)):
-            self.dropped[Fault.ADDRESS] += 1
+            self.dropped[DatagramFault.ADDRESS] += 1
             return
         if self._full:
-            self.dropped[Fault.QUEUE] += 1
+            self.dropped[DatagramFault.QUEUE] += 1
             return
         kind = self._kind_of[type(message)]
         data = kind.encode(message)
@@ -225,30 +225,30 @@ class DatagramPort(asyncio.DatagramProtocol):
     def _receive(self, data: bytes, address: tuple[Any, ...]) -> None:
         host, port = address[0].removeprefix(V4_MAPPED), address[1]
         message = self._decode(data, host, self._clock())
-        if isinstance(message, Fault):
+        if isinstance(message, DatagramFault):
             self.dropped[message] += 1
         else:
             self._received(DatagramReceived(host, port, message))
 
-    def _decode(self, data: bytes, host: str, now: float) -> Datagram | Fault:
+    def _decode(self, data: bytes, host: str, now: float) -> Datagram | DatagramFault:
         """Apply the limits, decrypt and decode."""
         if not self._seal.knows(data) and self._sources.is_blocked(host, now):
-            return Fault.FLOOD
+            return DatagramFault.FLOOD
         kind = self._kinds.get(data[0]) if data else None
-        message: bytes | Fault
+        message: bytes | DatagramFault
         if kind is None:
-            message = Fault.LABEL if data else Fault.LENGTH
+            message = DatagramFault.LABEL if data else DatagramFault.LENGTH
         elif kind.label != Label.PLAIN:
             message = self._seal.open(data, now)
         else:
-            message = data if self._sources.charge(host, now) else Fault.FLOOD
-        if isinstance(message, Fault):
-            if message is not Fault.FLOOD:
+            message = data if self._sources.charge(host, now) else DatagramFault.FLOOD
+        if isinstance(message, DatagramFault):
+            if message is not DatagramFault.FLOOD:
                 self._sources.charge(host, now)
             return message
         assert kind is not None
         try:
             decoded: Datagram = kind.decode(message)
         except ProtocolError:
-            return Fault.MALFORMED
+            return DatagramFault.MALFORMED
         return decoded

@@ -28,7 +28,7 @@ from strew.protocol.pacing import Claims, Echo, Pace, Priority
 from strew.protocol.zones import parent_of
 from strew.transfer.limits import PACED_QUANTUM_BYTES_MIN
 from strew.transfer.progress import PROGRESS_BYTES_MIN, PROGRESS_S
-from strew.transfer.sending import Rates
+from strew.transfer.sending import RateLimits
 
 BUSY_EVERY_S, IDLE_EVERY_S = 0.1, 1.0
 """How often a site's limit is divided while chunks cross far links, and otherwise."""
@@ -78,7 +78,7 @@ class PacedLink(Protocol):
     def send(self, message: Wire) -> None: ...
     def set_background(self, swarms: Container[int]) -> None: ...
     def interleave(self, *, is_distant: bool) -> None: ...
-    def set_rates(self, rates: Rates) -> None: ...
+    def set_rates(self, rates: RateLimits) -> None: ...
     def hold_back(self, until_s: float) -> None: ...
 
 
@@ -127,7 +127,7 @@ class _Link:
         self.is_greeted = False
         """The peer knows these messages, and has said before whether it is far."""
         self.sent_pace = self.received_pace = Pace(0)
-        self.rates = Rates()
+        self.rates = RateLimits()
         self.is_held_back = False
 
     @property
@@ -381,9 +381,9 @@ class Pacer:
         link, received_pace, sent_pace = state.link, state.received_pace, state.sent_pace
         rate = min(state.up.site_rate, received_pace.rate or math.inf)
         background = received_pace.background_rate or math.inf
-        rates = Rates(_limit(rate), _limit(background))
+        rates = RateLimits(_limit(rate), _limit(background))
         if state.is_background:
-            rates = Rates(_limit(min(rate, background)))
+            rates = RateLimits(_limit(min(rate, background)))
         if rates != state.rates:
             state.rates = rates
             link.set_rates(rates)

@@ -68,7 +68,7 @@ def arrived_bytes(sock: socket.socket) -> int:
     return count
 
 
-class Sent(NamedTuple):
+class SendStatistics(NamedTuple):
     """TCP statistics of the sending side of a connection."""
 
     retries: int
@@ -78,16 +78,16 @@ class Sent(NamedTuple):
     acked_bytes: int
 
 
-def sent_on(sock: socket.socket) -> Sent | None:
+def sent_on(sock: socket.socket) -> SendStatistics | None:
     """The kernel's statistics; None for a closed connection, and on Linux before 4.1."""
     try:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
     except OSError:
         return None
-    return Sent(*_TCP_INFO.unpack(info)) if len(info) == _TCP_INFO.size else None
+    return SendStatistics(*_TCP_INFO.unpack(info)) if len(info) == _TCP_INFO.size else None
 
 
-def loses_large(control: Sent, data: Sent) -> bool:
+def loses_large(control: SendStatistics, data: SendStatistics) -> bool:
     """Whether the path loses chunks but not messages."""
     return (
         data.retries >= RETRIES_MIN

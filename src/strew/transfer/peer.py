@@ -34,7 +34,7 @@ from strew.transfer.paths import (
 )
 from strew.transfer.payload_loops import DataLoop, PayloadLoops
 from strew.transfer.receiving import SliceBuffer
-from strew.transfer.sending import Rates
+from strew.transfer.sending import RateLimits
 from strew.transfer.turns import Outgoing, ReadableChunk
 
 CONTROL_BACKLOG_BYTES_MAX = 4 << 20
@@ -289,7 +289,7 @@ class PeerLink:
         if self._data is not None and not self.closed:
             self._data.interleave(is_distant=is_distant)
 
-    def set_rates(self, rates: Rates) -> None:
+    def set_rates(self, rates: RateLimits) -> None:
         """Limit the rate at which chunks are sent."""
         if self._data is not None and not self.closed:
             self._data.set_rates(rates)

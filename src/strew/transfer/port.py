@@ -5,8 +5,8 @@ Two nodes are connected by a *link*, which is a control connection and a data co
 when the handshakes of both have succeeded. If two nodes dial each other at once, the link that the
 node with the lower id dialled is kept.
 
-With `Security` (profile strict) all connections use TLS, and the first byte inside TLS decides. The
-node id that a peer claims must then match its certificate.
+With `PortSecurity` (profile strict) all connections use TLS, and the first byte inside TLS decides.
+The node id that a peer claims must then match its certificate.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ class Identity:
     epoch: str = field(default_factory=lambda: secrets.token_hex(8))
 
 
-class Security(Protocol):
+class PortSecurity(Protocol):
     """TLS settings of profile strict. Read them for each connection: renewals replace the
     contexts."""
 
@@ -125,7 +125,7 @@ class Sniffer(asyncio.Protocol):
         protocol.connection_made(self._transport)
         protocol.data_received(data)
 
-    def _start_tls(self, data: bytes, security: Security) -> None:
+    def _start_tls(self, data: bytes, security: PortSecurity) -> None:
         """Without TLS the connection is closed. Plain HTTP gets a response that says why."""
         assert self._transport is not None
         if data[0] == FIRST_BYTE:
@@ -153,7 +153,7 @@ class Port:
         key: FleetKey,
         owner: LinkOwner,
         buckets: Buckets,
-        security: Security | None = None,
+        security: PortSecurity | None = None,
         threads: Threads | None = None,
     ) -> None:
         """`threads` are for data connections; there must be none with a rate limit."""

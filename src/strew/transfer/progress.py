@@ -42,7 +42,7 @@ class Receiver(Protocol):
     def close_as_too_slow(self) -> None: ...
 
 
-class Progress:
+class StallCheck:
     """Checks all data connections of a buffer pool. `fair_bytes_per_s` is the share of one
     connection in the download limit, if there is one."""
 

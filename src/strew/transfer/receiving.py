@@ -19,7 +19,7 @@ from strew.protocol.codec import (
 )
 from strew.protocol.messages import PeerFault
 from strew.transfer.limits import ByteRate
-from strew.transfer.progress import Progress
+from strew.transfer.progress import StallCheck
 from strew.transfer.window import Window
 
 BUFFERS_MAX = 40
@@ -57,7 +57,7 @@ class BufferPool:
 
     def __init__(self, limit: int = BUFFERS_MAX, rate_bytes_per_s: float | None = None) -> None:
         """`rate_bytes_per_s` is the download limit of the connections that use the pool."""
-        self.progress = Progress(None if rate_bytes_per_s is None else rate_bytes_per_s / limit)
+        self.progress = StallCheck(None if rate_bytes_per_s is None else rate_bytes_per_s / limit)
         self.limit = limit
         self._kept_max = -(-KEPT_MAX * limit // BUFFERS_MAX)
         self._free: list[SliceBuffer] = []

@@ -67,7 +67,7 @@ few; at this rate they cost 1 to 2 % of a core. Lower: lookups in a small fleet 
 higher: a broken member costs more."""
 
 
-class Fault(StrEnum):
+class DatagramFault(StrEnum):
     """Why a datagram was dropped, or not sent."""
 
     LENGTH = "length"
@@ -114,7 +114,7 @@ class ReplayWindow:
         self._highest = counter
 
 
-class Sender:
+class SealedSender:
     """A process of the fleet, known by its datagrams. The cipher is made for each datagram, which
     takes a microsecond; keeping it would take 2.5 kB."""
 
@@ -137,7 +137,7 @@ class Seal:
         self._own = secrets.token_bytes(SENDER_BYTES)
         self._cipher = AESGCM(self._key_of(self._own))
         self._counter = 0
-        self._senders: BoundedMap[bytes, Sender] = BoundedMap(SENDERS_MAX)
+        self._senders: BoundedMap[bytes, SealedSender] = BoundedMap(SENDERS_MAX)
 
     def _key_of(self, sender: bytes) -> bytes:
         return self._fleet_key.proof(b"datagram", sender)
@@ -154,28 +154,28 @@ class Seal:
         """Whether a datagram claims to be from a known sender. This is no proof."""
         return datagram[1 : 1 + SENDER_BYTES] in self._senders
 
-    def open(self, datagram: bytes, now: float) -> bytes | Fault:
+    def open(self, datagram: bytes, now: float) -> bytes | DatagramFault:
         """Decrypt a datagram; a Fault if it is rejected. `now` is in seconds."""
         if not SEAL_BYTES <= len(datagram) <= DATAGRAM_BYTES_MAX:
-            return Fault.LENGTH
+            return DatagramFault.LENGTH
         header = datagram[: _HEADER.size]
         _, name, counter = _HEADER.unpack(header)
         if name == self._own:
-            return Fault.REPLAY
+            return DatagramFault.REPLAY
         sender = self._senders.get(name)
         if sender is None:
-            sender = Sender(self._key_of(name), now)
+            sender = SealedSender(self._key_of(name), now)
         if not sender.window.is_new(counter):
-            return Fault.REPLAY
+            return DatagramFault.REPLAY
         try:
             message = AESGCM(sender.key).decrypt(
                 _NONCE.pack(counter), datagram[_HEADER.size :], header
             )
         except InvalidTag:
-            return Fault.TAG
+            return DatagramFault.TAG
         sender.window.add(counter)
         self._senders[name] = sender
         if sender.rate_limit.wait_s(now):
-            return Fault.FLOOD
+            return DatagramFault.FLOOD
         sender.rate_limit = sender.rate_limit.spent(now)
         return message

@@ -39,7 +39,7 @@ _READ_ERRORS = (errno.EIO, errno.ESTALE)
 """Errors of sendfile(2) that come from the file and not from the socket."""
 
 
-class Rates(NamedTuple):
+class RateLimits(NamedTuple):
     """The limits of one connection in bytes/s, besides that of the node; None is unlimited."""
 
     any_chunk: float | None = None
@@ -73,7 +73,7 @@ class ChunkSender:
         self._bucket = buckets.up
         self._sent = sent
         self._lost = lost
-        self._rates = Rates()
+        self._rates = RateLimits()
         self._pace = ByteRate(None, loop.time, PACED_QUANTUM_BYTES_MIN)
         self._unsent_bytes_max = 0
         self._queue = SendQueue()
@@ -113,7 +113,7 @@ class ChunkSender:
         if self._slicing is None:
             self._slicing = Slicing(is_distant=is_distant)
 
-    def set_rates(self, rates: Rates) -> None:
+    def set_rates(self, rates: RateLimits) -> None:
         """Change the limits, also for the chunk that is being sent."""
         self._rates = rates
         self._review_pace()

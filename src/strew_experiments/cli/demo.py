@@ -11,7 +11,7 @@ from strew.cli.call import command_app
 from strew.cli.inputs.flags import Text, flag, read_flag
 from strew.cli.signals import interruptible, stop_signal
 from strew.cli.terminal.output import Output
-from strew.client.listener import Transfer
+from strew.client.listener import TransferState
 from strew.client.text import counted
 from strew.errors import UsageError
 from strew.settings.keys import RATE_BOTH
@@ -148,10 +148,12 @@ async def _measured(
         if out.json:
             progress.update(
                 f"{strategy} {node.name}",
-                Transfer(node.done_bytes, node.total_bytes, node.neighbours, node.origin_ratio),
+                TransferState(
+                    node.done_bytes, node.total_bytes, node.neighbours, node.origin_ratio
+                ),
             )
         else:
-            progress.update(name, Transfer(sum(done_bytes.values()), total_bytes))
+            progress.update(name, TransferState(sum(done_bytes.values()), total_bytes))
 
     async def keep(fleet: DemoFleet, result: Result) -> None:
         progress.close()

@@ -19,7 +19,7 @@ from strew.cli.terminal.output import Output
 from strew.cli.terminal.screen import TERMINAL_INTERVAL_S
 from strew.cli.views import report as report_text
 from strew.client.connection import connected, resolve
-from strew.client.listener import Transfer
+from strew.client.listener import TransferState
 from strew.content.reference import parse_reference
 from strew.errors import StrewError, UsageError
 from strew.settings.quantity import (
@@ -359,7 +359,7 @@ def _progress(
             while not ended.wait(TERMINAL_INTERVAL_S):
                 here_bytes = int(sum(host.received_bytes for host in machines))
                 note = f"{world.now:.2f} s of virtual time"
-                shown = Transfer(min(here_bytes, total_bytes), total_bytes, note=note)
+                shown = TransferState(min(here_bytes, total_bytes), total_bytes, note=note)
                 progress.update(name, shown)
 
     def began(world: World, network: Network) -> None:

@@ -15,7 +15,6 @@ from typing import TypeVar
 import aiohttp
 from aiohttp import hdrs
 
-from strew.agent.threads import Step, stoppable
 from strew.api.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -24,6 +23,7 @@ from strew.errors import UnavailableError
 from strew.fleet import SECRET_BYTES, FleetKey
 from strew.settings.quantity import exact_rate
 from strew.store.disk import DiskStore
+from strew.tasks import Step, stoppable
 from strew_experiments.demo.child import Child, start_child
 
 Value = TypeVar("Value")

@@ -10,9 +10,9 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from strew.agent.threads import Step, stoppable, unstopped
 from strew.errors import DiskError, UsageError
 from strew.settings.quantity import MIB, exact_size, format_size
+from strew.tasks import Step, stoppable, unstopped
 
 SEED = 2008
 """Fixed, so that runs with the same size distribute the same file."""

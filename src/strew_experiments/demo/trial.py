@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from strew.agent.threads import Step, stoppable
 from strew.api.values import NodeSnapshot
 from strew.errors import UnavailableError, UsageError
 from strew.settings.quantity import GIB, MIB
+from strew.tasks import Step, stoppable
 from strew_experiments.demo.fleet import DemoFleet, open_fleet
 from strew_experiments.demo.measure import (
     Counts,

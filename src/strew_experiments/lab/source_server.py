@@ -21,7 +21,7 @@ from typing import Any
 
 from aiohttp import hdrs, web
 
-from strew.agent.threads import Step, stoppable
+from strew.tasks import Step, stoppable
 from strew.transfer.linux import TCP_NOTSENT_LOWAT
 from strew_experiments.demo.source import STEP_BYTES
 from strew_experiments.lab import namespaces

@@ -5,8 +5,8 @@ from strew.discovery.dht.lookup import (
     PARALLEL_PER_PATH,
     PATHS,
     QUERIES_MAX,
-    Candidate,
     Lookup,
+    LookupCandidate,
 )
 from strew.discovery.dht.routing import BUCKET_CONTACTS_MAX
 
@@ -26,7 +26,7 @@ class Play:
     def __init__(self, *numbers: int) -> None:
         self.lookup = Lookup(ME, 0)
         self.lookup.start([contact(number) for number in numbers])
-        self.queried: dict[int, Candidate] = {}
+        self.queried: dict[int, LookupCandidate] = {}
 
     def next(self) -> list[int]:
         candidates = self.lookup.next()

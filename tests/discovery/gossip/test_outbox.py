@@ -3,7 +3,7 @@
 import random
 
 from strew.discovery.gossip.membership import Membership
-from strew.discovery.gossip.outbox import Outbox, Priority, RumourQueue, retransmits
+from strew.discovery.gossip.outbox import Outbox, RumourQueue, SendOrder, retransmits
 from strew.discovery.gossip.protocol import (
     DATAGRAM_BYTES_MAX,
     Ack,
@@ -29,7 +29,7 @@ class Setup:
 
     def send(self, count: int) -> None:
         for number in range(100, 100 + count):
-            self.queue.push(str(number), member(number, 1_790_000_000_000), Priority.SOON)
+            self.queue.push(str(number), member(number, 1_790_000_000_000), SendOrder.SOON)
 
     def sent(self) -> list[tuple[str, object]]:
         actions = self.outbox.take()
@@ -90,7 +90,7 @@ def test_only_copies_to_living_members_count_as_sent() -> None:
     setup = Setup(member(1), member(2), member(3))
     setup.membership.apply(suspect(1, 9), 0.0)
     setup.send(1)
-    limit = retransmits(3, Priority.SOON)
+    limit = retransmits(3, SendOrder.SOON)
     for _ in range(3 * limit):
         setup.outbox.ping(suspect(1, 9), 1)
         setup.outbox.ping(member(2), 1, repeated=True)

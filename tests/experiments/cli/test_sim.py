@@ -160,7 +160,7 @@ def test_an_interrupt_while_its_thread_starts(
 def test_a_closed_output_gives_no_traceback(monkeypatch: pytest.MonkeyPatch) -> None:
     """As of `strew sim --json | head`: the thread that shows the progress may notice it first."""
     broken, failed = Mock(side_effect=BrokenPipeError), Mock()
-    monkeypatch.setattr("strew.cli.terminal.progress.Progress.update", broken)
+    monkeypatch.setattr("strew.cli.terminal.progress.ProgressLines.update", broken)
     monkeypatch.setattr("strew_experiments.cli.sim.TERMINAL_INTERVAL_S", 0.0)
     monkeypatch.setattr(threading, "excepthook", failed)
     assert main([*SMALL, "--json"]) == 0  # only `update` fails here

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
-from strew.security.certificates.credentials import Credentials, Files, load
+from strew.security.certificates.credentials import TlsCredentials, TlsFiles, load
 from strew.security.certificates.files import write_private, write_public
 
 WEEK_S = 7 * 86_400.0
@@ -44,25 +44,25 @@ class Issuer:
         for_s: float = WEEK_S,
         at_s: float = 0.0,
         reads: Sequence[str] = (),
-    ) -> Files:
+    ) -> TlsFiles:
         """A certificate and key for `name`, issued now or at another time."""
         issued = self.authority.issue(
             name, hosts, utc(at_s), for_s=for_s, is_user=is_user, reads=reads
         )
         return self.put(name, issued.certificate, issued.key)
 
-    def put(self, name: str, certificate: bytes, key: bytes) -> Files:
-        files = Files(self.ca, self.folder / f"{name}.pem", self.folder / f"{name}.key")
+    def put(self, name: str, certificate: bytes, key: bytes) -> TlsFiles:
+        files = TlsFiles(self.ca, self.folder / f"{name}.pem", self.folder / f"{name}.key")
         write_public(files.certificate, certificate)
         write_private(files.key, key)
         return files
 
-    def named(self, peer: str) -> Credentials:
+    def named(self, peer: str) -> TlsCredentials:
         """For a node of this very peer id, as no name would give it."""
         with mock.patch.object(Authority, "peer_of", lambda *args, **more: peer):
             return self.credentials(peer)
 
-    def credentials(self, name: str, *hosts: str, is_user: bool = False) -> Credentials:
+    def credentials(self, name: str, *hosts: str, is_user: bool = False) -> TlsCredentials:
         return load(self.files(name, *hosts, is_user=is_user), utc())
 
 

@@ -18,7 +18,7 @@ from cryptography.x509 import UniformResourceIdentifier
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from strew.errors import ConfigurationError
-from strew.security.certificates.credentials import Credentials, Files, load
+from strew.security.certificates.credentials import TlsCredentials, TlsFiles, load
 from strew.security.certificates.files import write_private, write_public
 from tests.security.certificates.issued import WEEK_S, Issuer, company, utc
 
@@ -44,62 +44,62 @@ def test_it_is_renewed_at_two_thirds_of_its_life(issuer: Issuer) -> None:
     assert left_s == pytest.approx((WEEK_S + 300) / 3, abs=1)
 
 
-def spoil_mode(files: Files, issuer: Issuer) -> Files:
+def spoil_mode(files: TlsFiles, issuer: Issuer) -> TlsFiles:
     files.key.chmod(0o604)
     return files
 
 
-def spoil_passphrase(files: Files, issuer: Issuer) -> Files:
+def spoil_passphrase(files: TlsFiles, issuer: Issuer) -> TlsFiles:
     key = load_pem_private_key(files.key.read_bytes(), None)
     locked = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(b"x"))
     write_private(files.key, locked)
     return files
 
 
-def spoil_purpose(files: Files, issuer: Issuer) -> Files:
+def spoil_purpose(files: TlsFiles, issuer: Issuer) -> TlsFiles:
     root = company("root", is_ca=True)
     box = company("box", root, uses=[ExtendedKeyUsageOID.SERVER_AUTH])
     write_public(files.ca, root.pem)
     return issuer.put("box", box.pem, box.key_pem)
 
 
-def spoil_name(files: Files, issuer: Issuer) -> Files:
+def spoil_name(files: TlsFiles, issuer: Issuer) -> TlsFiles:
     root = company("root", is_ca=True)
     box = company("box", root, names=[UniformResourceIdentifier("strew:node:x")])
     write_public(files.ca, root.pem)
     return issuer.put("box", box.pem, box.key_pem)
 
 
-def spoil_issuer(files: Files, issuer: Issuer) -> Files:
+def spoil_issuer(files: TlsFiles, issuer: Issuer) -> TlsFiles:
     write_public(files.ca, company("stranger", is_ca=True).pem)
     return files
 
 
-def spoil_text(name: str) -> Callable[[Files, Issuer], Files]:
-    def spoil(files: Files, issuer: Issuer) -> Files:
+def spoil_text(name: str) -> Callable[[TlsFiles, Issuer], TlsFiles]:
+    def spoil(files: TlsFiles, issuer: Issuer) -> TlsFiles:
         getattr(files, name).write_text("nonsense")
         return files
 
     return spoil
 
 
-def without_file(name: str) -> Callable[[Files, Issuer], Files]:
-    def spoil(files: Files, issuer: Issuer) -> Files:
+def without_file(name: str) -> Callable[[TlsFiles, Issuer], TlsFiles]:
+    def spoil(files: TlsFiles, issuer: Issuer) -> TlsFiles:
         getattr(files, name).unlink()
         return files
 
     return spoil
 
 
-def another_key(files: Files, issuer: Issuer) -> Files:
-    return Files(files.ca, files.certificate, issuer.files("other").key)
+def another_key(files: TlsFiles, issuer: Issuer) -> TlsFiles:
+    return TlsFiles(files.ca, files.certificate, issuer.files("other").key)
 
 
-def a_folder(files: Files, issuer: Issuer) -> Files:
-    return Files(files.ca, issuer.folder, files.key)
+def a_folder(files: TlsFiles, issuer: Issuer) -> TlsFiles:
+    return TlsFiles(files.ca, issuer.folder, files.key)
 
 
-def too_large(files: Files, issuer: Issuer) -> Files:
+def too_large(files: TlsFiles, issuer: Issuer) -> TlsFiles:
     files.ca.write_bytes(bytes(1 << 20) + b"x")
     return files
 
@@ -125,7 +125,7 @@ def too_large(files: Files, issuer: Issuer) -> Files:
     ids=lambda value: getattr(value, "__name__", None),
 )
 def test_a_mistake_names_its_file_and_a_remedy(
-    issuer: Issuer, spoil: Callable[[Files, Issuer], Files], message: str
+    issuer: Issuer, spoil: Callable[[TlsFiles, Issuer], TlsFiles], message: str
 ) -> None:
     files = spoil(issuer.files("box"), issuer)
     with pytest.raises(ConfigurationError, match=message) as refused:
@@ -148,7 +148,7 @@ def test_a_companys_ca_with_one_in_between_does_as_well(tmp_path: Path) -> None:
     root = company("root", is_ca=True)
     middle = company("middle", root, is_ca=True)
     box = company("box", middle)
-    files = Files(tmp_path / "ca.pem", tmp_path / "box.pem", tmp_path / "box.key")
+    files = TlsFiles(tmp_path / "ca.pem", tmp_path / "box.pem", tmp_path / "box.key")
     write_public(files.ca, company("another", is_ca=True).pem + root.pem)
     write_public(files.certificate, box.pem + middle.pem)
     write_private(files.key, box.key_pem)
@@ -162,7 +162,7 @@ def test_a_companys_ca_with_one_in_between_does_as_well(tmp_path: Path) -> None:
     shake_hands(issuing_alone)
 
 
-def shake_hands(credentials: Credentials) -> None:
+def shake_hands(credentials: TlsCredentials) -> None:
     """A node meets another one with the same files."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = credentials.met.wrap_bio(to_client, to_server)
@@ -178,7 +178,7 @@ def test_an_expired_intermediate_is_reported_at_the_start(tmp_path: Path) -> Non
     root = company("root", is_ca=True)
     middle = company("middle", root, is_ca=True, for_s=-1)
     box = company("box", middle)
-    files = Files(tmp_path / "ca.pem", tmp_path / "box.pem", tmp_path / "box.key")
+    files = TlsFiles(tmp_path / "ca.pem", tmp_path / "box.pem", tmp_path / "box.key")
     write_public(files.ca, root.pem)
     write_public(files.certificate, box.pem + middle.pem)
     write_private(files.key, box.key_pem)

@@ -15,7 +15,7 @@ from strew.content.reference import parse_name
 from strew.errors import StrewError, UsageError
 from strew.protocol.messages import Offer
 from strew.protocol.publication import TAKEN_BACK_S, Publication, ReferenceText
-from strew.security.certificates.credentials import Credentials
+from strew.security.certificates.credentials import TlsCredentials
 from strew.security.certificates.eviction import EVICTED_BACK_S, Context, Evictions, reference_for
 from tests.security.certificates.issued import Issuer, utc
 from tests.transfer.ends import HIGH, LOW, SWARM, Station, two_linked, until
@@ -95,7 +95,7 @@ async def test_http_connections_end_and_a_new_certificate_lets_in_again(
     assert serving.port.security is not None
     evictions = evictions_of(serving.port.security.server)
 
-    async def answer(session: ClientSession, shown: Credentials) -> str:
+    async def answer(session: ClientSession, shown: TlsCredentials) -> str:
         async with session.get(url, ssl=shown.met) as answer:
             return await answer.text()
 

@@ -35,7 +35,7 @@ def test_an_envelope_reads_as_others_write_it() -> None:
     assert read.keys() == {"payload", "payloadType", "signatures"}
     assert base64.b64decode(read["payload"]) == b"\x00payload"
     assert [signature.keys() for signature in read["signatures"]] == [{"sig", "keyid"}] * 2
-    assert dsse.open_envelope(body) == dsse.Opened(KIND, b"\x00payload", signatures)
+    assert dsse.open_envelope(body) == dsse.ParsedEnvelope(KIND, b"\x00payload", signatures)
 
 
 def test_what_other_tools_write_is_read() -> None:
@@ -50,7 +50,9 @@ def test_what_other_tools_write_is_read() -> None:
         "signatures": [ecdsa, ours],
     }
     assert {"-", "_"} & set(body["payload"])
-    assert dsse.open_envelope(json.dumps(body).encode()) == dsse.Opened(KIND, payload, (signature,))
+    assert dsse.open_envelope(json.dumps(body).encode()) == dsse.ParsedEnvelope(
+        KIND, payload, (signature,)
+    )
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from strew.agent.driver import Driver
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.protocol.messages import BecameOrigin, ChunksFound, swarm_key_of
-from strew.store.chunks.intake import Intake
+from strew.store.chunks.intake import ProvisionalWriter
 from strew.store.chunks.seals import Sealer
 from strew.store.store import ChunkStore
 from strew.swarm.layout import STAR_MAX
@@ -119,7 +119,7 @@ class Feed:
         swarms: Swarms,
         fetches: Fetches,
         transfer: Transfer,
-        intake: Intake,
+        intake: ProvisionalWriter,
         key: bytes,
     ) -> None:
         self._driver = driver

@@ -32,7 +32,7 @@ from strew.agent.artifacts.versions import Versions
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.agent.install.places import RELEASES, remove_empty_folder, remove_unused_folders
-from strew.api.turns import Pace
+from strew.api.turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.errors import NoRoomError, NotFoundError, StrewError
 from strew.logs import Logger
@@ -192,7 +192,7 @@ class Retention:
                 if not (artifact in by_id and is_new) and self._since_s.get(artifact) == pushed_s:
                     del self._since_s[artifact]
             self._used = {key: used for key, used in self._used.items() if key in by_id}
-            pace = Pace()
+            pace = LoopTurns()
             for entry in stored:
                 await self._check(entry, self._names.index())
                 await pace.step()

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from strew.agent.artifacts.safe_clock import SavedClock
-from strew.api.turns import Pace
+from strew.api.turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import name_of
 from strew.protocol.name_index import NameIndex
@@ -125,7 +125,7 @@ class Versions:
                 changed = [record.reference for record in names.records()]
                 due |= self._by_name.keys() | self._verdicts.keys()
             due.update(map(name_of, changed))
-            pace = Pace()
+            pace = LoopTurns()
             while due:
                 name = due.pop()
                 self._judge(name, names.of_name(name), now_s)
@@ -190,7 +190,7 @@ class Versions:
             for record in names.of_artifact(artifact)
         }
         known: dict[str, list[Version]] = {}
-        pace = Pace()
+        pace = LoopTurns()
         for name in due | self._by_name.keys():
             versions = [
                 version

@@ -14,17 +14,17 @@ from typing import Final
 
 import msgspec
 
-from strew.api.events import Feed
+from strew.api.events import EventFeed
 from strew.api.turns import rare_full_collections
 from strew.api.values import PublicationEvent, SwarmSummary
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.protocol.publication import is_withdrawn
+from strew.tasks import Work, running
 from strew.tracker.clock import SteadyClock, follow_system
 from strew.tracker.fleet import FleetView
 from strew.tracker.observer import LocalTelemetry, Observer
-from strew.transfer.background import Work, running
 
 LOOK_EVERY_S: Final = 1.0
 """How often the state of gossip is compared; that takes some 10 ms for 1000 members."""
@@ -43,7 +43,7 @@ class GossipEvents:
     def __init__(self, fleet: FleetView, clock: SteadyClock, telemetry: LocalTelemetry) -> None:
         self._fleet = fleet
         self._clock = clock
-        self.feed = Feed()
+        self.feed = EventFeed()
         self.observer = Observer(fleet, self.feed, clock, local_telemetry=telemetry)
         self._revision: int | None = None
         """The revision of the names up to which events were sent. None while nobody is

@@ -145,7 +145,7 @@ class NodeGossip:
                 return await client.held_manifest(artifact)
         raise NotFoundError(f"no known member has the manifest of {artifact}")
 
-    async def envelope(self, artifact: ArtifactId) -> dsse.Opened:
+    async def envelope(self, artifact: ArtifactId) -> dsse.ParsedEnvelope:
         """A manifest with its signatures, from another member. NotFoundError."""
         for client in self._some_holders(artifact):
             with contextlib.suppress(StrewError):

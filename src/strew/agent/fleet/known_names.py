@@ -92,7 +92,7 @@ async def run_checks(
     check: Callable[[], Awaitable[None]], due: asyncio.Event, every_s: float
 ) -> Never:
     """Call `check` whenever `due` is set, and every `every_s`. Errors are logged, each once; for
-    bugs there is the supervisor of the task (strew.transfer.background)."""
+    bugs there is the supervisor of the task (strew.tasks)."""
     logged = ""
     while True:
         due.clear()

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from strew.agent.driver import Driver
 from strew.agent.trust.trusting import Trusting
-from strew.api.turns import Pace
+from strew.api.turns import LoopTurns
 from strew.discovery.gossip.names import NAMES_MAX
 from strew.discovery.gossip.protocol import Named
 from strew.node import Remembered
@@ -40,7 +40,7 @@ class SavedNames:
     async def load(self) -> None:
         """Tell the node the saved names."""
         self._saved = (await asyncio.to_thread(self._file.load) or [])[:NAMES_MAX]
-        pace = Pace()
+        pace = LoopTurns()
         for named in self._saved:
             publication = self._trusting.adopt(named.publication)
             self._driver.tell(Remembered(publication, named.holders))

@@ -47,7 +47,7 @@ from strew.protocol.releases import (
     Release,
     ReleaseState,
 )
-from strew.settings.command import SHELL, Command, command_for
+from strew.settings.command import SHELL, HookCommand, command_for
 from strew.settings.settings import Settings
 from strew.store.system.saved import SavedFile
 
@@ -119,7 +119,7 @@ class Hooks:
         metrics: AgentMetrics,
         notes: Callable[[ArtifactId], tuple[str, ...]],
     ) -> None:
-        self._commands: tuple[Command, ...] = settings.run
+        self._commands: tuple[HookCommand, ...] = settings.run
         self._timeout_s = settings.run_timeout_s
         path = settings.data / HOOKS_FILE if settings.data is not None else None
         self._file = SavedFile(path, dict[str, Ended])

@@ -81,7 +81,7 @@ _decoder = msgspec.json.Decoder(Prefetch)
 
 
 @dataclass(slots=True)
-class Fetching:
+class ImageAttempt:
     """One attempt at an image. `ratio` gives the share of it that is here, once that is known."""
 
     reference: str
@@ -89,7 +89,7 @@ class Fetching:
     ratio: Callable[[], float] | None = None
 
 
-FetchImage = Callable[[Fetching], Awaitable[list[ArtifactId]]]
+FetchImage = Callable[[ImageAttempt], Awaitable[list[ArtifactId]]]
 """Brings an image into the cache, and returns the artifacts of its parts. StrewError; after an
 UnavailableError it is called again."""
 
@@ -107,7 +107,7 @@ class _Job:
     record: Publication
     since_s: float
     task: asyncio.Task[None] | None = None
-    attempt: Fetching | None = None
+    attempt: ImageAttempt | None = None
     problem: str = ""
     is_looked_at: bool = False
     """Whether its parts were looked for in the cache."""
@@ -300,7 +300,7 @@ class Prefetches:
     async def _attempt(self, job: _Job, fetch: FetchImage) -> list[ArtifactId]:
         prefetch = await self._prefetch_in(job.record)
         async with self._turns:
-            job.attempt = Fetching(job.record.reference, prefetch)
+            job.attempt = ImageAttempt(job.record.reference, prefetch)
             try:
                 return await fetch(job.attempt)
             finally:

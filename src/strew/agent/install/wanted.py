@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from strew.agent.install.places import Places
-from strew.api.turns import Pace
+from strew.api.turns import LoopTurns
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn
 
@@ -80,7 +80,7 @@ class Wanted:
                 for place, publication in self._earlier.items()
                 if publication.reference in known
             )
-        pace = Pace()
+        pace = LoopTurns()
         while due:
             place = due.pop()
             record = self._at(place, names)

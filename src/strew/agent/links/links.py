@@ -63,7 +63,7 @@ from strew.transfer.receiving import SliceBuffer
 _log = Logger(__name__)
 
 
-class Agent:
+class Links:
     """The owner of the port's links. `repair` downloads the damaged chunks of an artifact again;
     `disk_failed` pauses its transfer. The priorities of artifacts are saved in `saves_in`."""
 

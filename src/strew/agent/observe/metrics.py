@@ -38,7 +38,7 @@ from strew.tracker.service import Tracker
 from strew.transfer.datagram import DatagramPort
 from strew.transfer.limits import Buckets
 from strew.transfer.port import Port
-from strew.transfer.sealing import Fault
+from strew.transfer.sealing import DatagramFault
 
 SOURCES = (ChunkSource.ORIGIN, ChunkSource.NEAR, ChunkSource.FAR, ChunkSource.LOCAL)
 STORED = ("complete", "partial")
@@ -264,7 +264,7 @@ class Readings(Collector):
             "Datagrams dropped, received or to be sent, by reason",
             labels=["reason"],
         )
-        for fault in Fault:
+        for fault in DatagramFault:
             count = self._datagrams.dropped[fault] if self._datagrams is not None else 0
             dropped.add_metric([fault.value], count)
         yield dropped

@@ -59,7 +59,7 @@ RETRY_S: Final = 1.0
 _log = Logger(__name__)
 
 
-class Report(NamedTuple):
+class PendingTelemetry(NamedTuple):
     """`last_line` and `ended` are what the receiver knows once it has the telemetry."""
 
     telemetry: Telemetry
@@ -374,7 +374,7 @@ class Sampler:
             not stats.is_reported and stats.ended_s is not None for stats in self.all_stats.values()
         )
 
-    def telemetry(self, after_line: int) -> Report:
+    def telemetry(self, after_line: int) -> PendingTelemetry:
         """The state of all transfers, with the event log's lines after a number."""
         node, now = self._driver.node, self._driver.now()
         assert node is not None
@@ -397,7 +397,7 @@ class Sampler:
             bans=tuple(BanTelemetry(b["id"], b["reason"], b["left_s"]) for b in bans[-BANS_MAX:]),
             events=self.events.after(after_line),
         )
-        return Report(telemetry, self.events.last_number, tuple(ended))
+        return PendingTelemetry(telemetry, self.events.last_number, tuple(ended))
 
     def timeline(self, artifact: ArtifactId) -> SwarmTelemetry | None:
         """All that was recorded of one artifact; None if nothing was."""

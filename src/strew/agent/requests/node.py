@@ -15,7 +15,7 @@ from strew.agent.observe.this_machine import ThisMachine
 from strew.agent.trust.securing import Security
 from strew.agent.trust.trusting import Trusting
 from strew.api.members import members_report
-from strew.api.turns import Pace
+from strew.api.turns import LoopTurns
 from strew.api.values import (
     CheckReport,
     CheckRequest,
@@ -109,7 +109,7 @@ class NodeRequests:
             )
         is_follower, may_activate = follower_of([reference]), False
         manifest_format: int = NEWEST_FORMAT
-        pace = Pace()
+        pace = LoopTurns()
         for node in self._nodes():
             await pace.step()
             if is_follower(node.follows):

@@ -32,7 +32,7 @@ from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.security.certificates.authority import Authority, request_of
-from strew.security.certificates.credentials import Credentials, Files, load
+from strew.security.certificates.credentials import TlsCredentials, TlsFiles, load
 from strew.security.certificates.eviction import EVICTED_BACK_S, Evictions
 from strew.security.certificates.files import write_public
 from strew.security.certificates.identity import UNREADABLE, Certified, certified_by
@@ -73,7 +73,7 @@ class Tls:
 class Security:
     """The certificate of a process, and its TLS contexts."""
 
-    def __init__(self, files: Files, authority: Authority | None) -> None:
+    def __init__(self, files: TlsFiles, authority: Authority | None) -> None:
         """ConfigurationError if the files are not valid."""
         self.files = files
         self.authority = authority
@@ -114,7 +114,7 @@ class Security:
                     hint="'strew key ca' and 'strew key issue' make the three files",
                 )
         assert settings.tls_ca and settings.tls_cert and settings.tls_key
-        files = Files(settings.tls_ca, settings.tls_cert, settings.tls_key)
+        files = TlsFiles(settings.tls_ca, settings.tls_cert, settings.tls_key)
         issuer = settings.tls_issuer
         return cls(files, Authority.open(issuer) if issuer is not None else None)
 
@@ -228,7 +228,7 @@ class Security:
         beside = files.certificate.with_name(f"{files.certificate.name}.new")
         write_public(beside, certificate)
         try:
-            self._checked(Files(files.ca, beside, files.key))
+            self._checked(TlsFiles(files.ca, beside, files.key))
         finally:
             beside.unlink(missing_ok=True)
         write_public(files.certificate, certificate)
@@ -251,7 +251,7 @@ class Security:
         stamp = self.files.stamp()
         self._credentials, self._stamp = self._checked(self.files), stamp
 
-    def _checked(self, files: Files) -> Credentials:
+    def _checked(self, files: TlsFiles) -> TlsCredentials:
         """Load files that may replace those in use. ConfigurationError."""
         new = load(files, _utc(), self._evictions)
         if new.certified != self._credentials.certified:

@@ -18,7 +18,7 @@ import msgspec
 
 from strew.api.mirror_values import CHECK_REPOSITORY
 from strew.cli.checks.machine import Finding
-from strew.cli.inputs.local_node import Answer, LocalMirror, looked_at
+from strew.cli.inputs.local_node import LocalMirror, NodeAnswer, looked_at
 from strew.client.datafolders import IMAGES_FILE, from_this_machine, listening_processes
 from strew.content.image import (
     DOCKER_HUB,
@@ -226,16 +226,16 @@ def _most_used(registries: list[str]) -> list[str]:
     return listed or ([DOCKER_HUB] if DOCKER_HUB in registries else registries[:1])
 
 
-def _manifest(node: LocalMirror, image: Image) -> Answer:
+def _manifest(node: LocalMirror, image: Image) -> NodeAnswer:
     return _get(node, image.repository, f"manifests/{image.reference}")
 
 
-def _get(node: LocalMirror, repository: Repository, below: str) -> Answer:
+def _get(node: LocalMirror, repository: Repository, below: str) -> NodeAnswer:
     path = f"{repository.name}/{below}?ns={repository.registry}"
     return node.request(path, ANSWER_WITHIN_S)
 
 
-def _reason_in(answer: Answer) -> str:
+def _reason_in(answer: NodeAnswer) -> str:
     with suppress(msgspec.DecodeError, UnicodeDecodeError, IndexError):
         first = msgspec.json.decode(answer.body, type=_Errors).errors[0]
         return first.message.removeprefix("strew: ")

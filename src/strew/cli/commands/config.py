@@ -23,7 +23,7 @@ from strew.cli.inputs.flags import (
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.errors import NotFoundError, quoted
-from strew.settings.config import Source, config_folder, nearest_key
+from strew.settings.config import Precedence, config_folder, nearest_key
 from strew.settings.keys import ANY_KEYS, KEYS, SETTINGS, shown
 from strew.settings.setting import Setting
 
@@ -63,7 +63,7 @@ def show(
     rows = rows if origin else [row[:2] for row in rows]
     out.lines(table(rows, cuts=rows[0][1:]))
     if found.file is None and not any(
-        where.source is not Source.DEFAULT for where in found.origins.values()
+        where.source is not Precedence.DEFAULT for where in found.origins.values()
     ):
         out.note("all defaults; 'strew config explain' lists what can be set, and where")
     out.result(settings=settings, file=str(found.file) if found.file else None)

@@ -14,10 +14,10 @@ from strew.cli.terminal.tables import table
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_reference
 from strew.errors import NotFoundError, UsageError
-from strew.settings.config import Source
+from strew.settings.config import Precedence
 from strew.settings.quantity import format_size, parse_size
 from strew.store.disk import DiskStore, in_use
-from strew.store.index.database import Row
+from strew.store.index.database import IndexRow
 from strew.store.inspection import StoreInspection
 from strew.store.store import CacheUsage
 
@@ -47,7 +47,7 @@ class Mirrored(NamedTuple):
 class Kept(NamedTuple):
     """An artifact that stays, with the reason."""
 
-    row: Row
+    row: IndexRow
     why: str
 
 
@@ -70,7 +70,7 @@ def gc(
     limit_bytes = read_flag("--limit", limit, parse_size, found.settings.store_limit_bytes)
     named = {_artifact(text) for text in artifacts[:ARTIFACTS_MAX]}
     surveys = [StoreInspection(folder) for folder in data_folders(found)]
-    if found.origins["data"].source is not Source.DEFAULT and not surveys[0].exists:
+    if found.origins["data"].source is not Precedence.DEFAULT and not surveys[0].exists:
         raise NotFoundError(f"no store in {str(surveys[0].folder)!r}", hint="check --data")
     missing = named - {row.artifact for survey in surveys for row in survey.rows}
     if missing:
@@ -78,7 +78,7 @@ def gc(
             f"{min(missing)} is not in a store of this machine",
             hint="give its data folder with --data",
         )
-    gone: list[Row] = []
+    gone: list[IndexRow] = []
     kept: list[Kept] = []
     mirrored = Mirrored()
     for survey in surveys:
@@ -142,7 +142,7 @@ def _drop(
         store.close()
 
 
-def _why(row: Row, names: list[str], *, is_in_use: bool) -> str:
+def _why(row: IndexRow, names: list[str], *, is_in_use: bool) -> str:
     """The reason why an artifact stays."""
     if row.state == "partial":
         return "downloading" if is_in_use else "incomplete"
@@ -158,7 +158,7 @@ def _why(row: Row, names: list[str], *, is_in_use: bool) -> str:
 
 
 def _print(
-    gone: list[Row],
+    gone: list[IndexRow],
     kept: list[Kept],
     mirrored: Mirrored,
     freed_bytes: int,
@@ -183,11 +183,11 @@ def _print(
     out.note(f"{format_size(freed_bytes)} {verb}" if gone or freed_bytes else "nothing to delete")
 
 
-def _what(row: Row) -> str:
+def _what(row: IndexRow) -> str:
     return "deleted" if row.kind == "held" else "forgotten"
 
 
-def _facts(row: Row) -> dict[str, Any]:
+def _facts(row: IndexRow) -> dict[str, Any]:
     return {
         "artifact": row.artifact,
         "name": row.name,

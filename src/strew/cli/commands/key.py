@@ -22,7 +22,7 @@ from strew.security.key_files import (
 from strew.security.trust.keys import KeyId, PublicKey, is_key_id
 from strew.security.trust.policy import EVERY_NAME, Anchor
 from strew.security.trust_file import Policy, TrustFile, parse_anchor
-from strew.settings.config import Source
+from strew.settings.config import Precedence
 from strew.store.system.textfile import expanded
 
 app = command_app(
@@ -145,7 +145,7 @@ def _folder_to_change(data: DataFlags, file: ConfigFlags, out: Output) -> Path:
     folder = found.settings.data_folder
     if folder.exists():
         return folder
-    if found.origins["data"].source is Source.DEFAULT:
+    if found.origins["data"].source is Precedence.DEFAULT:
         other = next(
             (str(candidate) for candidate in default_folders() if os.path.exists(candidate)), ""
         )

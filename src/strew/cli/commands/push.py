@@ -25,7 +25,7 @@ from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
 from strew.client.push import Push, run_push, times_of
 from strew.errors import UsageError, quoted
-from strew.store.ingest.scanning import Kept
+from strew.store.ingest.scanning import KeptAttributes
 
 STDIN = "-"
 
@@ -87,9 +87,11 @@ class FileFlags:
         ),
     ] = False
 
-    def kept(self) -> Kept:
+    def kept(self) -> KeptAttributes:
         """These flags as the store takes them. UsageError."""
-        return Kept(times_of(self.times), self.keep_owners, self.follow_links, self.any_name)
+        return KeptAttributes(
+            times_of(self.times), self.keep_owners, self.follow_links, self.any_name
+        )
 
 
 @Parameter(name="*")

@@ -22,7 +22,7 @@ from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.cli.views import report as report_text
 from strew.cli.views.signers import (
-    Signer,
+    ShownSignature,
     facts_of,
     manifest_signers,
     name_signers,
@@ -123,8 +123,8 @@ async def _show_report(
 class _Signed(NamedTuple):
     """Signers of the name and of the manifest."""
 
-    name: tuple[Signer, ...]
-    manifest: tuple[Signer, ...]
+    name: tuple[ShownSignature, ...]
+    manifest: tuple[ShownSignature, ...]
 
 
 def _print(found: Found, manifest: Manifest, signed: _Signed, out: Output) -> None:

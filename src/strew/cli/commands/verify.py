@@ -22,7 +22,13 @@ from strew.cli.inputs.stores import kept_signatures, placed, placed_at
 from strew.cli.signals import interruptible
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
-from strew.cli.views.signers import Signer, facts_of, manifest_signers, shown, stored_signatures
+from strew.cli.views.signers import (
+    ShownSignature,
+    facts_of,
+    manifest_signers,
+    shown,
+    stored_signatures,
+)
 from strew.client.connection import (
     Found,
     connected,
@@ -183,7 +189,7 @@ async def _believed(found: Configuration, tracker: NodeClient, reference: Refere
         return await resolve(tracker, reference, trusting)
 
 
-def _signers(found: Configuration, subject: _Subject) -> tuple[Signer, ...]:
+def _signers(found: Configuration, subject: _Subject) -> tuple[ShownSignature, ...]:
     """Signers of the manifest; none without a fleet key."""
     settings = found.settings
     try:

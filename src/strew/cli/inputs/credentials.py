@@ -19,7 +19,7 @@ from strew.fleet import FleetKey
 from strew.security.access.joining import Welcome
 from strew.security.trust_file import Policy, TrustFile, parse_anchor
 from strew.security.vault import ADMIN_FILE, read_token
-from strew.settings.config import Configuration, Source
+from strew.settings.config import Configuration, Precedence
 from strew.settings.settings import Settings
 
 
@@ -32,7 +32,7 @@ async def joining_key(found: Configuration) -> FleetKey:
     answers, DiskError if the key cannot be saved.
     """
     settings = found.settings
-    configured = found.origins["fleet_key"].source > Source.DEFAULT
+    configured = found.origins["fleet_key"].source > Precedence.DEFAULT
     if settings.fleet_key is not None and configured:
         given = FleetKey.parse(settings.fleet_key)
         if not await _is_outdated(settings, given):
@@ -98,7 +98,7 @@ def admin_token(found: Configuration) -> str:
     if settings.token is not None:
         return settings.token
     folders: list[Path | None] = []
-    if found.origins["data"].source > Source.DEFAULT:
+    if found.origins["data"].source > Precedence.DEFAULT:
         folders.append(settings.data)
     elif is_local(address):
         folders += [*folders_listening_at(address), *default_folders()]

@@ -35,7 +35,7 @@ from strew.errors import (
 from strew.mirrors.runtimes.files import Files
 from strew.mirrors.runtimes.runtime import Certificates, Mirror
 from strew.security.certificates.refusals import refusal
-from strew.settings.config import Configuration, Source
+from strew.settings.config import Configuration, Precedence
 from strew.settings.settings import Settings
 
 ASK_WITHIN_S = 3.0
@@ -45,7 +45,7 @@ REGISTRIES_MAX = 1000
 """In the report of a node. `strew mirror install` creates a folder for each."""
 
 
-class Answer(NamedTuple):
+class NodeAnswer(NamedTuple):
     """`body` ends after MANIFEST_BYTES_MAX."""
 
     status: int
@@ -91,7 +91,7 @@ class LocalMirror:
         kind = DeniedError if answer.status == http.client.FORBIDDEN else UnavailableError
         raise kind(f"the node at {self.address} refuses: {problem.detail}", hint=problem.hint)
 
-    def request(self, below: str, within_s: float) -> Answer:
+    def request(self, below: str, within_s: float) -> NodeAnswer:
         """GET /v2/BELOW. Raises what `problem` describes."""
         if self._security is None:
             connection = http.client.HTTPConnection(*self.address, timeout=within_s)
@@ -106,7 +106,7 @@ class LocalMirror:
                     "GET", f"/v2/{below}", headers={"Accept": ", ".join(MANIFEST_TYPES)}
                 )
                 reply = connection.getresponse()
-                return Answer(reply.status, reply.read(MANIFEST_BYTES_MAX))
+                return NodeAnswer(reply.status, reply.read(MANIFEST_BYTES_MAX))
             except (OSError, http.client.HTTPException) as error:
                 raise self._failure(error, within_s) from None
 
@@ -158,7 +158,7 @@ def looked_at(found: Configuration, *, tries_default: bool = True) -> list[Local
     """The addresses at which the node may be, the most probable first: the one in the settings,
     else those of running processes. It stops at one that serves images."""
     listen = from_this_machine(found.settings.listen)
-    is_set = found.origins["listen"].source is not Source.DEFAULT and listen.port != 0
+    is_set = found.origins["listen"].source is not Precedence.DEFAULT and listen.port != 0
     usual = [listen] if listen.port and (is_set or tries_default) else []
     running = [address for _, address in listening_processes()]
     mirrors: list[LocalMirror] = []

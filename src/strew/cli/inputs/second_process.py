@@ -7,7 +7,7 @@ import msgspec
 from strew.client.datafolders import ADDRESSES_FILE
 from strew.content.reference import parse_address
 from strew.errors import UsageError
-from strew.settings.config import Configuration, Source
+from strew.settings.config import Configuration, Precedence
 from strew.store.inspection import StoreInspection
 
 
@@ -18,7 +18,7 @@ def with_free_folder(found: Configuration) -> Configuration:
     A second start at the same port stays with the folder in use, which DiskStore reports.
     """
     usual, port = found.settings.data, found.settings.listen.port
-    if usual is None or not port or found.origins["data"].source is not Source.DEFAULT:
+    if usual is None or not port or found.origins["data"].source is not Precedence.DEFAULT:
         return found
     own = usual.with_name(f"{usual.name}-{port}")
     # a process that could not start leaves no address

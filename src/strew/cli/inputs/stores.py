@@ -15,8 +15,8 @@ from strew.discovery.gossip.protocol import Named
 from strew.errors import ProtocolError
 from strew.protocol.publication import Signature, is_withdrawn
 from strew.security.signed_records import SIGNED_FILE, SignedRecords
-from strew.settings.config import Configuration, Source, default_data_folder
-from strew.store.index.database import Row
+from strew.settings.config import Configuration, Precedence, default_data_folder
+from strew.store.index.database import IndexRow
 from strew.store.inspection import StoreInspection
 
 _NAMES = msgspec.json.Decoder(list[Named])
@@ -25,7 +25,7 @@ _NAMES = msgspec.json.Decoder(list[Named])
 class Placed(NamedTuple):
     """An artifact that is complete on this machine, with its manifest."""
 
-    row: Row
+    row: IndexRow
     manifest: Manifest
 
     @property
@@ -36,7 +36,7 @@ class Placed(NamedTuple):
 def data_folders(found: Configuration) -> list[Path]:
     """The folder given by --data; otherwise the default ones of 'strew node' and 'strew serve'."""
     settings = found.settings
-    if found.origins["data"].source is not Source.DEFAULT and settings.data is not None:
+    if found.origins["data"].source is not Precedence.DEFAULT and settings.data is not None:
         return [settings.data]
     folders = (default_data_folder(os.environ, "node"), default_data_folder(os.environ, "serve"))
     return [folder for folder in folders if folder is not None]

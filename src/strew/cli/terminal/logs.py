@@ -16,7 +16,7 @@ from strew.client.loading import without_collection, without_rich
 from strew.client.text import clean, clean_lines
 from strew.errors import without_credentials
 from strew.logs import write_with
-from strew.settings.config import Configuration, Source
+from strew.settings.config import Configuration, Precedence
 
 if TYPE_CHECKING:
     from structlog.typing import ExcInfo
@@ -76,7 +76,7 @@ def configure_logs(configuration: Configuration, *, quiet: bool = False) -> None
         import structlog
 
     settings = configuration.settings
-    is_configured = configuration.origins["log_level"].source is not Source.DEFAULT
+    is_configured = configuration.origins["log_level"].source is not Precedence.DEFAULT
     level = _LEVELS[settings.log_level] if is_configured or not quiet else logging.CRITICAL
     render: Any = structlog.processors.JSONRenderer()
     if settings.log_format == "text":

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TextIO
 
 from cyclopts import Parameter
 
-from strew.cli.terminal.progress import Progress
+from strew.cli.terminal.progress import ProgressLines
 from strew.cli.terminal.screen import Screen
 from strew.cli.terminal.text import Line, rendered, wants_colour
 from strew.client.listener import Watch
@@ -110,13 +110,13 @@ class Output:
         """Finish with a strew error."""
         self.error(error.code, error.message, error.hint)
 
-    def progress(self) -> Progress:
+    def progress(self) -> ProgressLines:
         """The progress display of this run; `progress` events with --json, nothing with --quiet."""
         if self.quiet:
-            return Progress()
+            return ProgressLines()
         if self.json:
-            return Progress(on_event=lambda fields: self.event("progress", **fields))
-        return Progress(stream=sys.stderr)
+            return ProgressLines(on_event=lambda fields: self.event("progress", **fields))
+        return ProgressLines(stream=sys.stderr)
 
     @asynccontextmanager
     async def watch(
@@ -125,7 +125,7 @@ class Output:
         """See Listener: events with --json, else a view of all machines."""
         from strew.cli.views.live import live_view  # takes long to import
 
-        watch = Watch(self.progress() if self.json else Progress())
+        watch = Watch(self.progress() if self.json else ProgressLines())
         screen = Screen(None if self.json or self.quiet else sys.stderr)
         with closing(watch.progress):
             async with live_view(client, artifact, screen, name, expected) as view:

@@ -2,7 +2,7 @@
 
     app:2.1  42.0 %  1.05 GiB of 2.50 GiB  118 MiB/s  ETA 12.6 s  14 neighbours  origin 3 %
 
-Callers report as often as they like; `Progress` decides when to draw.
+Callers report as often as they like; `ProgressLines` decides when to draw.
 """
 
 import time
@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, TextIO
 
 from strew.cli.terminal.screen import TERMINAL_INTERVAL_S, Screen
-from strew.client.listener import Transfer
+from strew.client.listener import TransferState
 from strew.client.text import counted
 from strew.settings.quantity import format_duration, format_rate, format_size
 
@@ -28,12 +28,12 @@ RATE_WINDOW_S = 5.0
 
 @dataclass(slots=True)
 class _Row:
-    transfer: Transfer
+    transfer: TransferState
     rate_bytes_per_s: float | None = None
     marked_bytes: int = 0
     marked_s: float = 0.0
 
-    def measure(self, transfer: Transfer, now_s: float) -> None:
+    def measure(self, transfer: TransferState, now_s: float) -> None:
         """Update the exponential moving average of the rate."""
         passed_s = now_s - self.marked_s
         if passed_s >= TERMINAL_INTERVAL_S:
@@ -53,7 +53,7 @@ class _Row:
 
 
 @dataclass(slots=True, kw_only=True)
-class Progress:
+class ProgressLines:
     """Rows by key. Call `update` on every change and `close` at the end, also after a failure.
 
     Without `stream` and `on_event` nothing is shown.
@@ -70,7 +70,7 @@ class Progress:
         self._screen = Screen(self.stream, self.clock)
         self._event_s = self.clock()
 
-    def update(self, key: str, transfer: Transfer) -> None:
+    def update(self, key: str, transfer: TransferState) -> None:
         """Set the state of the transfer `key`, and draw if it is time."""
         now_s = self.clock()
         if not self._rows and not self._screen.live:

@@ -87,12 +87,12 @@ class Top(App[StrewError | None]):
         self._first = (artifact, shown) if artifact is not None else None
 
     def on_mount(self) -> None:
-        self.push_screen(Transfers(self.client))
+        self.push_screen(TransfersScreen(self.client))
         if self._first is not None:
-            self.push_screen(Transfer(self.client, *self._first))
+            self.push_screen(TransferScreen(self.client, *self._first))
 
 
-class Transfers(Screen[None]):
+class TransfersScreen(Screen[None]):
     """The list of transfers, newest first."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape", "app.quit", "quit", show=False)]
@@ -140,7 +140,7 @@ class Transfers(Screen[None]):
     def on_listing_chosen(self, event: Listing.Chosen) -> None:
         transfer = self._found[event.number]
         shown = transfer_text.name_of(transfer)
-        self.app.push_screen(Transfer(self._client, transfer.artifact, shown))
+        self.app.push_screen(TransferScreen(self._client, transfer.artifact, shown))
 
 
 Sorting = tuple[str, Callable[[MachineRow], Any]]
@@ -156,7 +156,7 @@ SORTINGS: tuple[Sorting, ...] = (
 """Sort orders; the first shows the slowest machines first."""
 
 
-class Transfer(Screen[None]):
+class TransferScreen(Screen[None]):
     """One transfer: figures, chunk map, machines, and why the selected one is slow."""
 
     BINDINGS: ClassVar[list[BindingType]] = [

@@ -14,7 +14,7 @@ from strew.protocol.publication import Publication, Signature
 from strew.security.trust.keys import KeyId, member_key
 
 
-class Signer(msgspec.Struct, frozen=True):
+class ShownSignature(msgspec.Struct, frozen=True):
     """A signature. `trusted`: it is valid, and its key trusted here; otherwise only the key's id is
     known, which could be forged. `member`: made with the key that all members of the fleet
     share."""
@@ -33,7 +33,7 @@ class Signer(msgspec.Struct, frozen=True):
 
 def name_signers(
     publication: Publication | None, trusting: Trusting, fleet: FleetKey
-) -> tuple[Signer, ...]:
+) -> tuple[ShownSignature, ...]:
     """Signers of a name's record."""
     if publication is None:
         return ()
@@ -42,7 +42,7 @@ def name_signers(
 
 def manifest_signers(
     signatures: Iterable[Signature], manifest: bytes, trusting: Trusting, fleet: FleetKey
-) -> tuple[Signer, ...]:
+) -> tuple[ShownSignature, ...]:
     """Signers of a manifest."""
     signatures = tuple(signatures)
     return _signers(signatures, trusting.trust.manifest_signers(signatures, manifest), fleet)
@@ -56,19 +56,19 @@ async def stored_signatures(client: NodeClient, artifact: ArtifactId) -> tuple[S
         return ()
 
 
-def shown(signers: Iterable[Signer]) -> str:
+def shown(signers: Iterable[ShownSignature]) -> str:
     """The signers in one line."""
     return ", ".join(map(str, signers)) or "nobody known here"
 
 
-def facts_of(signers: Iterable[Signer]) -> list[dict[str, Any]]:
+def facts_of(signers: Iterable[ShownSignature]) -> list[dict[str, Any]]:
     """The signers for `--json`."""
     return [msgspec.structs.asdict(signer) for signer in signers]
 
 
 def _signers(
     signatures: Iterable[Signature], good: Collection[KeyId], fleet: FleetKey
-) -> tuple[Signer, ...]:
+) -> tuple[ShownSignature, ...]:
     member = member_key(fleet).public.id
     ids = dict.fromkeys(KeyId(signature.key) for signature in signatures)
-    return tuple(Signer(key, key in good, key == member) for key in ids)
+    return tuple(ShownSignature(key, key in good, key == member) for key in ids)

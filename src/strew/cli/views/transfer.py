@@ -24,7 +24,7 @@ from strew.settings import quantity
 from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.places import Place
 from strew.telemetry.stragglers import INSTALLING, VERIFYING
-from strew.telemetry.view import MachineRow, Progress, TransferSummary
+from strew.telemetry.view import MachineRow, Totals, TransferSummary
 
 STRAGGLERS_MAX = 8
 """Slow machines shown, in two or three lines each; `strew status REF` lists all."""
@@ -182,7 +182,7 @@ def stragglers(board: BoardCopy) -> list[MachineRow]:
     return found
 
 
-def share_done(progress: Progress) -> float:
+def share_done(progress: Totals) -> float:
     """Share of all bytes that have arrived, 0 to 1."""
     if progress.total_bytes:
         return min(1.0, progress.done_bytes / progress.total_bytes)
@@ -256,7 +256,7 @@ def _figures(board: BoardCopy) -> list[Line]:
     return lines
 
 
-def _counts(progress: Progress) -> Line:
+def _counts(progress: Totals) -> Line:
     spans: list[Span] = [(f"{progress.done} done", "good" if progress.done else "")]
     words: tuple[tuple[int, str, Style], ...] = (
         *problems(progress),

@@ -34,9 +34,9 @@ from strew.discovery.dht.krpc import (
     Query,
     UnknownQuery,
 )
-from strew.discovery.dht.lookup import Candidate, Lookup, Purpose, Search, SearchRecord
+from strew.discovery.dht.lookup import Lookup, LookupCandidate, Purpose, Search, SearchRecord
 from strew.discovery.dht.providers import Providers, Publishing
-from strew.discovery.dht.queries import Pending, Queries
+from strew.discovery.dht.queries import PendingQuery, Queries
 from strew.discovery.dht.routing import RoutingTable
 from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
@@ -302,7 +302,7 @@ class Dht:
         search.lookup.on_answer(candidate, answer.sender, answer.nodes or (), answer.token)
         self._continue(search, now)
 
-    def _on_own_id(self, pending: Pending, now: float) -> None:
+    def _on_own_id(self, pending: PendingQuery, now: float) -> None:
         """The answer has this node's id: its own address was asked, or another node has the same
         id."""
         if pending.contact is not None:
@@ -318,7 +318,7 @@ class Dht:
             self._answers.verify(address, now)
             self._give_up(pending, now)
 
-    def _give_up(self, pending: Pending, now: float) -> None:
+    def _give_up(self, pending: PendingQuery, now: float) -> None:
         """A query failed."""
         if pending.step is not None and pending.step[0] in self._running:
             search, candidate = pending.step
@@ -373,7 +373,7 @@ class Dht:
             self._background_s = now + BACKGROUND_EVERY_S
             self._begin(self._background.popleft(), now)
 
-    def _on_overdue(self, pending: Pending, now: float) -> None:
+    def _on_overdue(self, pending: PendingQuery, now: float) -> None:
         """A query is late, or has failed."""
         if not self._queries.waits_for(pending):
             if pending.contact is not None and pending.counts:
@@ -451,7 +451,7 @@ class Dht:
             self._running.remove(search)
             self._finish(search, now)
 
-    def _send_query(self, search: Search, candidate: Candidate, now: float) -> None:
+    def _send_query(self, search: Search, candidate: LookupCandidate, now: float) -> None:
         address = candidate.address
         transaction = self._queries.open(address, candidate.contact, now, (search, candidate))
         query: Query
@@ -491,7 +491,7 @@ class Dht:
         self._join_failures += 1
         self._join_s = now + REJOIN.pause_s(self._join_failures, self._rng)
 
-    def _announce(self, key: Key, closest: list[Candidate], now: float) -> None:
+    def _announce(self, key: Key, closest: list[LookupCandidate], now: float) -> None:
         port = self._publishing.ports.get(key)
         if port is None:
             return  # withdrawn meanwhile

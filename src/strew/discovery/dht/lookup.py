@@ -51,7 +51,7 @@ class CandidateState(Enum):
 
 
 @dataclass(slots=True, eq=False)
-class Candidate:
+class LookupCandidate:
     """A node that may be asked. `distance` is 0 while its id is unknown. `hop` is 1 for the nodes
     with which the lookup started."""
 
@@ -75,12 +75,12 @@ class Lookup:
         self.target = target
         self.queries = 0
         self._me = me
-        self._paths: list[list[Candidate]] = [[] for _ in range(PATHS)]
-        self._known: dict[Address, Candidate] = {}
+        self._paths: list[list[LookupCandidate]] = [[] for _ in range(PATHS)]
+        self._known: dict[Address, LookupCandidate] = {}
 
     def start(self, contacts: Iterable[Contact], addresses: Iterable[Address] = ()) -> None:
         """Start with `contacts`, and with `addresses` whose ids are unknown."""
-        start = [Candidate(None, address, 0, 1) for address in addresses]
+        start = [LookupCandidate(None, address, 0, 1) for address in addresses]
         start += [self._candidate(contact, 1) for contact in contacts]
         self._distribute(start)
 
@@ -94,9 +94,9 @@ class Lookup:
         """Length of the longest chain of answers that led to one of the nearest nodes."""
         return max((candidate.hop for candidate in self.closest()), default=0)
 
-    def next(self) -> list[Candidate]:
+    def next(self) -> list[LookupCandidate]:
         """The candidates to ask now."""
-        chosen: list[Candidate] = []
+        chosen: list[LookupCandidate] = []
         if self.done:
             return chosen
         for index, path in enumerate(self._paths):
@@ -112,7 +112,7 @@ class Lookup:
         return chosen
 
     def on_answer(
-        self, candidate: Candidate, sender: NodeId, nodes: Iterable[Contact], token: bytes
+        self, candidate: LookupCandidate, sender: NodeId, nodes: Iterable[Contact], token: bytes
     ) -> None:
         """A candidate answered, with the id `sender`, and returned `nodes`."""
         candidate.state = CandidateState.ANSWERED
@@ -134,31 +134,31 @@ class Lookup:
         for path in self._paths:
             path.sort(key=_distance)
 
-    def on_late(self, candidate: Candidate) -> None:
+    def on_late(self, candidate: LookupCandidate) -> None:
         """Do not wait for a candidate's answer."""
         if candidate.state is CandidateState.QUERIED:
             candidate.state = CandidateState.LATE
 
-    def on_failure(self, candidate: Candidate) -> None:
+    def on_failure(self, candidate: LookupCandidate) -> None:
         """A candidate did not answer, or refused."""
         candidate.state = CandidateState.FAILED
 
-    def closest(self) -> list[Candidate]:
+    def closest(self) -> list[LookupCandidate]:
         """The k nearest candidates that answered, nearest first."""
         answered = [c for c in self._known.values() if c.state is CandidateState.ANSWERED]
         return sorted(answered, key=_distance)[:BUCKET_CONTACTS_MAX]
 
-    def _candidate(self, contact: Contact, hop: int) -> Candidate:
-        return Candidate(contact, contact.address, contact.id ^ self.target, hop)
+    def _candidate(self, contact: Contact, hop: int) -> LookupCandidate:
+        return LookupCandidate(contact, contact.address, contact.id ^ self.target, hop)
 
-    def _distribute(self, candidates: list[Candidate]) -> None:
+    def _distribute(self, candidates: list[LookupCandidate]) -> None:
         """Distribute candidates over the paths, nearest first."""
         candidates.sort(key=_distance)
         first = min(range(PATHS), key=lambda index: len(self._paths[index]))
         for index in range(PATHS):
             self._add((first + index) % PATHS, candidates[index::PATHS])
 
-    def _add(self, index: int, candidates: list[Candidate]) -> None:
+    def _add(self, index: int, candidates: list[LookupCandidate]) -> None:
         path = self._paths[index]
         for candidate in candidates:
             if candidate.address not in self._known:
@@ -168,7 +168,7 @@ class Lookup:
         for dropped in [c for c in path[CANDIDATES_MAX:] if c.state is CandidateState.FRESH]:
             path.remove(dropped)
 
-    def _add_known(self, candidate: Candidate, contact: Contact, index: int) -> None:
+    def _add_known(self, candidate: LookupCandidate, contact: Contact, index: int) -> None:
         """Add a known candidate, returned as `contact`, to this path too. The first path that needs
         it asks it, and both count its answer. Of two ids the nearer one is used, so that nobody can
         hide a node by returning it with a distant id."""
@@ -183,7 +183,7 @@ class Lookup:
         if candidate not in path:
             path.append(candidate)
 
-    def _nearest(self, path: list[Candidate]) -> list[Candidate]:
+    def _nearest(self, path: list[LookupCandidate]) -> list[LookupCandidate]:
         """The k nearest of a path that are neither late nor failed."""
         nearest = []
         for candidate in path:
@@ -196,7 +196,7 @@ class Lookup:
                     break
         return nearest
 
-    def _path_done(self, path: list[Candidate]) -> bool:
+    def _path_done(self, path: list[LookupCandidate]) -> bool:
         spent = self.queries >= QUERIES_MAX
         nearest = self._nearest(path)
         for candidate in nearest:
@@ -209,7 +209,7 @@ class Lookup:
         return not any(candidate.state is CandidateState.LATE for candidate in path)
 
 
-def _distance(candidate: Candidate) -> int:
+def _distance(candidate: LookupCandidate) -> int:
     return candidate.distance
 
 

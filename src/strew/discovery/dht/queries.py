@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from heapq import heappop, heappush
 
 from strew.discovery.dht.contact import Address, Contact
-from strew.discovery.dht.lookup import Candidate, Search
+from strew.discovery.dht.lookup import LookupCandidate, Search
 from strew.discovery.round_trip import RoundTrip
 
 TIMEOUT_S = 1.0
@@ -30,12 +30,12 @@ count as failures of other nodes."""
 _TRANSACTION_BITS = 32
 
 
-SearchStep = tuple[Search, Candidate]
+SearchStep = tuple[Search, LookupCandidate]
 """A search, and the candidate that was asked."""
 
 
 @dataclass(slots=True, eq=False)
-class Pending:
+class PendingQuery:
     """A query without an answer yet. `contact` is None if only the address is known. `step` is None
     if the query belongs to no search."""
 
@@ -53,8 +53,8 @@ class Queries:
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
-        self._pending: dict[bytes, Pending] = {}
-        self._timers: list[tuple[float, int, Pending]] = []
+        self._pending: dict[bytes, PendingQuery] = {}
+        self._timers: list[tuple[float, int, PendingQuery]] = []
         self._timer_number = 0
         self.round_trip = RoundTrip()
 
@@ -73,14 +73,14 @@ class Queries:
         transaction = self._random_bytes()
         while transaction in self._pending:
             transaction = self._random_bytes()
-        pending = Pending(transaction, address, contact, now, step)
+        pending = PendingQuery(transaction, address, contact, now, step)
         self._pending[transaction] = pending
         measured = self.round_trip.mean_s
         late_s = self.round_trip.timeout_s(LATE_MIN_S, LATE_MAX_S) if measured else LATE_MAX_S
         self._wake(now + late_s, pending)
         return transaction
 
-    def close(self, transaction: bytes, address: Address, now: float) -> Pending | None:
+    def close(self, transaction: bytes, address: Address, now: float) -> PendingQuery | None:
         """Remove the query that this answers; None if there is none."""
         pending = self._pending.get(transaction)
         if pending is None or pending.address != address:
@@ -93,7 +93,7 @@ class Queries:
         """Whether an answer from this address is expected."""
         return any(pending.address == address for pending in self._pending.values())
 
-    def overdue(self, now: float) -> list[Pending]:
+    def overdue(self, now: float) -> list[PendingQuery]:
         """Queries that are late or failed now. Those that failed are no longer pending."""
         due = []
         while self._timers and self._timers[0][0] <= now:
@@ -109,7 +109,7 @@ class Queries:
             due.append(pending)
         return due
 
-    def waits_for(self, pending: Pending) -> bool:
+    def waits_for(self, pending: PendingQuery) -> bool:
         """Whether a query is still pending."""
         return self._pending.get(pending.transaction) is pending
 
@@ -122,6 +122,6 @@ class Queries:
     def _random_bytes(self) -> bytes:
         return self._rng.getrandbits(_TRANSACTION_BITS).to_bytes(_TRANSACTION_BITS // 8, "big")
 
-    def _wake(self, at_s: float, pending: Pending) -> None:
+    def _wake(self, at_s: float, pending: PendingQuery) -> None:
         self._timer_number += 1
         heappush(self._timers, (at_s, self._timer_number, pending))

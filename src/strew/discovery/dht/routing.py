@@ -44,7 +44,7 @@ NEVER_S = float("-inf")
 
 
 @dataclass(slots=True)
-class Entry:
+class TableEntry:
     """A contact, the time of its last answer, and its failures in a row since."""
 
     contact: Contact
@@ -58,8 +58,8 @@ class Bucket:
     bucket."""
 
     touched_s: float
-    entries: list[Entry] = field(default_factory=list)
-    spares: list[Entry] = field(default_factory=list)
+    entries: list[TableEntry] = field(default_factory=list)
+    spares: list[TableEntry] = field(default_factory=list)
 
     def free_index(self) -> int | None:
         """The index for a new contact: after the others, or that of a failed one. None if the
@@ -71,11 +71,11 @@ class Bucket:
                 return index
         return None
 
-    def put(self, index: int, entry: Entry) -> None:
+    def put(self, index: int, entry: TableEntry) -> None:
         """Put a contact at an index from `free_index`."""
         self.entries[index : index + 1] = [entry]
 
-    def add_spare(self, entry: Entry) -> None:
+    def add_spare(self, entry: TableEntry) -> None:
         """Add a spare; if there are too many, the oldest is dropped."""
         self.spares = [kept for kept in self.spares if kept.contact.id != entry.contact.id]
         self.spares.append(entry)
@@ -110,7 +110,7 @@ class RoutingTable:
                 elif entry.contact == contact:
                     entry.seen_s = now
                 return
-        newcomer = Entry(contact, now)
+        newcomer = TableEntry(contact, now)
         place = bucket.free_index()
         while place is None and bucket is self._buckets[-1] and self._split():
             bucket = self._bucket_of(contact.id)
@@ -200,7 +200,7 @@ class RoutingTable:
             self._usable_now = [e.contact for e in self._entries() if e.failures == 0]
         return self._usable_now
 
-    def _entries(self) -> Iterator[Entry]:
+    def _entries(self) -> Iterator[TableEntry]:
         for bucket in self._buckets:
             yield from bucket.entries
 

@@ -31,7 +31,7 @@ from strew.discovery.gossip.exchange import (
 from strew.discovery.gossip.holdings import Holdings, HoldingsUpdated, OwnHoldings
 from strew.discovery.gossip.membership import GONE, Membership
 from strew.discovery.gossip.names import Names
-from strew.discovery.gossip.outbox import Outbox, Priority, RumourQueue
+from strew.discovery.gossip.outbox import Outbox, RumourQueue, SendOrder
 from strew.discovery.gossip.probing import PERIOD_S, Health, Prober, Suspicions
 from strew.discovery.gossip.protocol import (
     Ack,
@@ -200,7 +200,7 @@ class Gossip:
         self._left = False
         self._unapplied: deque[Iterator[None]] = deque()
         """Exchanges of which not all entries are applied."""
-        self._queue.push(me.id, me, Priority.FIRST)
+        self._queue.push(me.id, me, SendOrder.FIRST)
         self._due_s = self._next_s(now)
 
     # --- events ---------------------------------------------------------------------------------
@@ -374,7 +374,7 @@ class Gossip:
     def _on_moved(self, host: str, now: float) -> None:
         """Send the new address to some members at once, before others declare this node dead."""
         if self._membership.move(host):
-            self._queue.push(self.me.id, self.me, Priority.FIRST)
+            self._queue.push(self.me.id, self.me, SendOrder.FIRST)
             self._outbox.send(self._membership.pick(MOVED_FANOUT), (self.me,))
             self._schedule.start_now(now)
 

@@ -41,7 +41,7 @@ SENT_MAX = 40
 """Maximum number of times a rumour is sent, regardless of the fleet's size."""
 
 
-class Priority(IntEnum):
+class SendOrder(IntEnum):
     """Order of sending."""
 
     NAMES = 0
@@ -54,7 +54,7 @@ class Priority(IntEnum):
     """Holdings that are not urgent. They are only piggybacked on other datagrams."""
 
 
-LAMBDAS = {Priority.NAMES: 8.0, Priority.FIRST: 4.0, Priority.SOON: 4.0, Priority.LAZY: 1.0}
+LAMBDAS = {SendOrder.NAMES: 8.0, SendOrder.FIRST: 4.0, SendOrder.SOON: 4.0, SendOrder.LAZY: 1.0}
 """Each node sends a rumour lambda * log10(n + 1) times (SWIM: lambda log n; memberlist:
 RetransmitMult, 4). Lower: more members wait for an exchange; higher: more traffic. With 5 % packet
 loss and 30 nodes, one node in 300 misses a rumour with lambda 4, and practically none with 8. A
@@ -67,12 +67,12 @@ class _Waiting:
 
     subject: str
     rumour: Rumour
-    priority: Priority
+    priority: SendOrder
     size: int
     sent: int
 
 
-def retransmits(members: int, priority: Priority) -> int:
+def retransmits(members: int, priority: SendOrder) -> int:
     """How often each node sends a rumour of this priority."""
     return max(1, min(SENT_MAX, math.ceil(LAMBDAS[priority] * math.log10(members + 1))))
 
@@ -83,9 +83,9 @@ class RumourQueue:
     def __init__(self) -> None:
         self._by_subject: dict[str, _Waiting] = {}
         self._priorities: list[list[dict[str, _Waiting]]] = [
-            [{} for _ in range(SENT_MAX)] for _ in Priority
+            [{} for _ in range(SENT_MAX)] for _ in SendOrder
         ]
-        self._counts = [0 for _ in Priority]
+        self._counts = [0 for _ in SendOrder]
 
     def __len__(self) -> int:
         return len(self._by_subject)
@@ -93,9 +93,9 @@ class RumourQueue:
     @property
     def has_urgent(self) -> bool:
         """Whether a rumour waits that must not wait for the next probe."""
-        return len(self._by_subject) > self._counts[Priority.LAZY]
+        return len(self._by_subject) > self._counts[SendOrder.LAZY]
 
-    def push(self, subject: str, rumour: Rumour, priority: Priority, sent: int = 0) -> None:
+    def push(self, subject: str, rumour: Rumour, priority: SendOrder, sent: int = 0) -> None:
         """Add a rumour, replacing an older one on `subject`. `sent`: how often it was sent already.
         Rumours that are too long for a datagram are ignored."""
         earlier = self._by_subject.get(subject)
@@ -117,7 +117,7 @@ class RumourQueue:
         for priority, tiers in enumerate(self._priorities):
             if self._counts[priority]:
                 room_bytes = _take(tiers, room_bytes, taken)
-        limits = [retransmits(members, priority) for priority in Priority]
+        limits = [retransmits(members, priority) for priority in SendOrder]
         for waiting in taken:
             self._remove(waiting)
             waiting.sent += copies
@@ -137,7 +137,7 @@ class RumourQueue:
 
     def _drop_one(self) -> None:
         """Drop the most often sent rumour of the lowest priority."""
-        priority = max(priority for priority in Priority if self._counts[priority])
+        priority = max(priority for priority in SendOrder if self._counts[priority])
         tier = next(tier for tier in reversed(self._priorities[priority]) if tier)
         self._remove(next(iter(tier.values())))
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from strew.discovery.gossip.holdings import Holdings, OwnHoldings
 from strew.discovery.gossip.membership import GONE, MemberGone, Membership
 from strew.discovery.gossip.names import Names, NameUpdated
-from strew.discovery.gossip.outbox import Outbox, Priority, RumourQueue
+from strew.discovery.gossip.outbox import Outbox, RumourQueue, SendOrder
 from strew.discovery.gossip.probing import Health, Suspicions
 from strew.discovery.gossip.protocol import (
     RUMOUR_BYTES_MAX,
@@ -105,7 +105,7 @@ class RumourHandler:
         elif not self._confirms(claim, known, now):
             return
         if forward:
-            self._queue.push(claim.id, claim, Priority.SOON if is_stranger else Priority.FIRST)
+            self._queue.push(claim.id, claim, SendOrder.SOON if is_stranger else SendOrder.FIRST)
         if membership.changes:
             self._take_changes()
 
@@ -138,7 +138,7 @@ class RumourHandler:
         """A wrong claim about this node was refuted: send the new incarnation. Others that declared
         this node dead have deleted its holdings, so send these again."""
         me = self._membership.me
-        self._queue.push(me.id, me, Priority.FIRST)
+        self._queue.push(me.id, me, SendOrder.FIRST)
         self._health.worsen()
         if claim.state >= GONE:
             for held in self._own.resend(now):
@@ -167,11 +167,11 @@ class RumourHandler:
             if forward:
                 fits = wire_bytes(named) <= RUMOUR_BYTES_MAX
                 others = self._membership.pick(FANOUT) if fits else []
-                self._queue.push(f"name {reference}", named, Priority.NAMES, sent=len(others))
+                self._queue.push(f"name {reference}", named, SendOrder.NAMES, sent=len(others))
                 self._outbox.send(others, (named,))
             return
         if known is not None and self._names.add_conflict(named, known):
-            self._queue.push(f"conflict {reference}", named, Priority.NAMES)
+            self._queue.push(f"conflict {reference}", named, SendOrder.NAMES)
 
     def check_trust(self) -> None:
         """Delete publications that are no longer trusted."""
@@ -205,7 +205,7 @@ class RumourHandler:
     def _queue_held(self, held: Held) -> None:
         ends = held.whole or not held.chunk_count
         few = self._membership.living <= HELD_AT_ONCE_MAX
-        priority = Priority.SOON if ends and few else Priority.LAZY
+        priority = SendOrder.SOON if ends and few else SendOrder.LAZY
         self._queue.push(f"{held.id}{held.swarm:x}", held, priority)
 
     # --- exchanges ------------------------------------------------------------------------------

@@ -18,7 +18,7 @@ from strew.api.mirror_values import HeldContent, SourceRecord
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.mirrors.engine.external import FILE_NAME
-from strew.mirrors.engine.stored import Held, HeldContents
+from strew.mirrors.engine.stored import StoredContent, StoredContents
 
 FOLDER, LIST_NAME = "doors", "contents.json"
 
@@ -37,7 +37,7 @@ class Migration:
     """`on_moved` is called for each content."""
 
     def __init__(
-        self, process: Process, held: HeldContents, on_moved: Callable[[HeldContent], None]
+        self, process: Process, held: StoredContents, on_moved: Callable[[HeldContent], None]
     ) -> None:
         self._process = process
         self._folder = process.settings.data_folder / FOLDER
@@ -87,7 +87,7 @@ class Migration:
             return None
         manifest = self._process.store.cache.take(path, FILE_NAME)
         content = HeldContent(key, record, manifest.id)
-        self._held.remember(Held(content, checked=None))
+        self._held.remember(StoredContent(content, checked=None))
         return content
 
     def _delete(self) -> None:

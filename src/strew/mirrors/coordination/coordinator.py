@@ -68,7 +68,7 @@ ANSWER_KEPT_MAX_S = 3600.0
 _log = Logger(__name__)
 
 
-class Answer(NamedTuple):
+class CoordinatorAnswer(NamedTuple):
     """A report, and those of its peers that this node may connect to."""
 
     report: ReadingReport
@@ -115,7 +115,7 @@ class Coordinator:
         now = self._process.now()
         return [holder for holder, until_s in self._silent_holders.items() if until_s > now]
 
-    async def ask(self, request: ReadingRequest) -> Answer:
+    async def ask(self, request: ReadingRequest) -> CoordinatorAnswer:
         """The answer of the first that gives one; this process itself does."""
         answer = await self._first(request)
         if answer.report.table != self._table:
@@ -141,14 +141,14 @@ class Coordinator:
             if report.reads:
                 await self.ask(end)
 
-    async def _first(self, request: ReadingRequest) -> Answer:
+    async def _first(self, request: ReadingRequest) -> CoordinatorAnswer:
         trackers, me = self._process.trackers, request.node.id
         question = structs.replace(request, of_tracker=True)
         for address in sorted(trackers.addresses, key=str):
             report = await self._try(trackers.client(str(address)), question)
             if report is not None:
                 peers = (peer for peer in report.peers if is_dialable(peer.host) and peer.id != me)
-                return Answer(report, tuple(peers))
+                return CoordinatorAnswer(report, tuple(peers))
         failures = 0
         for member in self._older_members():
             address = Address(member.host, member.port)
@@ -156,12 +156,12 @@ class Coordinator:
                 continue
             report = await self._try(self._process.clients.at(address), request)
             if report is not None:
-                return Answer(report, await self._members_among(report.peers, me))
+                return CoordinatorAnswer(report, await self._members_among(report.peers, me))
             failures += not self._is_unable(address, as_tracker=False)
             if failures == MEMBERS_ASKED_MAX:
                 break
         report = await self._leases.ask(request)
-        return Answer(report, tuple(peer for peer in report.peers if peer.id != me))
+        return CoordinatorAnswer(report, tuple(peer for peer in report.peers if peer.id != me))
 
     async def _members_among(self, peers: tuple[Peer, ...], me: str) -> tuple[Peer, ...]:
         """The peers that gossip knows, at the addresses that it knows: a member is not to make

@@ -33,7 +33,7 @@ from strew.mirrors.engine.external import Outside
 from strew.mirrors.engine.fetch import Fetch
 from strew.mirrors.engine.intake import Intake, Parts, TooLargeError
 from strew.mirrors.engine.reading import SPOOLED_BYTES_MAX, Reading, first_error
-from strew.mirrors.engine.stored import Held, HeldContents
+from strew.mirrors.engine.stored import StoredContent, StoredContents
 
 RUNNING_MAX = 1024
 """Contents that are in use at the same time."""
@@ -65,7 +65,7 @@ class Contents:
 
     def __init__(self, process: Process, leases: Leases) -> None:
         self._process = process
-        self.held = HeldContents(process.store)
+        self.held = StoredContents(process.store)
         self.migration = Migration(process, self.held, self._on_stored)
         self._parts = Parts(process, self.held, asyncio.Event(), self._is_needed)
         self.coordinator = Coordinator(process, leases, self._on_table)
@@ -182,7 +182,7 @@ class Contents:
             assert content.record is not None and content.final is not None
             self._on_stored(HeldContent(outside.key, content.record, content.final))
 
-    async def _through_fleet(self, intake: Intake, held: Held | None) -> None:
+    async def _through_fleet(self, intake: Intake, held: StoredContent | None) -> None:
         """After wrong bytes from other nodes this one reads the source itself; in profile strict
         after any failure that it has not seen at the source."""
         fetch, content = Fetch(intake, self.coordinator, held), intake.content

@@ -18,11 +18,11 @@ from strew.content.reference import Address
 from strew.discovery.announce.protocol import Peer
 from strew.errors import InputChangedError, IntegrityError, StrewError
 from strew.logs import Logger
-from strew.mirrors.coordination.coordinator import Answer, Coordinator
+from strew.mirrors.coordination.coordinator import Coordinator, CoordinatorAnswer
 from strew.mirrors.engine.external import Outside
 from strew.mirrors.engine.intake import Intake
 from strew.mirrors.engine.reading import DESCRIBED_WITHIN_S, Reading, refusal_in
-from strew.mirrors.engine.stored import Held
+from strew.mirrors.engine.stored import StoredContent
 from strew.mirrors.sources.retries import is_outage
 from strew.protocol.messages import PeerId
 from strew.store.index import manifests
@@ -53,7 +53,9 @@ _log = Logger(__name__)
 class Fetch:
     """One content through the fleet. `held` is the version in the store, if there is one."""
 
-    def __init__(self, intake: Intake, coordinator: Coordinator, held: Held | None) -> None:
+    def __init__(
+        self, intake: Intake, coordinator: Coordinator, held: StoredContent | None
+    ) -> None:
         self._intake = intake
         self._content, self._process = intake.content, intake.process
         self._coordinator = coordinator
@@ -101,7 +103,7 @@ class Fetch:
                 act, self._seen, self._named = "follow", report.revision, report.peers
                 await self._follow(report.state, answer)
 
-    async def _ask(self, act: ReadingAct, **fields: Any) -> Answer:
+    async def _ask(self, act: ReadingAct, **fields: Any) -> CoordinatorAnswer:
         content = self._content
         request = ReadingRequest(
             self._coordinator.me,
@@ -115,7 +117,7 @@ class Fetch:
         )
         return await self._coordinator.ask(request)
 
-    async def _read(self, answer: Answer) -> None:
+    async def _read(self, answer: CoordinatorAnswer) -> None:
         """This node has the lease. It goes on with the artifact of the reader before, if that is
         here or at a peer."""
         intake, state = self._intake, answer.report.state
@@ -135,7 +137,7 @@ class Fetch:
 
     # --- from other nodes ------------------------------------------------------------------------
 
-    async def _follow(self, state: ContentState, answer: Answer) -> None:
+    async def _follow(self, state: ContentState, answer: CoordinatorAnswer) -> None:
         """Do what can be done by an answer. Returns when the coordinator is to be asked again."""
         intake, held = self._intake, self._held
         if intake.transfer is None:
@@ -156,7 +158,7 @@ class Fetch:
         if intake.transfer is not None:
             await self._watch(intake.transfer)
 
-    async def _join(self, state: ContentState, answer: Answer) -> None:
+    async def _join(self, state: ContentState, answer: CoordinatorAnswer) -> None:
         """Begin the transfer, if the content has an artifact yet, and a peer its manifest."""
         intake, artifact = self._intake, state.final or state.provisional
         manifest = None
@@ -170,7 +172,7 @@ class Fetch:
             intake.join(manifest, answer.peers)
             self._accept(state, answer)
 
-    def _accept(self, state: ContentState, answer: Answer) -> None:
+    def _accept(self, state: ContentState, answer: CoordinatorAnswer) -> None:
         """Take the peers and the readers' keys, if they are of the transfer's artifact."""
         transfer, fetches = self._intake.transfer, self._process.fetches
         assert transfer is not None
@@ -223,7 +225,7 @@ class Fetch:
         self._lost |= dict.fromkeys(peer.id for peer in peers)
 
     async def _manifest(
-        self, artifact: ArtifactId, state: ContentState, answer: Answer
+        self, artifact: ArtifactId, state: ContentState, answer: CoordinatorAnswer
     ) -> Manifest | None:
         """From the first peer that has it; None if they are lost. IntegrityError if it is not of
         this content."""

@@ -24,7 +24,7 @@ from strew.discovery.announce.protocol import Peer
 from strew.errors import DeniedError, InputChangedError, IntegrityError, UnavailableError
 from strew.mirrors.engine.content import Content, Holder
 from strew.mirrors.engine.external import Check, description_of
-from strew.mirrors.engine.stored import Held, HeldContents
+from strew.mirrors.engine.stored import StoredContent, StoredContents
 from strew.protocol.messages import PeerId, swarm_key_of
 
 LINGER_CHECK_S = 0.5
@@ -45,7 +45,7 @@ class Parts:
     whether a running content reads from a transfer."""
 
     process: Process
-    held: HeldContents
+    held: StoredContents
     stopping: asyncio.Event
     is_needed: Callable[[Transfer], bool]
 
@@ -244,7 +244,7 @@ class Intake:
         )
         self.process.fetches.name_peers(self.transfer, peers)
 
-    async def use(self, held: Held) -> None:
+    async def use(self, held: StoredContent) -> None:
         """The store has the content. It is hashed unless this node has verified it before."""
         content, final = self.content, held.content.final
         self.stack.enter_context(self.process.swarms.use(final))
@@ -274,7 +274,9 @@ class Intake:
             raise IntegrityError("the reader of the content did not name its digest")
         content.record, content.final = self.complete_record(), final
         self.hold(final)
-        held = Held(HeldContent(content.outside.key, content.record, final), content.outside.digest)
+        held = StoredContent(
+            HeldContent(content.outside.key, content.record, final), content.outside.digest
+        )
         await asyncio.to_thread(self._parts.held.remember, held)
         content.is_stored = True
         content.wake()

@@ -33,10 +33,10 @@ from strew.errors import (
     UnavailableError,
 )
 from strew.logs import Logger
-from strew.mirrors.coordination.coordinator import Answer
+from strew.mirrors.coordination.coordinator import CoordinatorAnswer
 from strew.mirrors.coordination.leases import RENEW_S
 from strew.mirrors.engine.intake import Intake, TooLargeError
-from strew.mirrors.engine.stored import Held
+from strew.mirrors.engine.stored import StoredContent
 from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.retries import BRIEF, ONCE, SourceRefused, is_outage
 from strew.mirrors.sources.upstream import status_of
@@ -56,7 +56,7 @@ LEAVE_WITHIN_S = 3.0
 CHECKED_WITHIN_S = 5.0
 """For the question whether a content has changed: clients give up after 10 s."""
 
-Ask = Callable[..., Awaitable[Answer]]
+Ask = Callable[..., Awaitable[CoordinatorAnswer]]
 """Sends a request with this act and these fields to the coordinator."""
 
 _LOCAL_ERRORS = (OperatorError, TooLargeError, NotFoundError)
@@ -82,7 +82,7 @@ class Reading:
     async def run(
         self,
         offered: ContentState | None,
-        held: Held | None,
+        held: StoredContent | None,
         resume: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         """Bring the content, or find that the version is current which other nodes have
@@ -110,7 +110,7 @@ class Reading:
             raise refusal_in(refusal)  # so that all nodes answer the same
         raise failure
 
-    async def _begin(self, offered: ContentState | None, held: Held | None) -> None:
+    async def _begin(self, offered: ContentState | None, held: StoredContent | None) -> None:
         intake, outside = self._intake, self._content.outside
         record = self._content.record if intake.has_begun else None
         if record is None:
@@ -264,7 +264,7 @@ class Reading:
         if provisional is not None and is_continued and not self._intake.is_whole:
             raise _LeaseLost
 
-    async def _tell(self, act: ReadingAct, **fields: Any) -> Answer:
+    async def _tell(self, act: ReadingAct, **fields: Any) -> CoordinatorAnswer:
         assert self._ask is not None
         content, state = self._content, self._state
         if act != "claim":

@@ -10,7 +10,7 @@ from strew.api.mirror_values import HeldContent, SourceRecord
 from strew.store.store import CacheEntry, ChunkStore
 
 
-class Held(NamedTuple):
+class StoredContent(NamedTuple):
     """A complete content. `checked` is the `Outside.digest` that this node has verified it with;
     None if it has not verified it."""
 
@@ -23,13 +23,13 @@ class _Saved(msgspec.Struct, frozen=True):
     checked: str | None
 
 
-class HeldContents:
+class StoredContents:
     """Its methods block, and are to be called in a thread."""
 
     def __init__(self, store: ChunkStore) -> None:
         self._store = store
 
-    def find(self, key: str) -> Held | None:
+    def find(self, key: str) -> StoredContent | None:
         """The content under a key, which counts as used."""
         entry = self._store.cache.look_up(key)
         stored = self._store.find(entry.artifact) if entry is not None else None
@@ -42,19 +42,19 @@ class HeldContents:
         found = map(_held_in, self._store.cache.recent(count))
         return [held.content for held in found if held is not None]
 
-    def remember(self, held: Held) -> None:
+    def remember(self, held: StoredContent) -> None:
         """Save a content under its key. StrewError."""
         saved = msgspec.json.encode(_Saved(held.content.record, held.checked))
         self._store.cache.remember(held.content.key, held.content.final, saved)
 
 
-def _held_in(entry: CacheEntry) -> Held | None:
+def _held_in(entry: CacheEntry) -> StoredContent | None:
     """None for the key of a file, and for a record that this version cannot read."""
     try:
         saved = _decoder.decode(entry.record)
     except msgspec.DecodeError:
         return None
-    return Held(HeldContent(entry.key, saved.record, entry.artifact), saved.checked)
+    return StoredContent(HeldContent(entry.key, saved.record, entry.artifact), saved.checked)
 
 
 _decoder = msgspec.json.Decoder(_Saved)

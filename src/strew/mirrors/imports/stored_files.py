@@ -16,7 +16,7 @@ _OFFSET_BYTES = 8
 """The record of a file's key is its offset in the artifact."""
 
 
-class HeldFiles:
+class StoredFiles:
     """`find` is a strew.mirrors.sources.held.FindHeld."""
 
     def __init__(self, process: Process) -> None:

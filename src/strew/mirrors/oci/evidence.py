@@ -15,7 +15,7 @@ import msgspec
 from aiohttp import hdrs, web
 
 from strew.api.mirror_values import CHECK_REPOSITORY, ImageMirror
-from strew.api.problem import Refusal
+from strew.api.problem import HttpRefusal
 from strew.content.image import Image, Repository, platforms_of
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.sources.registries import CONTENT_DIGEST
@@ -73,7 +73,7 @@ class Evidence:
             yield
         except Exception as error:
             self._count(repository, is_served=True, by=-1)
-            if not (isinstance(error, Refusal) and error.status == 401):  # it asks again
+            if not (isinstance(error, HttpRefusal) and error.status == 401):  # it asks again
                 self._count(repository, is_served=False)
             raise
 

@@ -98,7 +98,7 @@ ANONYMOUS = Rights("public")
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class ImagePart:
     """A manifest or a blob that a caller may read. `part_of` names its image in lists of
     downloads; without it, it is not counted there."""
 
@@ -108,7 +108,7 @@ class Found:
     descriptor: Descriptor
     part_of: str
 
-    def child(self, kind: Kind, descriptor: Descriptor) -> Found:
+    def child(self, kind: Kind, descriptor: Descriptor) -> ImagePart:
         """What this manifest names. It proves no right of a program with a login of its own."""
         return replace(self, kind=kind, descriptor=descriptor)
 
@@ -134,7 +134,7 @@ class Found:
         )
 
 
-class Manifest(NamedTuple):
+class ServedManifest(NamedTuple):
     """A manifest as the registry sent it, and what it names."""
 
     body: bytes
@@ -224,7 +224,7 @@ class Images:
         rights: Sequence[Rights],
         accept: str = ANY_MANIFEST,
         fresh_s: float | None = None,
-    ) -> Found:
+    ) -> ImagePart:
         """What a tag or a digest stands for, by the first rights that may read it. `fresh_s`
         replaces the setting `oci-tag-ttl`."""
         repository, reference = image
@@ -232,7 +232,7 @@ class Images:
             known = self._admitted.get((each.group, repository, kind, reference))
             if known is not None and known.until_s > self._now():
                 session = self.registries.session(repository, each.login)
-                return Found(session, each, kind, known.descriptor, known.part_of)
+                return ImagePart(session, each, kind, known.descriptor, known.part_of)
         errors: list[UnavailableError] = []
         for each in rights:
             session = self.registries.session(repository, each.login)
@@ -243,7 +243,7 @@ class Images:
                 continue
             if each.is_personal and errors:
                 self._private[repository] = self._now() + LOGIN_S
-            found = Found(session, each, kind, descriptor, _part_of(image))
+            found = ImagePart(session, each, kind, descriptor, _part_of(image))
             if not is_digest(reference):
                 self._admit(found)
             return found
@@ -252,7 +252,7 @@ class Images:
             raise next((error for error in errors if is_outage(error)), errors[-1])
         # the fleet may have it from a pull by tag
         session = replace(self.registries.session(repository, shared.login), is_away=True)
-        return Found(session, shared, kind, Descriptor(reference), _part_of(image))
+        return ImagePart(session, shared, kind, Descriptor(reference), _part_of(image))
 
     async def _describe(
         self,
@@ -289,19 +289,19 @@ class Images:
                 self._away[registry] = self._now() + AWAY_S
             raise
 
-    async def resolve(self, image: Image) -> Found:
+    async def resolve(self, image: Image) -> ImagePart:
         """An image for a caller that may publish: this process asks the registry itself, with the
         login of this machine. Its manifests can be read with `manifest`."""
         repository = image.repository
         self.registries.url_of(repository.registry)
         login = await asyncio.to_thread(login_of_machine, repository)
 
-        async def describe(rights: Rights) -> Found:
+        async def describe(rights: Rights) -> ImagePart:
             session = self.registries.session(repository, rights.login)
             request = partial(
                 _describe_in_time, session, "manifests", image.reference, ANY_MANIFEST
             )
-            return Found(session, rights, "manifests", await retried(request, _TWICE), "")
+            return ImagePart(session, rights, "manifests", await retried(request, _TWICE), "")
 
         try:
             return await describe(ANONYMOUS)
@@ -312,7 +312,7 @@ class Images:
             return await describe(Rights.of_program(repository, login))
         return await describe(Rights.of_node(repository, login))
 
-    def _admit(self, found: Found) -> None:
+    def _admit(self, found: ImagePart) -> None:
         if not found.rights.is_personal:
             descriptor, until_s = found.descriptor, self._now() + ADMITTED_S
             key = (found.rights.group, found.session.repository, found.kind, descriptor.digest)
@@ -320,7 +320,7 @@ class Images:
 
     # --- contents --------------------------------------------------------------------------------
 
-    async def manifest(self, found: Found) -> Manifest:
+    async def manifest(self, found: ImagePart) -> ServedManifest:
         """A manifest, verified. Its caller is admitted to what it names."""
         try:
             body, sent_type = await self._read(found)
@@ -331,16 +331,18 @@ class Images:
             self._admit(found.child("manifests", descriptor))
         for descriptor in parsed.blobs:
             self._admit(found.child("blobs", descriptor))
-        return Manifest(body, found.descriptor.media_type or parsed.media_type or sent_type, parsed)
+        return ServedManifest(
+            body, found.descriptor.media_type or parsed.media_type or sent_type, parsed
+        )
 
-    async def _read(self, found: Found) -> tuple[bytes, str]:
+    async def _read(self, found: ImagePart) -> tuple[bytes, str]:
         if (found.descriptor.size or 0) > MANIFEST_BYTES_MAX:
             raise UnavailableError(f"the manifest has more than {MANIFEST_BYTES_MAX} bytes")
         with self._contents.open(AtLocation(found.location())) as content:
             body = await read_all(content, MANIFEST_BYTES_MAX)
             return body, (await content.described()).headers.get(hdrs.CONTENT_TYPE, "")
 
-    async def read(self, found: Found) -> bytes:
+    async def read(self, found: ImagePart) -> bytes:
         """A small blob, verified."""
         return (await self._read(found))[0]
 

@@ -13,7 +13,7 @@ from dataclasses import replace
 import msgspec
 
 from strew.agent.artifacts.swarms import Swarms
-from strew.agent.install.images import Fetching
+from strew.agent.install.images import ImageAttempt
 from strew.content.digest import ArtifactId
 from strew.content.image import (
     NO_PLATFORM,
@@ -40,7 +40,7 @@ from strew.mirrors.engine.content import Content
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.external import AtLocation
 from strew.mirrors.engine.reading import first_error
-from strew.mirrors.oci.images import Found, Images, Rights
+from strew.mirrors.oci.images import ImagePart, Images, Rights
 from strew.mirrors.sources.description import Expected
 from strew.mirrors.sources.remote import Inline, Remote, RemoteFile
 from strew.mirrors.sources.retries import HIDDEN, SourceRefused
@@ -86,7 +86,7 @@ class Prefetcher:
         expected = Expected(len(body), hashlib.sha256(body).hexdigest())
         return Remote.file(expected.sha256, RemoteFile(name, expected, Inline(body))), prefetch
 
-    async def fetch(self, fetching: Fetching) -> list[ArtifactId]:
+    async def fetch(self, fetching: ImageAttempt) -> list[ArtifactId]:
         """See strew.agent.install.images.FetchImage."""
         image, digest = parse_image(fetching.prefetch.image), fetching.prefetch.digest
         require_name_of(image, fetching.reference)
@@ -102,7 +102,7 @@ class Prefetcher:
         self._require_room(_size_bytes(parts))
         return await self._store(parts, fetching)
 
-    async def _find(self, image: Image, digest: str, rights: Sequence[Rights]) -> Found:
+    async def _find(self, image: Image, digest: str, rights: Sequence[Rights]) -> ImagePart:
         """The image by its digest. Its tag is looked up too, for pulls while the registry is away;
         the fleet may remember it from before the push."""
         if image.reference != digest:
@@ -112,9 +112,9 @@ class Prefetcher:
                     await self._images.find(image, "manifests", rights, fresh_s=0.0)
         return await self._images.find(image._replace(reference=digest), "manifests", rights)
 
-    async def _parts(self, image: Found, *, any_platform: bool) -> list[Found]:
+    async def _parts(self, image: ImagePart, *, any_platform: bool) -> list[ImagePart]:
         """The manifests and blobs that a pull on this machine needs, each once."""
-        manifests, blobs = [image], dict[str, Found]()
+        manifests, blobs = [image], dict[str, ImagePart]()
         for found in manifests:  # which grows
             parsed = (await self._images.manifest(found)).parsed
             if not (parsed.manifests or parsed.blobs):
@@ -132,7 +132,7 @@ class Prefetcher:
             blobs |= {blob.digest: found.child("blobs", blob) for blob in parsed.blobs}
         return [*manifests, *blobs.values()]
 
-    async def _require_platform(self, configuration: Found) -> None:
+    async def _require_platform(self, configuration: ImagePart) -> None:
         """An image that no index describes has its platform in its configuration."""
         if configuration.descriptor.media_type not in _CONFIGURATIONS:
             return
@@ -158,21 +158,21 @@ class Prefetcher:
                     hint="raise it, and restart this node",
                 )
 
-    async def _store(self, parts: Sequence[Found], fetching: Fetching) -> list[ArtifactId]:
+    async def _store(self, parts: Sequence[ImagePart], fetching: ImageAttempt) -> list[ArtifactId]:
         """Bring all parts into the cache, which deletes none of them to make room for the next."""
         turns = asyncio.Semaphore(PARTS_AT_ONCE)
         contents: dict[str, Content] = {}
         total_bytes = max(1, _size_bytes(parts))
         fetching.ratio = lambda: sum(map(_have_bytes, contents.values())) / total_bytes
 
-        async def bring(part: Found) -> ArtifactId:
+        async def bring(part: ImagePart) -> ArtifactId:
             with self._contents.open(AtLocation(part.location())) as content:
                 contents[part.descriptor.digest] = content
                 artifact = await content.stored()
                 protected.enter_context(self._swarms.use(artifact))
                 return artifact
 
-        async def store(part: Found) -> ArtifactId:
+        async def store(part: ImagePart) -> ArtifactId:
             async with turns:
                 try:
                     return await bring(part)
@@ -188,7 +188,7 @@ class Prefetcher:
         return [task.result() for task in tasks]
 
 
-def _size_bytes(parts: Sequence[Found]) -> int:
+def _size_bytes(parts: Sequence[ImagePart]) -> int:
     return sum(part.descriptor.size or 0 for part in parts)
 
 

@@ -21,7 +21,7 @@ import msgspec
 from aiohttp import hdrs, web
 
 from strew.api.mirror_values import IMAGE_MIRROR_PATH, SourceRecord
-from strew.api.problem import Refusal
+from strew.api.problem import HttpRefusal
 from strew.api.responses import json_response
 from strew.content.image import (
     DOCKER_HUB,
@@ -40,7 +40,7 @@ from strew.logs import Logger
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.external import AtLocation
 from strew.mirrors.oci.evidence import Evidence
-from strew.mirrors.oci.images import Found, Images, Rights
+from strew.mirrors.oci.images import ImagePart, Images, Rights
 from strew.mirrors.serving.sending import INERT, Sender, cut, response_to
 from strew.mirrors.sources.description import VERSION_CHARS
 from strew.mirrors.sources.logins import login_in
@@ -89,7 +89,7 @@ class _Tags(msgspec.Struct):
     tags: list[str] | None = None
 
 
-class Registry:
+class RegistryHandlers:
     """The routes below `/v2/`. With `asks_login`, a program that is refused is asked for its
     credentials."""
 
@@ -109,7 +109,9 @@ class Registry:
         route = _ROUTE.fullmatch(path)
         try:
             if request.method not in (hdrs.METH_GET, hdrs.METH_HEAD):
-                raise Refusal(405, "UNSUPPORTED", "read-only mirror", "", {"Allow": "GET, HEAD"})
+                raise HttpRefusal(
+                    405, "UNSUPPORTED", "read-only mirror", "", {"Allow": "GET, HEAD"}
+                )
             if not path:
                 # skopeo shows credentials only after this header; after 401 docker would go away
                 return _json({}, 200, headers | (_CHALLENGE if self._asks_login else {}))
@@ -118,9 +120,9 @@ class Registry:
                     self._evidence.report(request.query.get("repository", "")), 200, headers
                 )
             if route is None:
-                raise Refusal(404, "UNSUPPORTED", "this mirror answers only what pulls need")
+                raise HttpRefusal(404, "UNSUPPORTED", "this mirror answers only what pulls need")
             return await self._pull(request, route, headers)
-        except Refusal as refusal:
+        except HttpRefusal as refusal:
             hint = f" ({refusal.hint})" if refusal.hint else ""
             code = refusal.code if refusal.code.isupper() else "UNAVAILABLE"
             errors = [{"code": code, "message": f"strew: {refusal.detail}{hint}"}]
@@ -134,9 +136,9 @@ class Registry:
             image = self._image(request.query.get("ns"), *route.groups())
             rights = await self._images.rights_of_program(image.repository, login)
         except UsageError as error:
-            raise Refusal(400, "NAME_INVALID", error.message, error.hint) from None
+            raise HttpRefusal(400, "NAME_INVALID", error.message, error.hint) from None
         except DeniedError as error:
-            raise Refusal(404, "NAME_UNKNOWN", error.message, error.hint) from None
+            raise HttpRefusal(404, "NAME_UNKNOWN", error.message, error.hint) from None
         if request.query.get("ns"):
             headers["OCI-Namespace"] = request.query["ns"]
         pull = _Pull(request, image, rights, headers)
@@ -154,7 +156,7 @@ class Registry:
                 return await self._blob(pull)
             return await self._pass_through(pull, kind)
         except TimeoutError:
-            raise Refusal(503, "UNAVAILABLE", "the fleet has not answered in time") from None
+            raise HttpRefusal(503, "UNAVAILABLE", "the fleet has not answered in time") from None
         except StrewError as error:
             raise self._refusal(error, kind) from None
 
@@ -168,22 +170,24 @@ class Registry:
         repository = repository_at(registry or DOCKER_HUB, name)
         if kind == "tags":
             if reference != "list":
-                raise Refusal(404, "UNSUPPORTED", "this mirror answers only what pulls need")
+                raise HttpRefusal(404, "UNSUPPORTED", "this mirror answers only what pulls need")
         elif kind == "manifests" and ":" not in reference:
             if not is_tag(reference):
-                raise Refusal(404, _UNKNOWN[kind], "that is not a valid tag")
+                raise HttpRefusal(404, _UNKNOWN[kind], "that is not a valid tag")
         elif not is_digest(reference):
-            raise Refusal(400, "DIGEST_INVALID", "that is not a digest of sha256 or sha512")
+            raise HttpRefusal(400, "DIGEST_INVALID", "that is not a digest of sha256 or sha512")
         return Image(repository, reference)
 
-    def _refusal(self, error: StrewError, kind: str) -> Refusal:
+    def _refusal(self, error: StrewError, kind: str) -> HttpRefusal:
         if not isinstance(error, SourceRefused) or error.status not in HIDDEN:
-            return Refusal(503, "UNAVAILABLE", error.message, error.hint)
+            return HttpRefusal(503, "UNAVAILABLE", error.message, error.hint)
         if error.status == 404:
-            return Refusal(404, _UNKNOWN.get(kind, "NAME_UNKNOWN"), error.message)
+            return HttpRefusal(404, _UNKNOWN.get(kind, "NAME_UNKNOWN"), error.message)
         if self._asks_login:
-            return Refusal(401, "UNAUTHORIZED", error.message, "", _CHALLENGE)
-        return Refusal(404, "NAME_UNKNOWN", error.message, "for private images see --oci-private")
+            return HttpRefusal(401, "UNAUTHORIZED", error.message, "", _CHALLENGE)
+        return HttpRefusal(
+            404, "NAME_UNKNOWN", error.message, "for private images see --oci-private"
+        )
 
     # --- through the fleet -----------------------------------------------------------------------
 
@@ -212,7 +216,7 @@ class Registry:
             await response.write(body[part.first : part.end])
         return response
 
-    async def _require_quota(self, index: Found, entries: Sequence[Descriptor]) -> None:
+    async def _require_quota(self, index: ImagePart, entries: Sequence[Descriptor]) -> None:
         """Refuse an index if the registry's rate limit withholds this machine's entry. Docker Hub
         counts each manifest, and a client with a login has a higher limit. SourceRefused."""
         try:
@@ -239,7 +243,9 @@ class Registry:
                 _log.warning("a layer cannot come from the fleet", reason=reason)
         return await retried(partial(self._pass_through, pull, "blobs"), patience)
 
-    async def _blob_of_fleet(self, pull: _Pull, found: Found, end_s: float) -> web.StreamResponse:
+    async def _blob_of_fleet(
+        self, pull: _Pull, found: ImagePart, end_s: float
+    ) -> web.StreamResponse:
         request = pull.request
         size_bytes, location = found.descriptor.size, found.location()
         if request.method == hdrs.METH_HEAD and size_bytes is not None:
@@ -342,7 +348,7 @@ def _accepted(request: web.Request) -> str:
     return ANY_MANIFEST if is_any else ", ".join(known)
 
 
-def _record(pull: _Pull, found: Found, size_bytes: int | None) -> SourceRecord:
+def _record(pull: _Pull, found: ImagePart, size_bytes: int | None) -> SourceRecord:
     digest = found.descriptor.digest
     headers = {**pull.headers, CONTENT_DIGEST: digest, str(hdrs.ETAG): f'"{digest}"'}
     return SourceRecord(digest.partition(":")[2][:VERSION_CHARS], size_bytes, headers)

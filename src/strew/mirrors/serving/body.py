@@ -18,7 +18,7 @@ from contextlib import aclosing
 
 from aiohttp import hdrs, web
 
-from strew.api.files import Part
+from strew.api.files import ByteRange
 from strew.api.mirror_values import SourceRecord
 from strew.errors import InputChangedError, IntegrityError, StrewError
 from strew.mirrors.engine.content import Content, Verdict
@@ -63,7 +63,7 @@ class Body:
         content: Content,
         location: Location,
         record: SourceRecord,
-        part: Part,
+        part: ByteRange,
         sent: Sent,
     ) -> None:
         self._request, self._response, self._sent = request, response, sent

@@ -21,7 +21,7 @@ from typing import Never
 
 import msgspec
 
-from strew.api.files import POSITION_MAX, Part
+from strew.api.files import POSITION_MAX, ByteRange
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.engine.content import Verdict
 from strew.store.system.saved import SavedFile
@@ -103,7 +103,7 @@ class Resumes:
                 return sent
         return None
 
-    def begin(self, name: str, version: str, verdict: Verdict, part: Part) -> Sent:
+    def begin(self, name: str, version: str, verdict: Verdict, part: ByteRange) -> Sent:
         """A response begins. The caller keeps `end_bytes` up to date, and calls `end`."""
         known = [  # what it had got in full is replaced by a download from the first byte
             sent

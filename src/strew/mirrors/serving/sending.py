@@ -17,10 +17,10 @@ from http import HTTPStatus
 from aiohttp import HttpVersion11, hdrs, web
 from msgspec import structs
 
-from strew.api.files import POSITION_MAX, Part, part_asked_for
+from strew.api.files import POSITION_MAX, ByteRange, part_asked_for
 from strew.api.gate import source_of
 from strew.api.mirror_values import SourceRecord
-from strew.api.problem import Refusal
+from strew.api.problem import HttpRefusal
 from strew.api.responses import condition_status
 from strew.errors import (
     InputChangedError,
@@ -108,7 +108,7 @@ class Sender:
             return True
         if hdrs.IF_RANGE in request.headers:
             return False
-        raise Refusal(
+        raise HttpRefusal(
             412,
             InputChangedError.code,
             "the part of this file that was downloaded before is wrong, or of another version",
@@ -162,22 +162,24 @@ def cut(request: web.Request, error: Exception) -> ConnectionResetError:
     return ConnectionResetError(str(error))
 
 
-def refusal_of(error: StrewError) -> Refusal:
+def refusal_of(error: StrewError) -> HttpRefusal:
     """The answer for a content that its source did not give."""
     if isinstance(error, SourceRefused):
         status = error.status if error.status in list(HTTPStatus) else 502
-        return Refusal(status, error.code, error.message, headers=_only(error.headers, REFUSING))
+        return HttpRefusal(
+            status, error.code, error.message, headers=_only(error.headers, REFUSING)
+        )
     status = (
         502
         if isinstance(error, IntegrityError | InputChangedError | ProtocolError)
         else status_of(error)
     )
-    return Refusal(status, error.code, error.message, error.hint)
+    return HttpRefusal(status, error.code, error.message, error.hint)
 
 
 def response_to(
     request: web.Request, record: SourceRecord, *, has_ranges: bool = True
-) -> tuple[web.StreamResponse, Part | None]:
+) -> tuple[web.StreamResponse, ByteRange | None]:
     """A response with its status and headers, and what is to follow."""
     headers = {
         hdrs.CONTENT_TYPE: "application/octet-stream",
@@ -198,15 +200,15 @@ def response_to(
     size_bytes = record.size_bytes
     if size_bytes is None:
         del response.headers[hdrs.ACCEPT_RANGES]
-        return response, Part(0, -1)
-    part: Part | None = None
+        return response, ByteRange(0, -1)
+    part: ByteRange | None = None
     condition = request.headers.get(hdrs.IF_RANGE)
     is_same = condition is None or found.is_named_by(condition)
     if request.method == hdrs.METH_GET and has_ranges and is_same:
         part = part_asked_for(request.headers.get(hdrs.RANGE, ""), size_bytes)
     if part is None:
         response.content_length = size_bytes
-        return response, Part(0, size_bytes)
+        return response, ByteRange(0, size_bytes)
     if part.empty:
         response.set_status(416)
         response.headers[hdrs.CONTENT_RANGE] = f"bytes */{size_bytes}"

@@ -10,7 +10,7 @@ from strew.mirrors.sources import buckets
 from strew.mirrors.sources.held import FindHeld
 from strew.mirrors.sources.models import at_hub
 from strew.mirrors.sources.remote import Remote
-from strew.mirrors.sources.repositories import Caller, ReadPage, Repositories, token_of_machine
+from strew.mirrors.sources.repositories import HubCaller, ReadPage, Repositories, token_of_machine
 from strew.mirrors.sources.retries import LONG, Patience, retried
 from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
 from strew.mirrors.sources.urls import Urls
@@ -58,7 +58,7 @@ class Sources:
         if hf_cache and scheme != "hf":
             raise UsageError("--hf-cache is for hf:// addresses")
         if scheme == "hf":
-            caller = Caller(token_of_machine(), is_machine=True) if publishes else Caller()
+            caller = HubCaller(token_of_machine(), is_machine=True) if publishes else HubCaller()
             repositories = self._published if publishes else self.repositories
             finding = partial(at_hub, repositories, address, caller, as_cache=hf_cache)
             return await retried(finding, _RATE_LIMITS_ONLY)

@@ -34,7 +34,7 @@ from strew.mirrors.sources.remote import (
     check_count,
     folders_above,
 )
-from strew.mirrors.sources.source import Answer, Endpoint, Source
+from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
 from strew.mirrors.sources.upstream import READ_BYTES, Upstream
 
 if TYPE_CHECKING:
@@ -214,7 +214,7 @@ class _Object:
     def name(self) -> str:
         return ascii(self.key[:200])
 
-    async def get(self, first: int, end: int | None) -> Answer:
+    async def get(self, first: int, end: int | None) -> SourceAnswer:
         import obstore
 
         options: Any = {}
@@ -226,9 +226,9 @@ class _Object:
             raise _explained(error, self.key) from None
         description, span = _described(result.meta), result.range
         body = self._body(result.stream(READ_BYTES))
-        return Answer(description, span if options else None, body, body.aclose)
+        return SourceAnswer(description, span if options else None, body, body.aclose)
 
-    async def get_if_changed(self, earlier: Description, end: int | None) -> Answer:
+    async def get_if_changed(self, earlier: Description, end: int | None) -> SourceAnswer:
         return await self.get(0, end)
 
     async def _body(self, stream: Any) -> AsyncGenerator[bytes, None]:

@@ -8,7 +8,7 @@ from contextlib import aclosing
 from strew.errors import StrewError, UnavailableError
 from strew.mirrors.sources.description import Description
 from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.source import Answer, Endpoint
+from strew.mirrors.sources.source import Endpoint, SourceAnswer
 
 ReadHeld = Callable[[int, int], Pieces]
 """Gives the bytes of a file from an offset to an end. StrewError."""
@@ -34,7 +34,7 @@ class HeldFirst:
     def name(self) -> str:
         return self._endpoint.name
 
-    async def get(self, first: int, end: int | None) -> Answer:
+    async def get(self, first: int, end: int | None) -> SourceAnswer:
         size_bytes = self._description.size_bytes or 0
         if self._keys and first < size_bytes:
             keys, self._keys = self._keys, ()
@@ -43,9 +43,9 @@ class HeldFirst:
             return await self._endpoint.get(first, end)
         span = first, min(end or size_bytes, size_bytes)
         body = self._body(self._read(*span))
-        return Answer(self._description, span, body, body.aclose, is_held=True)
+        return SourceAnswer(self._description, span, body, body.aclose, is_held=True)
 
-    async def get_if_changed(self, earlier: Description, end: int | None) -> Answer | None:
+    async def get_if_changed(self, earlier: Description, end: int | None) -> SourceAnswer | None:
         return await self._endpoint.get_if_changed(earlier, end)
 
     async def _body(self, pieces: Pieces) -> Pieces:

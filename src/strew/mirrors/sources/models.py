@@ -15,11 +15,11 @@ from strew.mirrors.sources.remote import Inline, Remote, RemoteFile, check_count
 from strew.mirrors.sources.repositories import (
     COMMIT,
     KINDS,
-    Caller,
+    CommitView,
+    HubCaller,
     HubFile,
+    HubRepository,
     Repositories,
-    Repository,
-    Snapshot,
     TreeEntry,
     checked_path,
 )
@@ -34,7 +34,7 @@ _ADDRESS = re.compile(
 class HubAddress(NamedTuple):
     """hf://[KIND/]ID[@REVISION][/PATH], as huggingface_hub writes it."""
 
-    repository: Repository
+    repository: HubRepository
     revision: str
     path: str
 
@@ -49,14 +49,14 @@ def parse_address(text: str) -> HubAddress:
             hint="write hf://org/model, or in full hf://[datasets/]ORG/NAME[@REVISION][/PATH]",
         )
     return HubAddress(
-        Repository(found["kind"] or "models", found["id"]),
+        HubRepository(found["kind"] or "models", found["id"]),
         checked_path(unquote(found["revision"] or "main")),
         checked_path(found["path"] or ""),
     )
 
 
 async def at_hub(
-    repositories: Repositories, text: str, caller: Caller, *, as_cache: bool
+    repositories: Repositories, text: str, caller: HubCaller, *, as_cache: bool
 ) -> Remote:
     """A repository, or a folder or a file in it; `as_cache` as Hugging Face clients keep it."""
     snapshot, address = await _resolved(repositories, parse_address(text), caller)
@@ -79,8 +79,8 @@ async def at_hub(
 
 
 async def _resolved(
-    repositories: Repositories, address: HubAddress, caller: Caller
-) -> tuple[Snapshot, HubAddress]:
+    repositories: Repositories, address: HubAddress, caller: HubCaller
+) -> tuple[CommitView, HubAddress]:
     """The commit of an address. What looks like a path may be the rest of a branch's name."""
     try:
         return await repositories.snapshot(address.repository, address.revision, caller), address
@@ -91,7 +91,7 @@ async def _resolved(
     return await repositories.snapshot(branch.repository, branch.revision, caller), branch
 
 
-async def _files_below(snapshot: Snapshot, folder: str) -> list[HubFile]:
+async def _files_below(snapshot: CommitView, folder: str) -> list[HubFile]:
     files: list[HubFile] = []
     async with aclosing(snapshot.entries(folder)) as pages:
         async for entries in pages:
@@ -104,7 +104,7 @@ async def _files_below(snapshot: Snapshot, folder: str) -> list[HubFile]:
     return files
 
 
-async def _explain_hidden_digests(snapshot: Snapshot, entries: list[TreeEntry]) -> None:
+async def _explain_hidden_digests(snapshot: CommitView, entries: list[TreeEntry]) -> None:
     """The hub hides the digests of a gated repository from a caller that may not read it. Asking
     for such a file raises the refusal that says so."""
     for entry in entries:
@@ -113,12 +113,12 @@ async def _explain_hidden_digests(snapshot: Snapshot, entries: list[TreeEntry]) 
             return
 
 
-def _remote_file(snapshot: Snapshot, file: HubFile, path: str) -> RemoteFile:
+def _remote_file(snapshot: CommitView, file: HubFile, path: str) -> RemoteFile:
     location = snapshot.location(file)
     return RemoteFile(path, file.expected, location.source(), location.file_keys[0])
 
 
-def _as_cache(mark: str, snapshot: Snapshot, revision: str, files: list[HubFile]) -> Remote:
+def _as_cache(mark: str, snapshot: CommitView, revision: str, files: list[HubFile]) -> Remote:
     commit, repository = snapshot.commit, snapshot.repository
     blobs = [_remote_file(snapshot, file, f"blobs/{file.expected.digest}") for file in files]
     links = {

@@ -24,7 +24,7 @@ Turns = AbstractAsyncContextManager[None]
 """First come, first served, so that the first part never waits."""
 
 
-class Part(NamedTuple):
+class Segment(NamedTuple):
     """So many bytes, which `read` gives."""
 
     size_bytes: int
@@ -73,7 +73,7 @@ class RangeTurns:
 class _Prefetch:
     """Reads one part in a task, up to `ahead_bytes` before its consumer."""
 
-    def __init__(self, part: Part, turns: Turns, ahead_bytes: int) -> None:
+    def __init__(self, part: Segment, turns: Turns, ahead_bytes: int) -> None:
         self.left_bytes = part.size_bytes
         """Not yet taken."""
         self._ahead_bytes = ahead_bytes
@@ -82,7 +82,7 @@ class _Prefetch:
         self._taken = asyncio.Event()
         self.task = asyncio.create_task(self._read(part, turns))
 
-    async def _read(self, part: Part, turns: Turns) -> None:
+    async def _read(self, part: Segment, turns: Turns) -> None:
         try:
             async with turns, aclosing(part.read()) as pieces:
                 async for piece in pieces:
@@ -107,7 +107,7 @@ class _Prefetch:
 
 
 async def in_order(
-    parts: Iterable[Part], *, turns: Turns, window_bytes: int, ahead_bytes: int
+    parts: Iterable[Segment], *, turns: Turns, window_bytes: int, ahead_bytes: int
 ) -> Pieces:
     """The bytes of all parts. Those that start within the next `window_bytes` are begun, each is
     read in a turn, and of each at most about `ahead_bytes` wait. An error comes at the place of its

@@ -13,7 +13,7 @@ from strew.content.manifest import MODE_MASK, rule_against_format_1
 from strew.content.paths import broken_linux_path_rule, hides_something
 from strew.errors import UsageError
 from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.prefetch import RANGES_AT_ONCE, Part, Pieces, RangeTurns, in_order
+from strew.mirrors.sources.prefetch import RANGES_AT_ONCE, Pieces, RangeTurns, Segment, in_order
 from strew.mirrors.sources.source import range_bytes_for
 from strew.mirrors.sources.verifier import Verifier
 
@@ -143,7 +143,7 @@ class Remote:
 
         turns, files = RangeTurns(), asyncio.Semaphore(FILES_AT_ONCE)
 
-        def parts() -> Iterator[Part]:
+        def parts() -> Iterator[Segment]:
             skip_bytes = offset
             for file in self.files:
                 size_bytes = file.expected.size_bytes
@@ -151,7 +151,7 @@ class Remote:
                     skip_bytes -= size_bytes
                     continue
                 read = partial(file.source.read, skip_bytes, range_bytes=range_bytes, turns=turns)
-                yield Part((size_bytes or 0) - skip_bytes, read)
+                yield Segment((size_bytes or 0) - skip_bytes, read)
                 skip_bytes = 0
 
         return in_order(parts(), turns=files, window_bytes=window_bytes, ahead_bytes=range_bytes)

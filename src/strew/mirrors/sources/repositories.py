@@ -100,7 +100,7 @@ ReadPage = Callable[[Location], Awaitable[Page]]
 
 
 @dataclass(frozen=True, slots=True)
-class Repository:
+class HubRepository:
     """`kind` is one of KINDS. UsageError for an id that the hub would not have."""
 
     kind: str
@@ -116,7 +116,7 @@ class Repository:
         return self.id if self.kind == "models" else f"{self.kind}/{self.id}"
 
 
-class Caller(NamedTuple):
+class HubCaller(NamedTuple):
     """Who wants to read. One that `is_machine` has this machine's token, and needs no admission."""
 
     token: str = ""
@@ -220,7 +220,9 @@ class Repositories:
             await recent.close()
         await self.upstream.close()
 
-    async def snapshot(self, repository: Repository, revision: str, caller: Caller) -> Snapshot:
+    async def snapshot(
+        self, repository: HubRepository, revision: str, caller: HubCaller
+    ) -> CommitView:
         """The commit that a revision stands for now, as this caller may see it."""
         access = await self._access(repository, caller)
         commit = revision
@@ -228,14 +230,14 @@ class Repositories:
             commit = (await self._info(repository, revision, _token_for(access, caller))).sha
         if not COMMIT.fullmatch(commit):
             raise ProtocolError("the hub did not say which commit the revision stands for")
-        return Snapshot(self, repository, commit, caller, access)
+        return CommitView(self, repository, commit, caller, access)
 
-    async def token_for(self, repository: Repository, caller: Caller) -> str:
+    async def token_for(self, repository: HubRepository, caller: HubCaller) -> str:
         """The token with which to read `pages` for this caller; none for a public repository."""
         return caller.token and _token_for(await self._access(repository, caller), caller)
 
     async def pages(
-        self, repository: Repository, parts: Sequence[str], query: str, token: str
+        self, repository: HubRepository, parts: Sequence[str], query: str, token: str
     ) -> AsyncGenerator[Page, None]:
         """The pages of /api/KIND/ID/PARTS, from that of this query on."""
         fixed = len(parts) > 1 and COMMIT.fullmatch(parts[1]) is not None
@@ -252,7 +254,7 @@ class Repositories:
             query = following
         raise ProtocolError(f"the hub's list has more than {PAGES_MAX} pages")
 
-    def api_url(self, repository: Repository, parts: Sequence[str], query: str = "") -> URL:
+    def api_url(self, repository: HubRepository, parts: Sequence[str], query: str = "") -> URL:
         """The URL of /api/KIND/ID/PARTS. UsageError."""
         below = "".join(f"/{quote(checked_path(part), safe='')}" for part in parts)
         return url_from(f"{self.base}/api/{repository.kind}/{repository.id}{below}?{query}")
@@ -264,14 +266,14 @@ class Repositories:
         key, request = (_digest(token), location.key), partial(_page_at, location)
         return await self._pages.get(key, request, fresh_s, outlasts_outage=not token)
 
-    async def _info(self, repository: Repository, revision: str, token: str) -> _Info:
+    async def _info(self, repository: HubRepository, revision: str, token: str) -> _Info:
         async def request() -> _Info:
             async with aclosing(self.pages(repository, ("revision", revision), "", token)) as pages:
                 return (await anext(pages)).decoded(_Info)
 
         return await self._infos.get((repository, revision, _digest(token)), request, PARSED_S)
 
-    async def _access(self, repository: Repository, caller: Caller) -> _Access:
+    async def _access(self, repository: HubRepository, caller: HubCaller) -> _Access:
         """Who may read a repository. Only this request decides that: the answers to those of
         callers may have selected fields."""
 
@@ -296,15 +298,15 @@ class Repositories:
             return _Access.RESTRICTED  # the caller's token has a limit of its own
 
 
-class Snapshot:
+class CommitView:
     """One commit, for one caller."""
 
     def __init__(
         self,
         repositories: Repositories,
-        repository: Repository,
+        repository: HubRepository,
         commit: str,
-        caller: Caller,
+        caller: HubCaller,
         access: _Access,
     ) -> None:
         self.repository, self.commit = repository, commit
@@ -488,7 +490,7 @@ def token_of_machine() -> str:
         return ""
 
 
-def _token_for(access: _Access, caller: Caller) -> str:
+def _token_for(access: _Access, caller: HubCaller) -> str:
     return caller.token if access is _Access.RESTRICTED else ""
 
 

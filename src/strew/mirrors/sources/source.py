@@ -22,7 +22,7 @@ from blake3 import blake3
 
 from strew.errors import InputChangedError, UnavailableError
 from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS, Description, Expected
-from strew.mirrors.sources.prefetch import Part, Pieces, RangeTurns, in_order
+from strew.mirrors.sources.prefetch import Pieces, RangeTurns, Segment, in_order
 from strew.mirrors.sources.retries import LONG, ONCE, Patience, Retries, SourceRefused, retried
 
 FIRST_RANGE_BYTES = 64 << 10
@@ -44,7 +44,7 @@ def range_bytes_for(size_bytes: int) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class SourceAnswer:
     """An answer with content. `span` is its first and end offset, None if it has all of it.
 
     `body` raises UnavailableError if it breaks off. Without `has_framing` it cannot notice that,
@@ -64,11 +64,11 @@ class Endpoint(Protocol):
     @property
     def name(self) -> str: ...
 
-    async def get(self, first: int, end: int | None) -> Answer:
+    async def get(self, first: int, end: int | None) -> SourceAnswer:
         """Request these bytes; `end` None means all that follow. The answer may have others.
         UnavailableError if it is worth another try, SourceRefused, other StrewErrors."""
 
-    async def get_if_changed(self, earlier: Description, end: int | None) -> Answer | None:
+    async def get_if_changed(self, earlier: Description, end: int | None) -> SourceAnswer | None:
         """The same from the first byte; None if the source says that `earlier` is current."""
 
 
@@ -136,7 +136,7 @@ class Source:
         self._known = known
         self.size_bytes = expected.size_bytes if known is None else known.size_bytes
         """None until an answer says it, or the end was read."""
-        self._unread: Answer | None = None
+        self._unread: SourceAnswer | None = None
         """The answer that described the content; `read` goes on with it."""
         self._must_compare = False
         """An answer did not say which version it has."""
@@ -156,7 +156,7 @@ class Source:
     ) -> Description:
         """Request the content, or its `first_bytes`, and describe it. With `earlier` the request is
         conditional, and that same object is returned if it is still current."""
-        request: Callable[[], Awaitable[Answer | None]]
+        request: Callable[[], Awaitable[SourceAnswer | None]]
         if earlier is None:
             request = partial(self._endpoint.get, 0, first_bytes)
         else:
@@ -222,8 +222,8 @@ class Source:
         assert self._unread is not None and self._unread.span and self.size_bytes is not None
         second = max(offset, self._unread.span[1])
         offsets = chain((offset,), range(second, self.size_bytes, range_bytes), (self.size_bytes,))
-        parts: Iterator[Part] = (
-            Part(end - first, partial(self.read_range, first, end))
+        parts: Iterator[Segment] = (
+            Segment(end - first, partial(self.read_range, first, end))
             for first, end in pairwise(offsets)
         )
         window_bytes = WINDOW_RANGES * range_bytes
@@ -255,7 +255,7 @@ class Source:
     def _has_ended(self, offset: int, end: int | None) -> bool:
         return any(limit is not None and offset >= limit for limit in (end, self.size_bytes))
 
-    async def _answer(self, offset: int, end: int | None, given: _Given | None) -> Answer:
+    async def _answer(self, offset: int, end: int | None, given: _Given | None) -> SourceAnswer:
         """An answer from which the bytes at `offset` may be taken."""
         is_foreign = self._known is None and end is None  # bytes before `offset` have no version
         self._must_compare |= is_foreign and offset > 0 and not self._expected.digest
@@ -289,7 +289,7 @@ class Source:
         return answer
 
     async def _body(
-        self, answer: Answer, offset: int, end: int | None, given: _Given | None
+        self, answer: SourceAnswer, offset: int, end: int | None, given: _Given | None
     ) -> Pieces:
         """What an answer has of these bytes."""
         position = answer.span[0] if answer.span else 0
@@ -321,7 +321,7 @@ class Source:
                 raise self._changed()
             raise UnavailableError(f"{self._endpoint.name} broke off")
 
-    async def _learn_size(self, answer: Answer, offset: int) -> None:
+    async def _learn_size(self, answer: SourceAnswer, offset: int) -> None:
         """An answer without a length has ended. If a cut looks the same, a range tells more."""
         if not answer.has_framing and self._can_resume and offset:
             try:

@@ -18,7 +18,7 @@ from yarl import URL
 from strew.mirrors.sources.description import NOTHING_KNOWN, Description, Expected
 from strew.mirrors.sources.held import FindHeld, HeldFirst
 from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, Patience, SourceRefused
-from strew.mirrors.sources.source import Answer, Endpoint, Source
+from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
 from strew.mirrors.sources.upstream import unreadable
 from strew.transfer.window import SourceWindows
 
@@ -125,12 +125,12 @@ class _Web:
     def name(self) -> str:
         return self._url.host or ""
 
-    async def get(self, first: int, end: int | None) -> Answer:
+    async def get(self, first: int, end: int | None) -> SourceAnswer:
         answer = await self._get(_range(first, end))
         assert answer is not None
         return answer
 
-    async def get_if_changed(self, earlier: Description, end: int | None) -> Answer | None:
+    async def get_if_changed(self, earlier: Description, end: int | None) -> SourceAnswer | None:
         headers = _range(0, end)
         if earlier.etag:
             return await self._get(headers | {hdrs.IF_NONE_MATCH: earlier.etag})
@@ -142,7 +142,7 @@ class _Web:
                     return None
         return await self._get(headers)
 
-    async def _get(self, headers: dict[str, str]) -> Answer | None:
+    async def _get(self, headers: dict[str, str]) -> SourceAnswer | None:
         """None if the condition in the headers says that the content has not changed."""
         async with AsyncExitStack() as stack:
             response = await self._response(stack, headers, hdrs.METH_GET)
@@ -169,7 +169,7 @@ class _Web:
         response: aiohttp.ClientResponse,
         span: tuple[int, int] | None,
         size_bytes: int | None,
-    ) -> Answer:
+    ) -> SourceAnswer:
         """An answer that stays open."""
         self._target = response.url if response.url != self._url else None
         is_chunked = "chunked" in response.headers.get(hdrs.TRANSFER_ENCODING, "").lower()
@@ -178,7 +178,7 @@ class _Web:
         transport = response.connection.transport if response.connection is not None else None
         sock = transport.get_extra_info("socket") if transport is not None else None
         body = self._body(response, stack.enter_context(self._upstream.windows.reading(sock)))
-        return Answer(description, span, body, stack.pop_all().aclose, has_framing)
+        return SourceAnswer(description, span, body, stack.pop_all().aclose, has_framing)
 
     async def _body(
         self, response: aiohttp.ClientResponse, count: Callable[[int], None]

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from strew.errors import ConfigurationError, DeniedError
-from strew.security.certificates.eviction import Connection, Context, Evictions
+from strew.security.certificates.eviction import Context, EvictableConnection, Evictions
 from strew.security.certificates.files import private_bytes, public_bytes
 from strew.security.certificates.identity import UNREADABLE, Certified, certified_by
 
@@ -30,7 +30,7 @@ time to fix what prevents it (for a week's certificate it is two days and eight 
 
 
 @dataclass(frozen=True, slots=True)
-class Files:
+class TlsFiles:
     """The files in the settings tls-ca, tls-cert and tls-key."""
 
     ca: Path
@@ -51,7 +51,7 @@ class Files:
 
 
 @dataclass(frozen=True, slots=True)
-class Credentials:
+class TlsCredentials:
     """Loaded and checked. `server` requires a client certificate.
 
     `named` is for dialling addresses that a user has configured: the certificate must be valid for
@@ -82,7 +82,9 @@ class Credentials:
         return self.certificate.not_valid_after_utc.timestamp()
 
 
-def load(files: Files, now: datetime.datetime, evictions: Evictions | None = None) -> Credentials:
+def load(
+    files: TlsFiles, now: datetime.datetime, evictions: Evictions | None = None
+) -> TlsCredentials:
     """Read and check the files. ConfigurationError names the file and the remedy. Connections of
     the contexts end when their peer is evicted; see `evictions`."""
     heeded = evictions or Evictions()
@@ -103,7 +105,7 @@ def load(files: Files, now: datetime.datetime, evictions: Evictions | None = Non
     named = _context(files, ssl.PROTOCOL_TLS_CLIENT, heeded, checks_address=True)
     met = _context(files, ssl.PROTOCOL_TLS_CLIENT, heeded)
     _check_chain(files, server, met)
-    return Credentials(certified, own, key_pem, server, named, met)
+    return TlsCredentials(certified, own, key_pem, server, named, met)
 
 
 def _certificates(path: Path, raw: bytes) -> list[x509.Certificate]:
@@ -115,7 +117,7 @@ def _certificates(path: Path, raw: bytes) -> list[x509.Certificate]:
     )
 
 
-def _check_key(files: Files, own: x509.Certificate, key_pem: bytes) -> None:
+def _check_key(files: TlsFiles, own: x509.Certificate, key_pem: bytes) -> None:
     try:
         key = serialization.load_pem_private_key(key_pem, None)
     except UNREADABLE:
@@ -158,7 +160,7 @@ def _check_purpose(path: Path, own: x509.Certificate) -> None:
         )
 
 
-def _check_chain(files: Files, server: ssl.SSLContext, client: ssl.SSLContext) -> None:
+def _check_chain(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLContext) -> None:
     """Connect a client and a server context in memory. Evictions are ignored."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = (
@@ -180,11 +182,11 @@ def _check_chain(files: Files, server: ssl.SSLContext, client: ssl.SSLContext) -
 
 
 def _context(
-    files: Files, protocol: int, evictions: Evictions, *, checks_address: bool = False
+    files: TlsFiles, protocol: int, evictions: Evictions, *, checks_address: bool = False
 ) -> ssl.SSLContext:
     context = Context(protocol)
     context.evictions = evictions
-    context.sslobject_class = Connection
+    context.sslobject_class = EvictableConnection
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = checks_address
     context.verify_mode = ssl.CERT_REQUIRED

@@ -37,7 +37,7 @@ class Evictions:
 
     def __init__(self) -> None:
         self._until_s: dict[str, float] = {}
-        self._connections: weakref.WeakSet[Connection] = weakref.WeakSet()
+        self._connections: weakref.WeakSet[EvictableConnection] = weakref.WeakSet()
 
     def add_record(self, record: Publication) -> bool:
         """Process a trusted record; True if it is a new eviction."""
@@ -61,13 +61,13 @@ class Evictions:
             return False  # without an identity it is rejected elsewhere
         return certificate.not_valid_before_utc.timestamp() <= until_s
 
-    def add_connection(self, connection: "Connection") -> None:
+    def add_connection(self, connection: "EvictableConnection") -> None:
         """Add a connection after its handshake. SSLCertVerificationError if the peer is evicted."""
         if self._until_s and self._rejects_peer(connection):
             raise _refusal()
         self._connections.add(connection)
 
-    def _rejects_peer(self, connection: "Connection") -> bool:
+    def _rejects_peer(self, connection: "EvictableConnection") -> bool:
         try:
             return self.rejects(
                 x509.load_der_x509_certificate(connection.getpeercert(binary_form=True) or b"")
@@ -82,7 +82,7 @@ class Context(ssl.SSLContext):
     evictions: Evictions
 
 
-class Connection(ssl.SSLObject):
+class EvictableConnection(ssl.SSLObject):
     """A TLS connection that can be ended from outside."""
 
     def do_handshake(self) -> None:

@@ -38,7 +38,7 @@ class _Envelope(msgspec.Struct, frozen=True, rename={"kind": "payloadType"}):
     ]
 
 
-class Opened(msgspec.Struct, frozen=True):
+class ParsedEnvelope(msgspec.Struct, frozen=True):
     """A parsed envelope. Nothing is verified yet."""
 
     kind: str
@@ -73,7 +73,7 @@ def envelope(kind: str, payload: bytes, signatures: tuple[Signature, ...]) -> by
     return msgspec.json.encode(_Envelope(_text(payload), kind, signed))
 
 
-def open_envelope(body: bytes) -> Opened:
+def open_envelope(body: bytes) -> ParsedEnvelope:
     """Parse the JSON form without verifying signatures. IntegrityError. A `keyid` in another format
     than ours matches no key."""
     try:
@@ -85,7 +85,7 @@ def open_envelope(body: bytes) -> Opened:
     signatures = tuple(Signature(*entry) for entry in signed if len(entry[1]) == SIGNATURE_BYTES)
     if not signatures:
         raise IntegrityError("bad envelope: no signature has the length of Ed25519's")
-    return Opened(read.kind, payload, signatures)
+    return ParsedEnvelope(read.kind, payload, signatures)
 
 
 def _text(raw: bytes) -> str:

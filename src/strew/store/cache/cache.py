@@ -20,7 +20,7 @@ from strew.store.cache.spool import Spool, is_left_over
 from strew.store.chunks.states import CopyState
 from strew.store.index import collection as retention
 from strew.store.index.catalogue import Catalogue
-from strew.store.index.database import CACHED_BYTES_MIN, Row
+from strew.store.index.database import CACHED_BYTES_MIN, IndexRow
 from strew.store.install import keeping
 from strew.store.store import CacheEntry, CacheUsage, StoredArtifact
 from strew.store.system.folders import remove
@@ -149,7 +149,7 @@ class Cache:
                         delete()
 
 
-def _has_files(row: Row | None, *, is_part: bool) -> bool:
+def _has_files(row: IndexRow | None, *, is_part: bool) -> bool:
     return row is not None and row.is_cached and is_part == (row.state == "partial")
 
 

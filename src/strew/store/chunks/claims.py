@@ -27,7 +27,7 @@ _ONE = b"\x01"
 _ZERO = b"\x00"
 
 
-class Claims:
+class ClaimList:
     """The open list of one download; thread-safe. Raises OSError."""
 
     __slots__ = ("_fd", "_lock")
@@ -38,7 +38,7 @@ class Claims:
         self._lock = threading.Lock()
 
     @classmethod
-    def create(cls, folder_fd: int, name: str, part_inode: int, chunk_count: int) -> "Claims":
+    def create(cls, folder_fd: int, name: str, part_inode: int, chunk_count: int) -> "ClaimList":
         """Create an empty list, replacing anything of that name."""
         with contextlib.suppress(FileNotFoundError):
             os.unlink(name, dir_fd=folder_fd)
@@ -56,7 +56,7 @@ class Claims:
     @classmethod
     def load(
         cls, folder_fd: int, name: str, part_inode: int, chunk_count: int, owner: int | None = None
-    ) -> "tuple[Claims, bytes] | None":
+    ) -> "tuple[ClaimList, bytes] | None":
         """Open a list and read it (a byte per chunk). None if it belongs to another `.part`, or to
         a user other than `owner` (default: this one)."""
         try:

@@ -22,11 +22,11 @@ from strew.content.digest import ArtifactId, Digest, digest_of
 from strew.content.listing import Span
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, NotFoundError, UsageError
-from strew.store.chunks.claims import Claims
+from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.comparing import GONE, compare
 from strew.store.chunks.placement import Placement, doubt, is_signed, sign
 from strew.store.chunks.reader import FileReader
-from strew.store.chunks.states import STATES, CopyState, Event
+from strew.store.chunks.states import STATES, CopyEvent, CopyState
 from strew.store.chunks.writers import PlaceWriter, SpareWriter, wrong_bytes
 from strew.store.store import ChunkWriter, Kind
 from strew.store.system.posix import can_send, disk_error, free_bytes_at, is_no_room, no_room_error
@@ -80,7 +80,7 @@ class LocalCopy:
         """What a person should know of how it came to its place."""
         self.write_s = 0.0
         """What writing its chunks took so far, in this process."""
-        self.claims: Claims | None = None
+        self.claims: ClaimList | None = None
         """The list of chunks of its `.part`."""
         self.part_inode = 0
         self.shares_with: ArtifactId | None = None
@@ -112,7 +112,7 @@ class LocalCopy:
         """Whether its files are in a `.part`."""
         return STATES[self.state].is_hidden
 
-    def advance(self, event: Event) -> None:
+    def advance(self, event: CopyEvent) -> None:
         """Change the state. KeyError if the table has no such transition."""
         manifest = self.manifest
         with self.lock:
@@ -123,7 +123,7 @@ class LocalCopy:
         """A call on its files failed. If one was missing, a download must be opened anew."""
         with self.lock:
             if error.errno in GONE:
-                self.state = STATES[self.state].transitions.get(Event.FILE_MISSED, self.state)
+                self.state = STATES[self.state].transitions.get(CopyEvent.FILE_MISSED, self.state)
 
     def put(self, index: int, data: bytes | bytearray | memoryview) -> bool:
         """See ChunkStore.put."""

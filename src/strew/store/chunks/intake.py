@@ -16,7 +16,7 @@ _BUFFERED_CHUNKS = 3
 """Size of the buffer, in longest chunks. When it is full, up to one is moved to its start."""
 
 
-class Intake:
+class ProvisionalWriter:
     """One pass over the content, from its first byte. Not thread-safe, and of no use after an
     error. A reader that takes over begins a new one, and writes what is here already from
     `ChunkStore.read_range`."""

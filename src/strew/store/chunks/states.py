@@ -22,7 +22,7 @@ class CopyState(Enum):
     REPAIRING = "repairing"
 
 
-class Event(Enum):
+class CopyEvent(Enum):
     """What changes the state."""
 
     FILE_MISSED = "a file is missing"
@@ -37,7 +37,7 @@ class Rules(NamedTuple):
     description: str
     is_hidden: bool
     takes_chunks: bool
-    transitions: Mapping[Event, CopyState]
+    transitions: Mapping[CopyEvent, CopyState]
 
 
 STATES: Mapping[CopyState, Rules] = {
@@ -45,30 +45,33 @@ STATES: Mapping[CopyState, Rules] = {
         "a `.part` beside the place, with a list of its chunks",
         is_hidden=True,
         takes_chunks=True,
-        transitions={Event.FILE_MISSED: CopyState.STALE, Event.SWAPPED: CopyState.PLACED},
+        transitions={CopyEvent.FILE_MISSED: CopyState.STALE, CopyEvent.SWAPPED: CopyState.PLACED},
     ),
     CopyState.STALE: Rules(
         "a `.part` that the next attempt opens anew",
         is_hidden=True,
         takes_chunks=True,
-        transitions={Event.SWAPPED: CopyState.PLACED},
+        transitions={CopyEvent.SWAPPED: CopyState.PLACED},
     ),
     CopyState.PLACED: Rules(
         "in place, not yet in the index",
         is_hidden=False,
         takes_chunks=False,
-        transitions={Event.RECORDED: CopyState.COMPLETE},
+        transitions={CopyEvent.RECORDED: CopyState.COMPLETE},
     ),
     CopyState.COMPLETE: Rules(
         "in place; chunks can be lost",
         is_hidden=False,
         takes_chunks=False,
-        transitions={Event.REPAIR_BEGUN: CopyState.REPAIRING},
+        transitions={CopyEvent.REPAIR_BEGUN: CopyState.REPAIRING},
     ),
     CopyState.REPAIRING: Rules(
         "in place and locked",
         is_hidden=False,
         takes_chunks=True,
-        transitions={Event.REPAIR_BEGUN: CopyState.REPAIRING, Event.RECORDED: CopyState.COMPLETE},
+        transitions={
+            CopyEvent.REPAIR_BEGUN: CopyState.REPAIRING,
+            CopyEvent.RECORDED: CopyState.COMPLETE,
+        },
     ),
 }

@@ -5,7 +5,7 @@ They also cut names within letters, so that some disks cannot list or delete the
 import contextlib
 import os
 
-from strew.store.chunks.claims import Claims
+from strew.store.chunks.claims import ClaimList
 from strew.store.system.folders import kind_in, open_folder
 from strew.store.target import hidden
 
@@ -24,7 +24,7 @@ def rename_earlier(folder: str) -> None:
                 continue
             with contextlib.suppress(OSError):
                 claims = f"{name.rpartition('.')[0]}.have"
-                if not kind_in(folder_fd, new_name) and not Claims.is_locked(folder_fd, claims):
+                if not kind_in(folder_fd, new_name) and not ClaimList.is_locked(folder_fd, claims):
                     os.rename(name, new_name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
     finally:
         os.close(folder_fd)

@@ -28,7 +28,7 @@ from strew.store.index.database import (
     CACHE_FOLDER,
     STATE_FILE,
     Index,
-    Row,
+    IndexRow,
     cache_root,
     held_folder_in,
     held_root,
@@ -43,7 +43,7 @@ from strew.store.system.private import name_of
 from strew.store.target import hidden, parts
 from strew.store.target.deletion import Deletion
 from strew.store.target.leftovers import Leftovers
-from strew.store.target.sharing import Sharing
+from strew.store.target.sharing import FileLinker
 
 OPEN_CACHED_MAX = 1024
 """Cached artifacts that stay open in memory. Others are hashed again when they are read."""
@@ -115,7 +115,7 @@ class Catalogue:
         return copy
 
     def open_part(
-        self, manifest: Manifest, root: str, kind: Kind, sharing: Sharing | None = None
+        self, manifest: Manifest, root: str, kind: Kind, sharing: FileLinker | None = None
     ) -> LocalCopy:
         """Open or resume a `.part`; it is not recorded yet. Chunks claimed by an earlier run are
         verified first, those of files that are shared were."""
@@ -133,7 +133,7 @@ class Catalogue:
         part: parts.Part,
         root: str,
         kind: Kind,
-        sharing: Sharing | None,
+        sharing: FileLinker | None,
         verified: Iterable[int] = (),
     ) -> LocalCopy:
         """The copy in an open `.part`. `verified`: chunks that the caller has compared there."""
@@ -220,7 +220,7 @@ class Catalogue:
             if is_open and is_idle and oldest.state is CopyState.COMPLETE:
                 self.close_copy(oldest.artifact)
 
-    def copy_at(self, row: Row) -> LocalCopy | None:
+    def copy_at(self, row: IndexRow) -> LocalCopy | None:
         """The copy at the place of a row, unless the artifact has just got another one."""
         copy = self.known(row.artifact)
         return copy if copy is not None and copy.root == row.root else None
@@ -253,14 +253,14 @@ class Catalogue:
                 raise
             return read(successor, index)  # the place was given up meanwhile
 
-    def row(self, artifact: ArtifactId) -> Row:
+    def row(self, artifact: ArtifactId) -> IndexRow:
         """The entry in the index. NotFoundError."""
         row = self.index.get(artifact)
         if row is None:
             raise unknown(artifact)
         return row
 
-    def installed_at(self, root: str, *, other_than: ArtifactId) -> Row | None:
+    def installed_at(self, root: str, *, other_than: ArtifactId) -> IndexRow | None:
         """The version that an artifact replaces at a target."""
         rows = [row for row in self.index.rooted_at(root) if row.artifact != other_than]
         return next((row for row in reversed(rows) if row.is_installed), None)
@@ -282,7 +282,7 @@ class Catalogue:
         row = self.index.get(manifest.id)
         if row is None or (row.state, row.root) != ("partial", root):
             is_cached = self.is_in_cache(root)
-            row = Row.from_manifest(manifest, "partial", kind, root, is_cached=is_cached)
+            row = IndexRow.from_manifest(manifest, "partial", kind, root, is_cached=is_cached)
             self.index.save(row, manifest=manifest.raw if is_cached else b"")
 
     def serve(self, copy: LocalCopy) -> None:
@@ -313,7 +313,7 @@ class Catalogue:
         self.drop_replaced(copy.root, artifact)
         self.serve(copy)
         earlier = self.index.get(artifact)
-        row = Row.from_manifest(copy.manifest, "complete", copy.kind, copy.root, pinned=pinned)
+        row = IndexRow.from_manifest(copy.manifest, "complete", copy.kind, copy.root, pinned=pinned)
         self.index.save(row, signatures=copy.signatures_to_save(), lost=_lost(copy))
         if earlier is not None and earlier.is_beside_target and earlier.root != copy.root:
             self._delete_beside_target(earlier, len(copy.manifest.entries))
@@ -333,7 +333,7 @@ class Catalogue:
 
     def _record_cached(self, copy: LocalCopy) -> None:
         manifest = copy.manifest
-        row = Row.from_manifest(manifest, "complete", "held", copy.root, is_cached=True)
+        row = IndexRow.from_manifest(manifest, "complete", "held", copy.root, is_cached=True)
         signatures = copy.signatures_to_save()
         self.index.save(row, signatures=signatures, lost=_lost(copy), manifest=manifest.raw)
         self.serve(copy)
@@ -367,7 +367,7 @@ class Catalogue:
             self.forget(row)
         return bool(replaced_rows)
 
-    def forget(self, row: Row, *, keep_files: bool = False) -> None:
+    def forget(self, row: IndexRow, *, keep_files: bool = False) -> None:
         """Remove from memory and index; also delete `.part`s and held files, unless
         `keep_files`."""
         self.close_copy(row.artifact)
@@ -386,7 +386,7 @@ class Catalogue:
                 self._delete_beside_target(row, 0)
         retention.remove_rest(self.manifest_files, self.held_folder, row.artifact)
 
-    def _delete_beside_target(self, row: Row, entry_count: int) -> None:
+    def _delete_beside_target(self, row: IndexRow, entry_count: int) -> None:
         old = OldVersion(os.path.basename(row.root), entry_count)
         self.deletion.remove(hidden.target_of(row.root), old)
 
@@ -413,12 +413,12 @@ class Catalogue:
         copies = (self.copies.get(row.artifact) for row in self.index.rooted_at(root))
         return any(copy is not None and copy.repair_lock >= 0 for copy in copies)
 
-    def stored(self, rows: Sequence[Row]) -> list[StoredArtifact]:
+    def stored(self, rows: Sequence[IndexRow]) -> list[StoredArtifact]:
         """Convert index rows."""
         lost = self.index.lost()
         return [self._stored(row, lost.get(row.artifact, b"")) for row in rows]
 
-    def _stored(self, row: Row, lost: bytes) -> StoredArtifact:
+    def _stored(self, row: IndexRow, lost: bytes) -> StoredArtifact:
         copy = self.copies.get(row.artifact) or self.downloads.get(row.artifact)
         if copy is not None:
             have_chunks = copy.have.count
@@ -472,7 +472,7 @@ class Catalogue:
                 if is_beside and self.index.mount_of(other) == known:
                     self.index.set_mount(other, mount.point, mount.source)
 
-    def is_unmounted(self, row: Row) -> bool:
+    def is_unmounted(self, row: IndexRow) -> bool:
         """Whether a file is missing only because its disk is not mounted."""
         return retention.vanished(row) and bool(self.disk_problem(os.path.dirname(row.root)))
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId, is_artifact_id
 from strew.errors import StrewError
-from strew.store.index.database import Row
+from strew.store.index.database import IndexRow
 from strew.store.index.manifests import ManifestFiles
 from strew.store.system.folders import kind_at, remove
 from strew.store.system.posix import disk_error
@@ -17,12 +17,12 @@ _DELETED = ".deleted"
 
 
 def choose(
-    rows: Sequence[Row],
+    rows: Sequence[IndexRow],
     limit_bytes: int | None,
     *,
     is_busy: Callable[[ArtifactId], bool],
     short_bytes: int = 0,
-) -> list[Row]:
+) -> list[IndexRow]:
     """The artifacts to delete: those whose files are gone, except published ones, then held ones
     that are neither pinned nor kept.
 
@@ -91,7 +91,7 @@ def remove_held(held_folder: Path, artifact: ArtifactId) -> None:
         raise disk_error(error, "remove", folder) from None
 
 
-def vanished(row: Row) -> bool:
+def vanished(row: IndexRow) -> bool:
     """Whether the files of an artifact are gone."""
     if row.kept_name:
         return False  # `keeping.settle` decides that

@@ -125,7 +125,7 @@ _ROW = f"{_COLUMNS}, kept, kept_name, used_unix_s"
 _NUMBER = "SELECT number FROM artifacts WHERE artifact=?"
 
 
-class Row(msgspec.Struct, frozen=True):
+class IndexRow(msgspec.Struct, frozen=True):
     """An artifact and its place.
 
     `root`: absolute path of the finished file or folder. In the store's own folder it is derived
@@ -157,7 +157,7 @@ class Row(msgspec.Struct, frozen=True):
         *,
         pinned: bool = False,
         is_cached: bool = False,
-    ) -> "Row":
+    ) -> "IndexRow":
         """The row of an artifact that is added now."""
         facts = manifest.name, manifest.is_tree, manifest.size_bytes, manifest.chunk_count
         used_unix_s = _use_time() if is_cached else 0.0
@@ -212,7 +212,7 @@ class Index:
             raise self._error(error) from None
 
     def save(
-        self, row: Row, *, signatures: bytes = b"", lost: bytes = b"", manifest: bytes = b""
+        self, row: IndexRow, *, signatures: bytes = b"", lost: bytes = b"", manifest: bytes = b""
     ) -> None:
         """Insert or update an artifact; its age, chunks and pin are kept. `manifest`: that of a
         cached one."""
@@ -242,10 +242,10 @@ class Index:
             is_flushed=row.state == "partial" and not row.is_cached,
         )
 
-    def get(self, artifact: ArtifactId) -> Row | None:
+    def get(self, artifact: ArtifactId) -> IndexRow | None:
         return next(iter(self._rows("WHERE artifact=?", artifact)), None)
 
-    def all(self) -> list[Row]:
+    def all(self) -> list[IndexRow]:
         """All artifacts, oldest first. Like `ids`, `named` and `below`, without cached ones."""
         return self._rows(f"WHERE {_NOT_CACHED} ORDER BY added_unix_s, number")
 
@@ -253,17 +253,17 @@ class Index:
         rows = self._run(f"SELECT artifact FROM artifacts WHERE {_NOT_CACHED}")
         return {ArtifactId(artifact) for (artifact,) in rows}
 
-    def named(self, name: str) -> list[Row]:
+    def named(self, name: str) -> list[IndexRow]:
         """Artifacts with this file name, oldest first."""
         return self._rows(f"WHERE name=? AND {_NOT_CACHED} ORDER BY added_unix_s, number", name)
 
-    def below(self, folder: str) -> list[Row]:
+    def below(self, folder: str) -> list[IndexRow]:
         """Artifacts at a path below a folder."""
         start = os.fsencode(folder.rstrip("/"))
         condition = f"WHERE root>? AND root<? AND +{_NOT_CACHED}"  # +: by the index of roots
         return self._rows(condition, start + b"/", start + b"0")  # follows "/"
 
-    def unfinished(self) -> list[Row]:
+    def unfinished(self) -> list[IndexRow]:
         """Artifacts that are being downloaded, or whose download was interrupted."""
         return self._rows("WHERE state='partial'")
 
@@ -286,7 +286,7 @@ class Index:
         rows = self._run("SELECT manifest FROM artifacts WHERE artifact=?", (artifact,))
         return bytes(rows[0][0]) if rows else b""
 
-    def least_recently_used(self) -> Iterator[Row]:
+    def least_recently_used(self) -> Iterator[IndexRow]:
         """Cached artifacts in order of their last use. They may be deleted meanwhile."""
         after: tuple[float, str] = (_USE_TIME_MIN_S, "")
         condition = (
@@ -326,7 +326,7 @@ class Index:
     def delete_key(self, key: str) -> None:
         self._run("DELETE FROM keys WHERE key=?", (key,))
 
-    def rooted_at(self, root: str) -> list[Row]:
+    def rooted_at(self, root: str) -> list[IndexRow]:
         """Artifacts at that path."""
         return self._rows("WHERE root=? ORDER BY number", os.fsencode(root))
 
@@ -376,7 +376,7 @@ class Index:
         )
 
     def set_kept_name(self, artifact: ArtifactId, name: str) -> None:
-        """Set `Row.kept_name`. A name is on the disk when this returns."""
+        """Set `IndexRow.kept_name`. A name is on the disk when this returns."""
         statement = "UPDATE artifacts SET kept_name=? WHERE artifact=?"
         self._run(statement, (os.fsencode(name), artifact), is_flushed=bool(name))
 
@@ -499,7 +499,7 @@ class Index:
             except sqlite3.Error as error:
                 raise self._error(error) from None
 
-    def _rows(self, condition: str, *values: object) -> list[Row]:
+    def _rows(self, condition: str, *values: object) -> list[IndexRow]:
         rows = self._run(f"SELECT {_ROW} FROM artifacts {condition}", values)
         return [_row(row, self._held_folder) for row in rows]
 
@@ -554,7 +554,7 @@ def cache_usage_of(connection: sqlite3.Connection) -> CacheUsage:
     return CacheUsage(*connection.execute("SELECT count, size_bytes FROM cache_usage").fetchone())
 
 
-def rows_of(connection: sqlite3.Connection, folder: Path) -> list[Row]:
+def rows_of(connection: sqlite3.Connection, folder: Path) -> list[IndexRow]:
     """`Index.all` from an index that was opened read-only. sqlite3.Error."""
     names = _column_names(connection)
     columns = f"{_COLUMNS}, kept" if "kept" in names else _COLUMNS
@@ -573,14 +573,14 @@ def prefix_of(digest: bytes) -> int:
     return int.from_bytes(digest[:8], "little", signed=True)
 
 
-def _row(values: tuple, held_folder: str) -> Row:  # type: ignore[type-arg]
+def _row(values: tuple, held_folder: str) -> IndexRow:  # type: ignore[type-arg]
     artifact, root = ArtifactId(values[0]), os.fsdecode(values[7])
     used_unix_s = values[12] if len(values) > 12 else 0.0
     if used_unix_s:
         root = cache_root(held_folder, artifact)
     elif values[6] == "held":
         root = held_root(held_folder, artifact, root.rpartition("/")[2])
-    return Row(
+    return IndexRow(
         artifact=artifact,
         name=values[1],
         is_tree=bool(values[2]),

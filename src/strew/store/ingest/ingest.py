@@ -9,7 +9,7 @@ from strew.content.chunker import params_for
 from strew.content.listing import Span
 from strew.content.manifest import Manifest
 from strew.store.ingest.cutting import Cutting
-from strew.store.ingest.scanning import Source, changed
+from strew.store.ingest.scanning import ScannedInput, changed
 from strew.store.store import ProgressCallback
 from strew.store.system.folders import OPEN_SAFELY, OpenFolders, open_folder
 from strew.store.system.posix import disk_error
@@ -24,7 +24,7 @@ _LOOK_AHEAD_BYTES = 16 * 1024 * 1024
 """So much of the content is looked up at once: some thousand small files."""
 
 
-def read_manifest(source: Source, on_progress: ProgressCallback | None) -> Manifest:
+def read_manifest(source: ScannedInput, on_progress: ProgressCallback | None) -> Manifest:
     """Read, cut and hash everything that `scan` saw.
 
     InputChangedError if a file is not as it was, before, while or after it is read.
@@ -65,7 +65,7 @@ def read_manifest(source: Source, on_progress: ProgressCallback | None) -> Manif
 
 
 @contextmanager
-def _reading(source: Source, offset_bytes: int) -> Iterator["SourceStream"]:
+def _reading(source: ScannedInput, offset_bytes: int) -> Iterator["SourceStream"]:
     """A stream from there on; DiskError instead of OSErrors."""
     stream = SourceStream(source, offset_bytes)
     try:
@@ -78,12 +78,12 @@ def _reading(source: Source, offset_bytes: int) -> Iterator["SourceStream"]:
 
 class SourceStream:
     """The data of a source's files from an offset on. Long files are compared with their status
-    around reading, so that a change is found early; `Source.check_unchanged` finds all.
+    around reading, so that a change is found early; `ScannedInput.check_unchanged` finds all.
 
     A ByteStream for `cut`; the caller must `close` it. InputChangedError; OSErrors pass.
     """
 
-    def __init__(self, source: Source, offset_bytes: int = 0) -> None:
+    def __init__(self, source: ScannedInput, offset_bytes: int = 0) -> None:
         self._source = source
         self._spans = _spans_from(source, offset_bytes)
         self._span: Span | None = None
@@ -166,7 +166,7 @@ class SourceStream:
         return self._folders.open(folder)
 
 
-def _spans_from(source: Source, offset_bytes: int) -> Iterator[Span]:
+def _spans_from(source: ScannedInput, offset_bytes: int) -> Iterator[Span]:
     while offset_bytes < source.size_bytes:
         length_bytes = min(_LOOK_AHEAD_BYTES, source.size_bytes - offset_bytes)
         yield from source.listing.spans_of(offset_bytes, length_bytes)

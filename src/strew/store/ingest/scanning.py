@@ -55,7 +55,7 @@ _WORD = (1 << 64) - 1
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class KeptAttributes:
     """What is kept of files beside names, content, permissions and links.
 
     `times`: of the last modification, or one time for all files (in ns), or none. `owners`: owner,
@@ -71,10 +71,10 @@ class Kept:
     format: Format = 2
 
 
-PLAIN = Kept()
+PLAIN = KeptAttributes()
 
 
-class Source:
+class ScannedInput:
     """A file or folder as it was when `scan` looked at it.
 
     `root` is its real path. `notes` say what of it is not kept.
@@ -86,10 +86,10 @@ class Source:
         root: Entry,
         blocks: Sequence[Block],
         identities: "array[int]",
-        kept: Kept,
+        kept: KeptAttributes,
         special: int = 0,
     ) -> None:
-        """`special`: files with what only `Kept.owners` keeps."""
+        """`special`: files with what only `KeptAttributes.owners` keeps."""
         self.root = path
         self.entry = root
         self.is_tree = root.kind == "dir"
@@ -118,7 +118,7 @@ class Source:
         """What is in the folder, or the single file."""
         return self.listing.entries
 
-    def _take_format_1(self, kept: Kept) -> None:
+    def _take_format_1(self, kept: KeptAttributes) -> None:
         """Describe it in format 1 if that has all that is wanted; without times, if some machine
         reads no other format. Machines that do not read format 2 are named by `push --wait`."""
         entries = list(self.listing.entries)
@@ -174,7 +174,7 @@ class Source:
                 raise changed(path)
 
 
-def scan(path: Path, name: str | None, kept: Kept = PLAIN) -> Source:
+def scan(path: Path, name: str | None, kept: KeptAttributes = PLAIN) -> ScannedInput:
     """Look at all that would be published, before anything is read.
 
     A link given as `path` itself is followed; links below are entries. UsageError, NotFoundError,
@@ -201,7 +201,7 @@ def scan(path: Path, name: str | None, kept: Kept = PLAIN) -> Source:
         identities = looking.identities
         if root.kind == "file":
             identities = array("Q", _identity(status))
-        source = Source(real, root, blocks, identities, kept, looking.special)
+        source = ScannedInput(real, root, blocks, identities, kept, looking.special)
     except (FileNotFoundError, NotADirectoryError):
         raise NotFoundError(f"no such file or folder: {os.fspath(path)!r}") from None
     except OSError as error:
@@ -216,7 +216,7 @@ class _Looking:
     """One walk through a folder."""
 
     root: str
-    kept: Kept
+    kept: KeptAttributes
     identities: "array[int]" = field(default_factory=lambda: array("Q"))
     refused: dict[str, list[str]] = field(default_factory=dict)
     """Paths that cannot be published, by the reason."""

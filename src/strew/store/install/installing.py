@@ -13,7 +13,7 @@ from strew.content.digest import ArtifactId
 from strew.errors import DiskError, NotFoundError, StrewError, UsageError
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.placement import signature, unsign
-from strew.store.chunks.states import CopyState, Event
+from strew.store.chunks.states import CopyEvent, CopyState
 from strew.store.index.catalogue import Catalogue
 from strew.store.install import keeping
 from strew.store.system.folders import folder_of, opened_folder, remove_in
@@ -42,7 +42,7 @@ def install(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool = False
         catalogue.index.set_notes(
             copy.artifact, tuple(dict.fromkeys((*earlier_notes, *copy.notes)))
         )
-        copy.advance(Event.RECORDED)
+        copy.advance(CopyEvent.RECORDED)
         copy.close()
     old, copy.replaced = copy.replaced, None
     if old is not None:
@@ -190,7 +190,7 @@ def _place(
         copy.replaced = take_place(copy, former, keep)
         copy.placement.root = copy.root
         copy.placement.shared = copy.placement.awaited = None
-        copy.advance(Event.SWAPPED)
+        copy.advance(CopyEvent.SWAPPED)
     catalogue.serve(copy)
 
 

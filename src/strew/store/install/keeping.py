@@ -1,11 +1,11 @@
 """An installed version that is pinned or kept moves into the store when the next one replaces it.
 
-Before the swap its hidden name is written to the index and flushed (`Row.kept_name`). From then on
-nothing forgets or deletes it until `settle` has found where it is, after the swap, an error or a
-kill. It is renamed into the store. If that is on another disk, it is served from beside the target
-and copied in the background: a copy before the swap would delay the update, and a full store would
-prevent it. A folder that a program or container uses is copied too, because the store deletes its
-own files without asking who uses them."""
+Before the swap its hidden name is written to the index and flushed (`IndexRow.kept_name`). From
+then on nothing forgets or deletes it until `settle` has found where it is, after the swap, an error
+or a kill. It is renamed into the store. If that is on another disk, it is served from beside the
+target and copied in the background: a copy before the swap would delay the update, and a full store
+would prevent it. A folder that a program or container uses is copied too, because the store deletes
+its own files without asking who uses them."""
 
 import contextlib
 import os
@@ -16,13 +16,13 @@ from strew.errors import StrewError
 from strew.store.chunks.placement import SIGNATURE_WORDS, Placement
 from strew.store.index import collection as retention
 from strew.store.index.catalogue import Catalogue
-from strew.store.index.database import Row
+from strew.store.index.database import IndexRow
 from strew.store.system.folders import chmod_in, folder_of, remove_in
 from strew.store.system.usage import is_used
 from strew.store.target import hidden, parts
 
 
-def settle(catalogue: Catalogue, row: Row, *, may_rename: bool) -> None:
+def settle(catalogue: Catalogue, row: IndexRow, *, may_rename: bool) -> None:
     """Record where a version with a `kept_name` is. `may_rename`: it has no files of a user, which
     must not go into the store. OSError."""
     folder, target_name = os.path.split(row.root)
@@ -81,7 +81,7 @@ def find_without_name(catalogue: Catalogue) -> None:
                     catalogue.index.set_kept_name(row.artifact, kept_name)
 
 
-def _is_at(catalogue: Catalogue, row: Row, path: str) -> bool:
+def _is_at(catalogue: Catalogue, row: IndexRow, path: str) -> bool:
     copy = catalogue.known(row.artifact)
     if copy is None or copy.signatures is None:
         return False

@@ -15,7 +15,7 @@ from strew.store.chunks.placement import SIGNATURE_WORDS, Placement
 from strew.store.compat.earlier_names import rename_earlier
 from strew.store.index import collection as retention
 from strew.store.index.catalogue import Catalogue
-from strew.store.index.database import Row
+from strew.store.index.database import IndexRow
 from strew.store.install import installing, keeping
 from strew.store.system.folders import kind_at
 from strew.store.system.posix import as_disk_errors
@@ -132,7 +132,7 @@ def _find_held(catalogue: Catalogue) -> None:
             )
 
 
-def _enter_held(catalogue: Catalogue, manifest: Manifest, row: Row | None) -> None:
+def _enter_held(catalogue: Catalogue, manifest: Manifest, row: IndexRow | None) -> None:
     root = catalogue.held_root(manifest.id, manifest.name)
     if hidden.is_long(manifest.name):
         rename_earlier(os.path.dirname(root))
@@ -145,4 +145,4 @@ def _enter_held(catalogue: Catalogue, manifest: Manifest, row: Row | None) -> No
         finally:
             catalogue.close_copy(manifest.id)
     elif row is None and kind_at(parts.part_path(root, manifest.id)):
-        catalogue.index.save(Row.from_manifest(manifest, "partial", "held", root))
+        catalogue.index.save(IndexRow.from_manifest(manifest, "partial", "held", root))

@@ -19,7 +19,7 @@ from strew.store.index import collection as retention
 from strew.store.index.catalogue import Catalogue
 from strew.store.store import Kind
 from strew.store.target import parts
-from strew.store.target.sharing import Sharing
+from strew.store.target.sharing import FileLinker
 
 
 class Converted(NamedTuple):
@@ -56,7 +56,7 @@ class Conversion:
             return written
         return [index for index, good in compare(provisional.placement, final, written) if good]
 
-    def move(self, root: str, kind: Kind, sharing: Sharing | None) -> LocalCopy | None:
+    def move(self, root: str, kind: Kind, sharing: FileLinker | None) -> LocalCopy | None:
         """Make the provisional `.part` that of a download to `root`; None if it cannot be.
         OSError."""
         catalogue, provisional, final = self._catalogue, self._provisional, self._final

@@ -21,7 +21,7 @@ from strew.store.system.folders import folder_of, kind_in, opened_folder, walk
 from strew.store.target.mark import Mark
 
 
-class Verdict(Enum):
+class Ownership(Enum):
     """Whose a file is; see the table above."""
 
     OURS = auto()
@@ -86,24 +86,24 @@ class Changes:
             with contextlib.suppress(OSError):  # then touched files are kept
                 self.mark.write(folder_fd, name, name)
 
-    def judge(self, path: str, status: os.stat_result, link_target: str = "") -> Verdict:
+    def judge(self, path: str, status: os.stat_result, link_target: str = "") -> Ownership:
         """The verdict on a file, folder or link."""
         if stat.S_ISREG(status.st_mode):
             if self.mark.has_file(path, status):
-                return Verdict.OURS
+                return Ownership.OURS
             return self.judge_content(path, status)
         if stat.S_ISDIR(status.st_mode):
             is_ours = self.mark.has_folder(path)
         else:
             is_ours = stat.S_ISLNK(status.st_mode) and self.mark.has_link(path, link_target)
-        return Verdict.OURS if is_ours else Verdict.USERS
+        return Ownership.OURS if is_ours else Ownership.USERS
 
-    def judge_content(self, path: str, status: os.stat_result) -> Verdict:
+    def judge_content(self, path: str, status: os.stat_result) -> Ownership:
         """The verdict on a file by its content. If that is the published one, the mark gets the
         `status` from before it was read: an edit since then does not fit."""
         copy = self._copy
         if copy is None or not self or not stat.S_ISREG(status.st_mode):
-            return Verdict.USERS
+            return Ownership.USERS
         manifest = self._manifest
         try:
             index = manifest.find(path) if manifest.is_tree else 0
@@ -112,19 +112,19 @@ class Changes:
                 index = manifest.find(entry.target)
                 entry = manifest.entries[index]
         except (KeyError, OSError):
-            return Verdict.USERS
+            return Ownership.USERS
         if entry.kind != "file" or bool(path) != manifest.is_tree:
-            return Verdict.USERS
+            return Ownership.USERS
         if status.st_size != entry.size_bytes:
             is_cut_off = self.mark.has_time(path, entry.size_bytes, status)
-            return Verdict.CUT_OFF if is_cut_off else Verdict.USERS
-        verdict = Verdict.OURS
+            return Ownership.CUT_OFF if is_cut_off else Ownership.USERS
+        verdict = Ownership.OURS
         for _, is_good in copy.check(manifest, manifest.chunks_of_file(index)):
             if is_good is None:
-                verdict = Verdict.UNREADABLE
+                verdict = Ownership.UNREADABLE
             elif not is_good:
-                return Verdict.USERS
-        if verdict is Verdict.OURS:
+                return Ownership.USERS
+        if verdict is Ownership.OURS:
             self.mark.accept(path, status)
             self._is_amended = True
         return verdict
@@ -141,7 +141,7 @@ class Changes:
         """Whether strew may delete what has this name in an open folder. OSError."""
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
         link_target = os.readlink(name, dir_fd=folder_fd) if stat.S_ISLNK(status.st_mode) else ""
-        return self.judge(path, status, link_target) is Verdict.OURS
+        return self.judge(path, status, link_target) is Ownership.OURS
 
     def users_paths(self, folder_fd: int, name: str) -> list[str]:
         """The paths of all that is not ours in an installed file or folder, sorted. OSError."""

@@ -15,7 +15,7 @@ from collections.abc import Container
 from functools import partial
 
 from strew.limits.bounded import BoundedMap
-from strew.store.chunks.claims import Claims
+from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.copy import OldVersion
 from strew.store.system.folders import OPEN_SAFELY, open_folder, remove_in
 from strew.store.target import hidden
@@ -126,7 +126,7 @@ def _remove_unused(folder_fd: int, target: str, name: str, idle_s: float) -> str
             remove_in(folder_fd, claims)
             return old
         part = _status(folder_fd, name)
-        if part is None or Claims.inode(folder_fd, claims) in (0, part.st_ino):
+        if part is None or ClaimList.inode(folder_fd, claims) in (0, part.st_ino):
             remove_in(folder_fd, name)
             remove_in(folder_fd, claims)
         return ""

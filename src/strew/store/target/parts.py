@@ -13,7 +13,7 @@ from strew.content.digest import ArtifactId
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, InUseError, UsageError
-from strew.store.chunks.claims import Claims
+from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.placement import Placement
 from strew.store.system.folders import (
@@ -37,7 +37,7 @@ from strew.store.system.posix import (
 )
 from strew.store.target import hidden, shape
 from strew.store.target.mark import Mark
-from strew.store.target.sharing import Sharing
+from strew.store.target.sharing import FileLinker
 
 _OWNER_FILE = 0o600
 
@@ -47,7 +47,7 @@ class Part(NamedTuple):
 
     placement: Placement
     inode: int
-    claims: Claims
+    claims: ClaimList
     claimed: bytes
 
 
@@ -65,7 +65,7 @@ def open_part(
     pool: FilePool,
     manifest: Manifest,
     root: str,
-    sharing: Sharing | None = None,
+    sharing: FileLinker | None = None,
     *,
     is_cached: bool = False,
 ) -> Part:
@@ -81,7 +81,7 @@ def open_part(
             claims = claims_name(root, manifest.id)
             hide_old(folder_fd, os.path.basename(root), name, claims)
             fresh = kind_in(folder_fd, name) == "" and not _restore_part(
-                folder_fd, os.path.basename(root), name, Claims.inode(folder_fd, claims)
+                folder_fd, os.path.basename(root), name, ClaimList.inode(folder_fd, claims)
             )
             if fresh:
                 shared_bytes = sharing.size_bytes if sharing is not None else 0
@@ -140,7 +140,7 @@ def _inherited(folder_fd: int) -> tuple[int | None, bytes]:
 
 
 def take_over(
-    pool: FilePool, moved: LocalCopy, manifest: Manifest, root: str, sharing: Sharing | None
+    pool: FilePool, moved: LocalCopy, manifest: Manifest, root: str, sharing: FileLinker | None
 ) -> Part:
     """Open a `.part` after `move_part`, and replace files by those of `sharing`. Its list of chunks
     is created last: a folder without one is begun anew. OSError."""
@@ -158,7 +158,9 @@ def take_over(
         if sharing is not None:
             with opened_folder(folder_fd, name) as root_fd:
                 shape.create_files(root_fd, manifest, has_file)
-        claims = Claims.create(folder_fd, claims_name(root, manifest.id), moved.part_inode, count)
+        claims = ClaimList.create(
+            folder_fd, claims_name(root, manifest.id), moved.part_inode, count
+        )
     return Part(placement, moved.part_inode, claims, bytes(count))
 
 
@@ -173,7 +175,7 @@ def restore_part(root: str, artifact: ArtifactId) -> bool:
     whether there was one."""
     try:
         with folder_of(root) as (folder_fd, name):
-            inode = Claims.inode(folder_fd, claims_name(root, artifact))
+            inode = ClaimList.inode(folder_fd, claims_name(root, artifact))
             return _restore_part(folder_fd, name, part_name(root, artifact), inode)
     except OSError:
         return False
@@ -196,10 +198,10 @@ def _open_in(
     name: str,
     claims: str,
     manifest: Manifest,
-    sharing: Sharing | None,
+    sharing: FileLinker | None,
     awaited: bytearray | None,
     is_cached: bool,
-) -> tuple[int, Claims, bytes]:
+) -> tuple[int, ClaimList, bytes]:
     """Create or resume a `.part` in an open folder. Returns inode, list of chunks, and its
     content."""
     count = manifest.chunk_count
@@ -207,7 +209,7 @@ def _open_in(
         inode, owner, resumed = _make_tree(folder_fd, name, manifest)
     else:
         inode, owner, resumed = _make_file(folder_fd, name, manifest, is_cached)
-    loaded = Claims.load(folder_fd, claims, inode, count, owner) if resumed else None
+    loaded = ClaimList.load(folder_fd, claims, inode, count, owner) if resumed else None
     if manifest.is_tree:
         if loaded is None and resumed:
             # the list is missing or belongs to another folder: start again, as unknown files may be
@@ -225,7 +227,7 @@ def _open_in(
 
         with opened_folder(folder_fd, name) as root_fd:
             shape.create_files(root_fd, manifest, has_file, is_resumed=resumed)
-    return inode, *(loaded or (Claims.create(folder_fd, claims, inode, count), bytes(count)))
+    return inode, *(loaded or (ClaimList.create(folder_fd, claims, inode, count), bytes(count)))
 
 
 def is_claimed(root: str, manifest: Manifest) -> bool:
@@ -234,7 +236,7 @@ def is_claimed(root: str, manifest: Manifest) -> bool:
         with folder_of(part_path(root, manifest.id)) as (folder_fd, name):
             inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
             claims = claims_name(root, manifest.id)
-            loaded = Claims.load(folder_fd, claims, inode, manifest.chunk_count)
+            loaded = ClaimList.load(folder_fd, claims, inode, manifest.chunk_count)
     except OSError:
         return False
     if loaded is not None:
@@ -244,7 +246,7 @@ def is_claimed(root: str, manifest: Manifest) -> bool:
 
 def claimed_count(root: str, artifact: ArtifactId) -> int:
     """Number of chunks that an interrupted download has written."""
-    return Claims.count(claims_path(root, artifact))
+    return ClaimList.count(claims_path(root, artifact))
 
 
 def remove_part(root: str, artifact: ArtifactId) -> str:
@@ -260,7 +262,7 @@ def remove_part(root: str, artifact: ArtifactId) -> str:
     name, claims = part_name(root, artifact), claims_name(root, artifact)
     try:
         with folder_of(root) as (folder_fd, target_name):
-            if Claims.is_locked(folder_fd, claims):
+            if ClaimList.is_locked(folder_fd, claims):
                 return old
             old = hide_old(folder_fd, target_name, name, claims)
             remove_in(folder_fd, claims)
@@ -278,7 +280,10 @@ def hide_old(folder_fd: int, target_name: str, name: str, claims: str) -> str:
     if not kind_in(folder_fd, name):
         return ""
     inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
-    if Claims.inode(folder_fd, claims) == inode or Mark.read(folder_fd, name, target_name) is None:
+    if (
+        ClaimList.inode(folder_fd, claims) == inode
+        or Mark.read(folder_fd, name, target_name) is None
+    ):
         return ""
     old = hidden.of_inode(target_name, inode, hidden.OLD)
     os.rename(name, old, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
@@ -292,7 +297,7 @@ def is_replaced(folder_fd: int, name: str) -> bool:
         inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
     except FileNotFoundError:
         return False  # it has just been installed or deleted
-    return Claims.inode(folder_fd, f"{name.removesuffix('.part')}.have") not in (0, inode)
+    return ClaimList.inode(folder_fd, f"{name.removesuffix('.part')}.have") not in (0, inode)
 
 
 def part_name(root: str, artifact: ArtifactId) -> str:

@@ -16,12 +16,12 @@ from strew.content.listing import Entry
 from strew.errors import DiskError, InUseError
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.placement import SIGNATURE_WORDS, doubt
-from strew.store.chunks.states import CopyState, Event
+from strew.store.chunks.states import CopyEvent, CopyState
 from strew.store.system.folders import OPEN_SAFELY, exchange, folder_of, give_time, is_kept
 from strew.store.system.linking import copy_file
 from strew.store.system.posix import as_disk_errors
 from strew.store.target import hidden, shape
-from strew.store.target.changes import Changes, Verdict, mark_at
+from strew.store.target.changes import Changes, Ownership, mark_at
 
 WAIT_S = 30.0
 """How long an installation waits until another process has repaired the files it replaces."""
@@ -53,7 +53,7 @@ def begin(copy: LocalCopy) -> None:
     with as_disk_errors("repair", copy.root):
         copy.notes += shape.make_writable(copy.placement, copy.manifest, create_deleted)
     _add_to_mark(copy, created)
-    copy.advance(Event.REPAIR_BEGUN)
+    copy.advance(CopyEvent.REPAIR_BEGUN)
 
 
 def touch_rewritten(copy: LocalCopy) -> None:
@@ -86,11 +86,11 @@ def edited_files(copy: LocalCopy) -> tuple[str, ...]:
     return tuple(
         entry.path
         for entry, verdict in _verdicts(copy)
-        if entry.kind == "file" and verdict is Verdict.USERS
+        if entry.kind == "file" and verdict is Ownership.USERS
     )
 
 
-def _verdicts(copy: LocalCopy) -> Iterator[tuple[Entry, Verdict]]:
+def _verdicts(copy: LocalCopy) -> Iterator[tuple[Entry, Ownership]]:
     """The verdict on what is at the path of each file and link of the artifact, if anything is."""
     changes, manifest = Changes.from_copy(copy), copy.manifest
     for index, entry in enumerate(manifest.entries):
@@ -104,10 +104,10 @@ def _verdicts(copy: LocalCopy) -> Iterator[tuple[Entry, Verdict]]:
             continue
         path = entry.path if manifest.is_tree else ""
         if entry.kind == "link" and link_target == entry.target:
-            yield entry, Verdict.OURS
+            yield entry, Ownership.OURS
         elif copy.state is CopyState.REPAIRING and entry.kind == "file" and copy.lacks(index):
             verdict = changes.judge_content(path, status)  # the repair has kept or set its time
-            yield entry, Verdict.USERS if verdict is Verdict.CUT_OFF else verdict
+            yield entry, Ownership.USERS if verdict is Ownership.CUT_OFF else verdict
         else:
             yield entry, changes.judge(path, status, link_target)
 
@@ -120,7 +120,7 @@ def _keep_edited(copy: LocalCopy) -> None:
     edited = [
         entry
         for entry, verdict in _verdicts(copy)
-        if verdict in (Verdict.USERS, Verdict.UNREADABLE) and not _is_second_name(copy, entry)
+        if verdict in (Ownership.USERS, Ownership.UNREADABLE) and not _is_second_name(copy, entry)
     ]
     for entry in edited:
         with (

@@ -27,7 +27,7 @@ time: comparing one with what arrives is cheaper than creating one."""
 _NEW_NAME = ".strew-link"
 
 
-class Sharing:
+class FileLinker:
     """Links files of an old version into the folder of a new one; must be closed.
 
     `signatures`: those of the shared files, and zeros for all others."""

@@ -23,7 +23,7 @@ from strew.swarm.sites.ranking import Choice, Rank
 from strew.swarm.sites.sourcing import Sourcing
 from strew.swarm.slots import FAR_PIPELINE_MAX
 from strew.swarm.state import FEW_CHUNKS, SwarmState
-from strew.swarm.timing import PATIENCE, REQUEST, Pace
+from strew.swarm.timing import PATIENCE, REQUEST, ChunkTimes
 
 WINDOW_ROUND_TRIPS, WINDOW_SPARE_S = 2.5, 0.05
 """A sender has requests for this time. Lower: the window grows more slowly than TCP's, and busy
@@ -81,7 +81,7 @@ class Importing:
         self._stirred: dict[Neighbour, None] = {}
         """Neighbours whose window or chunks have changed since they were last asked."""
         self._news = False
-        self._pace = Pace()
+        self._pace = ChunkTimes()
         self._stored = 0
         """Chunks that have come from other sites."""
         self._look_s = 0.0

@@ -8,10 +8,10 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 from urllib.parse import quote
 
-from strew.agent.threads import stoppable
 from strew.content.reference import Address
 from strew.fleet import SECRET_BYTES, FleetKey
 from strew.settings.settings import TRACKER_PORT
+from strew.tasks import stoppable
 from strew_experiments.demo.child import start_child
 from strew_experiments.demo.fleet import stage
 from strew_experiments.lab.contender import FinishedTransfer

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent.threads import Step, stoppable
+from strew.tasks import Step, stoppable
 
 
 async def test_it_gives_what_the_work_gives() -> None:

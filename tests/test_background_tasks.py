@@ -6,16 +6,16 @@ import pytest
 import structlog
 from structlog.testing import capture_logs
 
+from strew import tasks
 from strew.agent.driver import Driver
 from strew.limits.backoff import Backoff
-from strew.transfer import background
-from strew.transfer.background import keep_running, running
+from strew.tasks import keep_running, running
 
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(background, "RESTART", Backoff(0.001, 0.004))
-    monkeypatch.setattr(background, "_log", structlog.get_logger())
+    monkeypatch.setattr(tasks, "RESTART", Backoff(0.001, 0.004))
+    monkeypatch.setattr(tasks, "_log", structlog.get_logger())
 
 
 async def test_a_task_that_fails_once_goes_on() -> None:

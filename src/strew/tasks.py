@@ -1,0 +1,171 @@
+"""Tasks and threads that have an owner.
+
+A task belongs to a group: an `asyncio.TaskGroup` where the tasks succeed or fail together, and
+`Tasks` where one may fail and the others go on. The group ends only after its tasks have ended.
+A task that is cancelled waits for its thread, so its caller can then close or delete the files
+that the thread used.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any, Final, ParamSpec, Self, TypeVar
+
+from strew.limits.backoff import Backoff
+from strew.logs import Logger
+
+_T = TypeVar("_T")
+_P = ParamSpec("_P")
+
+RESTART: Final = Backoff(1.0, 60.0)
+"""Pauses after a failure, doubled each time. Lower: more lines in the log while the cause lasts;
+higher: the task is missing for longer when it is over."""
+
+HOPELESS_AFTER: Final = 12
+"""Failures in a row after which a vital task cannot go on, some seven minutes. Lower: a process
+ends for a cause that passes; higher: it does no work for longer."""
+
+Work = Callable[[], Awaitable[None]]
+"""Runs until it is cancelled, or has nothing left to do. It must be possible to call it again."""
+
+Step = Callable[[], None]
+"""To be called regularly by work in a thread; it raises once the work is cancelled."""
+
+_log = Logger(__name__)
+
+
+class Tasks:
+    """A group of independent tasks. `aclose`, or the end of `async with`, cancels them.
+
+    Unlike `asyncio.TaskGroup`, it logs a task that fails and lets the others go on, and it can be
+    an attribute of an object that outlives the task which created it.
+    """
+
+    def __init__(self) -> None:
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def __len__(self) -> int:
+        return len(self._tasks)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.aclose()
+
+    def start(self, work: Coroutine[Any, Any, _T], *, name: str | None = None) -> asyncio.Task[_T]:
+        """Run a coroutine as a task of this group."""
+        name = name or getattr(work, "__qualname__", None)
+        task = asyncio.get_running_loop().create_task(work, name=name)
+        self._tasks.add(task)
+        task.add_done_callback(self._on_done)
+        return task
+
+    def _on_done(self, task: asyncio.Task[Any]) -> None:
+        self._tasks.discard(task)
+        error = None if task.cancelled() else task.exception()
+        if error is not None:
+            _log.error("task failed", task=task.get_name(), exc_info=error)
+
+    async def aclose(self) -> None:
+        """Cancel all tasks, also those that they start meanwhile, and wait for their end."""
+        while self._tasks:
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.wait(self._tasks)
+
+
+async def keep_running(name: str, work: Work, *, is_vital: bool = False) -> None:
+    """Run `work` until it returns or this task is cancelled. If a vital one fails HOPELESS_AFTER
+    times in a row, its last exception is raised."""
+    loop = asyncio.get_running_loop()
+    failures, last = 0, ""
+    while True:
+        began_s = loop.time()
+        try:
+            await work()
+            return
+        except Exception as error:
+            if loop.time() - began_s > RESTART.max_s:  # it has worked for a while
+                failures, last = 0, ""
+            failures += 1
+            pause_s = RESTART.pause_s(failures)
+            is_news, last = repr(error) != last, repr(error)
+            if is_vital and failures >= HOPELESS_AFTER:
+                raise
+            _log.error(
+                "background task failed, starting it again",
+                task=name,
+                error=last,
+                failures=failures,
+                pause_s=pause_s,
+                exc_info=is_news,
+            )
+        await asyncio.sleep(pause_s)
+
+
+@asynccontextmanager
+async def running(works: Mapping[str, Work]) -> AsyncIterator[None]:
+    """Keep these running, by name, while the context lasts."""
+    async with Tasks() as tasks:
+        for name, work in works.items():
+            tasks.start(keep_running(name, work), name=name)
+        yield
+
+
+async def uninterrupted(work: Awaitable[_T]) -> _T:
+    """Run `work` to its end. If the caller is cancelled meanwhile, it learns of that afterwards."""
+    future = asyncio.ensure_future(work)
+    try:
+        return await asyncio.shield(future)
+    finally:
+        await _outlast(future)
+
+
+async def _outlast(future: asyncio.Future[Any]) -> None:
+    """Wait for a future whose result nobody wants any more, however often the task is cancelled."""
+    while not future.done():
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.wait({future})
+    if not future.cancelled():
+        future.exception()  # marks it as retrieved, so that asyncio does not log it
+
+
+def _submit(work: Callable[[], _T]) -> asyncio.Future[_T]:
+    context = contextvars.copy_context()
+    return asyncio.get_running_loop().run_in_executor(None, context.run, work)
+
+
+async def in_thread(work: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    """Call `work` in a thread. If the caller is cancelled, it waits until the call has returned."""
+    return await uninterrupted(_submit(partial(work, *args, **kwargs)))
+
+
+class _Stopped(Exception):
+    """Raised in a thread to end its work."""
+
+
+def unstopped() -> None:
+    """The step of work that is never cancelled."""
+
+
+async def stoppable(work: Callable[[Step], _T]) -> _T:
+    """Like `in_thread`, for long work: if the caller is cancelled, it ends at its next step."""
+    stopped = threading.Event()
+
+    def step() -> None:
+        if stopped.is_set():
+            raise _Stopped
+
+    future = _submit(partial(work, step))
+    try:
+        return await asyncio.shield(future)
+    finally:
+        stopped.set()
+        await _outlast(future)
