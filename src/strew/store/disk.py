@@ -472,8 +472,8 @@ class DiskStore:
         cache_limit_bytes: int | None = None,
     ) -> list[StoredArtifact]:
         """See ChunkStore.gc."""
-        if free_bytes and not dry_run and free_bytes > free_bytes_at(str(self.folder)):
-            self._repayment.run_now()
+        if not dry_run:
+            self.free_lent(free_bytes)
         cached = self.cache.trim(
             limit_bytes=cache_limit_bytes, free_bytes=free_bytes, spare=spare, dry_run=dry_run
         )
@@ -500,11 +500,20 @@ class DiskStore:
                     else:  # it was pinned, kept or installed since
                         stored.remove(artifact)
         if not dry_run and not is_after_download:
-            with catalogue.placing, as_disk_errors("clean up", self.folder):
-                errors = recovery.clean_up(catalogue)
-            if errors:
-                raise errors[0]
+            self.clean_up()
         return cached + stored
+
+    def free_lent(self, free_bytes: int) -> None:
+        """See ChunkStore.free_lent."""
+        if free_bytes and free_bytes > free_bytes_at(str(self.folder)):
+            self._repayment.run_now()
+
+    def clean_up(self) -> None:
+        """See ChunkStore.clean_up."""
+        with self._catalogue.placing, as_disk_errors("clean up", self.folder):
+            errors = recovery.clean_up(self._catalogue)
+        if errors:
+            raise errors[0]
 
     def close(self, within_s: float | None = None) -> None:
         """See ChunkStore.close."""

@@ -305,6 +305,14 @@ class ChunkStore(Protocol):
         Never deletes artifacts in `spare`, or those being downloaded. Returns what was deleted, or
         would be with `dry_run`."""
 
+    def free_lent(self, free_bytes: int) -> None:
+        """If less than `free_bytes` are free, copy all borrowed chunks now. That frees the space of
+        the deleted versions that lent them."""
+
+    def clean_up(self) -> None:
+        """Delete files that killed processes left behind; no artifact is deleted. Raises
+        DiskError."""
+
     def disk_problem(self, folder: Path) -> str:
         """Why nothing can be installed in the folder now: its disk is not mounted, or a different
         one is. Empty if there is no problem. Must be called before the folder is created."""
