@@ -1,0 +1,328 @@
+"""What the mirrors need from the process that they run in. No other module here knows `Process`.
+
+An artifact is kept by *holds*. Whoever finds an artifact takes a hold first, and then checks that
+the store has it. A `Download` is a hold too: it goes on while anybody holds it, and its data is
+deleted if the last hold is released before its end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Set
+from contextlib import ExitStack, asynccontextmanager
+from typing import Any, Self
+
+from strew.agent.artifacts.feeding import Feed, OnData, Read
+from strew.agent.artifacts.streaming import PIECE_BYTES
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.install.images import FetchImage, ImageAttempt
+from strew.agent.process import Process
+from strew.api.client import NodeClient
+from strew.content.bitfield import Bitfield
+from strew.content.digest import ArtifactId
+from strew.content.listing import Entry
+from strew.content.manifest import Manifest
+from strew.content.reference import Address
+from strew.discovery.announce.patterns import name_of
+from strew.discovery.announce.protocol import Peer
+from strew.discovery.gossip.protocol import Member
+from strew.errors import StrewError
+from strew.protocol.addresses import is_dialable
+from strew.protocol.messages import PeerId, swarm_key_of
+from strew.protocol.publication import is_withdrawn
+from strew.tasks import in_thread
+from strew.telemetry.view import TransferSummary
+
+__all__ = ["PIECE_BYTES", "Download", "Feeding", "Hold", "Host", "ImageAttempt", "Process"]
+
+
+class Hold:
+    """Keeps an artifact from being deleted until `release`, or until the end of `with`."""
+
+    def __init__(self, process: Process, artifact: ArtifactId) -> None:
+        self.artifact = artifact
+        self._process = process
+        self._releasing = ExitStack()
+        self._releasing.enter_context(process.swarms.use(artifact))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.release()
+
+    def release(self) -> None:
+        """End the hold. Later calls do nothing."""
+        self._releasing.close()
+
+    def read(self, offset: int, end: int) -> AsyncGenerator[bytes, None]:
+        """The bytes of a range. The caller closes the generator. It raises NotFoundError if the
+        artifact is missing or damaged."""
+        return self._process.streams.read(self.artifact, offset, end)
+
+
+class Download(Hold):
+    """A hold on an artifact whose chunks are still arriving, from peers or from a feed."""
+
+    def __init__(self, process: Process, transfer: Transfer, holds: Counter[Transfer]) -> None:
+        super().__init__(process, transfer.artifact)
+        self._transfer = transfer
+        self._holds = holds
+        holds[transfer] += 1
+        self._releasing.callback(self._on_released)
+
+    def _on_released(self) -> None:
+        transfer = self._transfer
+        self._holds[transfer] -= 1
+        if not self._holds[transfer]:
+            del self._holds[transfer]
+            is_taken_over = transfer.successor is not None and transfer.successor in self._holds
+            if transfer.is_cached and not (is_taken_over or transfer.finished.done()):
+                self._process.fetches.drop(transfer)
+
+    def read(self, offset: int, end: int) -> AsyncGenerator[bytes, None]:
+        """The bytes of a range as they arrive, also across a conversion. The caller closes the
+        generator. It raises the error of the download."""
+        return self._process.streams.read(self._transfer, offset, end)
+
+    # --- its course ------------------------------------------------------------------------------
+
+    @property
+    def finished(self) -> asyncio.Future[Any]:
+        """Done when the artifact is complete on disk, or with the error of the download."""
+        return self._transfer.finished
+
+    def raise_if_failed(self) -> None:
+        """Raise the error of the download, if it has failed or was stopped."""
+        self._transfer.raise_if_failed()
+
+    async def joined(self) -> None:
+        """Wait until this node is in the swarm. Raises the error of the download."""
+        await self._transfer.joined()
+
+    @property
+    def waits_since_s(self) -> float | None:
+        """Since when it has waited for the next chunk; None if it does not wait for chunks."""
+        transfer = self._transfer
+        is_waiting = transfer.stage == "fetching" and not transfer.completed.is_set()
+        return transfer.progress_s if is_waiting else None
+
+    @property
+    def is_fed(self) -> bool:
+        """Whether this node reads the bytes from their source."""
+        return self._transfer.is_read
+
+    # --- peers -----------------------------------------------------------------------------------
+
+    def name_peers(self, peers: Iterable[Peer]) -> None:
+        """Tell the swarm of nodes that take part in it."""
+        self._process.fetches.name_peers(self._transfer, peers)
+
+    @property
+    def has_peers(self) -> bool:
+        """Whether any peer was named, or is connected."""
+        return bool(self._transfer.peers or self.neighbours())
+
+    def neighbours(self) -> dict[PeerId, bool]:
+        """The connected peers, and whether each has all chunks."""
+        part = self._process.driver.participation(swarm_key_of(self.artifact))
+        linked = part.swarm.neighbours.items() if part is not None else ()
+        return {peer: neighbour.have.complete for peer, neighbour in linked}
+
+    # --- provisional artifacts -------------------------------------------------------------------
+
+    @property
+    def reader_keys(self) -> Set[bytes]:
+        """The keys of the readers whose seals are accepted, besides that in the manifest."""
+        return self._transfer.reader_keys
+
+    @property
+    def unknown_seals(self) -> int:
+        """How many chunks were dropped because they had the seal of another reader."""
+        return self._transfer.unknown_seals
+
+    def accept_reader(self, key: bytes) -> None:
+        """Accept the seals of a reader that has taken over."""
+        self._process.fetches.accept_reader(self._transfer, key)
+
+    async def convert(self, final: Manifest, peers: Iterable[Peer]) -> Download:
+        """Go on in the final artifact, which takes over the data. The caller releases both."""
+        transfer = await self._process.fetches.convert(self._transfer, final.id, final.raw)
+        download = Download(self._process, transfer, self._holds)
+        download.name_peers(peers)
+        return download
+
+    async def confirm(self) -> None:
+        """After the conversion, raise IntegrityError if programs have read bytes of this copy that
+        the final artifact does not have."""
+        if self._transfer.is_begun:
+            await in_thread(self._process.store.confirm, self.artifact)
+
+    @asynccontextmanager
+    async def taken_over(self) -> AsyncIterator[Feeding]:
+        """Feed this artifact in place of its reader. Raises the error of the download."""
+        async with self._process.feeds.take_over(self._transfer) as feed:
+            yield Feeding(feed, self)
+
+
+class Feeding:
+    """Fills a provisional artifact with the bytes of a source: `fill`, then `finish`. `key` is the
+    public key with which this node seals the chunks."""
+
+    def __init__(self, feed: Feed, download: Download) -> None:
+        self._feed = feed
+        self.download = download
+        self.key = feed.key
+        feed.transfer.reader_keys.add(feed.key)
+
+    async def fill(self, read: Read, on_data: OnData) -> None:
+        """Store and send out all bytes. `read` gives those from an offset on, and `on_data` gets
+        all of them in a thread. Raises what these raise, InputChangedError or DiskError."""
+        await self._feed.fill(read, on_data)
+
+    async def finish(self) -> Download:
+        """Convert to the final artifact, whose manifest peers can get from now on. The caller
+        releases it. Raises InputChangedError if bytes are missing, UsageError or DiskError."""
+        return Download(self.download._process, await self._feed.finish(), self.download._holds)
+
+
+class Host:
+    """The process, as its mirrors see it."""
+
+    def __init__(self, process: Process) -> None:
+        self._process = process
+        self._holds: Counter[Transfer] = Counter()
+        self.settings = process.settings
+        self.store = process.store
+        self.now = process.now
+
+    # --- artifacts -------------------------------------------------------------------------------
+
+    def hold(self, artifact: ArtifactId) -> Hold:
+        """Keep an artifact from now on. The store need not have it yet."""
+        return Hold(self._process, artifact)
+
+    def download(self, manifest: Manifest, peers: Iterable[Peer]) -> Download:
+        """Download an artifact from these peers into the cache, or join its running download."""
+        transfer = self._process.cached.fetch(manifest.id, peers, manifest.raw)
+        return Download(self._process, transfer, self._holds)
+
+    @asynccontextmanager
+    async def feed(
+        self, root: Entry, entries: Iterable[Entry], *, cached: bool, earlier: Manifest | None
+    ) -> AsyncIterator[Feeding]:
+        """Begin a provisional artifact with these files. One that is not `cached` is to be
+        published, and chunks that its `earlier` version has are not sent. Raises UsageError if it
+        is too large, or DiskError."""
+        process = self._process
+        async with process.feeds.begin(root, entries, cached=cached, earlier=earlier) as feed:
+            with Download(process, feed.transfer, self._holds) as download:
+                yield Feeding(feed, download)
+
+    async def admit(self, size_bytes: int) -> None:
+        """Make room in the cache for so many bytes. Raises NoRoomError if the disk is too full."""
+        await self._process.retention.admit_cached(size_bytes)
+
+    async def keep_cache_limit(self) -> None:
+        """Delete what the cache has above its limit, except what is held."""
+        await self._process.retention.keep_cache_limit()
+
+    async def serve_as_origin(self, manifest: Manifest) -> None:
+        """Keep a complete artifact like an upload, and be its origin: it is about to get a name."""
+        await self._process.retention.pushed(manifest.id)
+        if not self._process.swarms.serves_all(manifest.id):
+            self._process.swarms.seed(manifest, origin=True)
+
+    def serve_from_cache(self, manifest: Manifest) -> None:
+        """Be the origin of a complete cached artifact, for as long as the caller holds it."""
+        swarms = self._process.swarms
+        if manifest.id not in swarms:
+            swarms.open(manifest, Bitfield.full(manifest.chunk_count), origin=True, listed=False)
+
+    async def latest_version(self, reference: str) -> Manifest | None:
+        """The version that machines have if they follow this name, if the store has it too."""
+        records = self._process.names.index().of_name(name_of(reference))
+        latest = max(
+            (record for record in records if not is_withdrawn(record)),
+            key=lambda record: (record.reference == reference, record.version),
+            default=None,
+        )
+        if latest is not None:
+            with contextlib.suppress(StrewError):
+                return await in_thread(self.store.manifest, latest.artifact)
+        return None
+
+    async def run_prefetches(self, fetch: FetchImage) -> None:
+        """Call `fetch` for the images that this node follows, until cancelled."""
+        await self._process.prefetches.run(fetch)
+
+    # --- the fleet -------------------------------------------------------------------------------
+
+    @property
+    def me(self) -> Peer:
+        """This node, as other nodes are told of it."""
+        process, node = self._process, self._process.node
+        host = node.gossip.me.host if node is not None and node.gossip is not None else ""
+        host = host if is_dialable(host) else "127.0.0.1"
+        return Peer(process.identity.node, host, process.port.port, self.settings.zone)
+
+    def member(self, peer: PeerId) -> Member | None:
+        """What gossip knows of a node."""
+        node = self._process.node
+        return node.gossip.member(peer) if node is not None and node.gossip is not None else None
+
+    def older_members(self) -> list[Member]:
+        """The members that have run for longer than this node, the oldest first."""
+        node = self._process.node
+        if node is None or node.gossip is None:
+            return []
+        own = age_of(node.gossip.me)
+        return sorted((other for other in node.gossip.members() if age_of(other) < own), key=age_of)
+
+    def trackers(self) -> list[NodeClient]:
+        """The clients of all trackers, in the same order on every node."""
+        trackers = self._process.trackers
+        return [trackers.client(address) for address in sorted(map(str, trackers.addresses))]
+
+    @property
+    def tracker_connections(self) -> int:
+        """How often this node has connected to a tracker."""
+        return self._process.trackers.streams_opened
+
+    def client_at(self, address: Address) -> NodeClient:
+        """The client of another node."""
+        return self._process.clients.at(address)
+
+    async def manifest_from(self, peer: Peer, artifact: ArtifactId, silence_s: float) -> bytes:
+        """Request a manifest, over a link if the peer cannot be dialled. Raises StrewError if the
+        peer does not have it, or is silent for `silence_s`."""
+        link_manifests = self._process.link_manifests
+        for link in link_manifests.hidden((peer.id,)):
+            return await link_manifests.manifest(link, artifact)
+        client = self.client_at(Address(peer.host, peer.port))
+        return await client.held_manifest(artifact, silence_s)
+
+    async def transfers(self) -> list[TransferSummary]:
+        """The transfers of published artifacts that this process knows of."""
+        progress = self._process.progress
+        return list(await progress.listed()) if progress is not None else []
+
+    # --- traffic ---------------------------------------------------------------------------------
+
+    def count_source_bytes(self, count: int) -> None:
+        """Count bytes that came from a source outside the fleet."""
+        self._process.metrics.source_bytes.inc(count)
+
+    async def pace_upload(self, sent_bytes: int) -> None:
+        """Count bytes that were sent to a node outside a swarm, and wait for the rate limit."""
+        uplink = self._process.buckets.up
+        uplink.take(sent_bytes)
+        while (wait_s := uplink.wait_s()) > 0:
+            await asyncio.sleep(wait_s)
+
+
+def age_of(member: Member) -> tuple[int, str]:
+    """Sorts members by the time of their start."""
+    return member.incarnation, member.id
