@@ -14,7 +14,7 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId, digest_of
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, NotFoundError, UsageError
-from strew.store.chunks.writers import wrong_bytes
+from strew.store.chunks.copy import wrong_bytes
 from strew.store.ingest.ingest import SourceStream, read_manifest
 from strew.store.ingest.scanning import scan
 from strew.store.store import ChunkWriter, Kind, ProgressCallback, StoredArtifact
@@ -228,16 +228,16 @@ class MemoryStore:
         kept = [copy.stored() for copy in list(self._copies.values())]
         if limit_bytes is None:
             return []
-        held_bytes = sum(stored.size_bytes for stored in kept)
+        own_bytes = sum(stored.size_bytes for stored in kept)
         going = []
         for stored in kept:
-            if held_bytes <= limit_bytes:
+            if own_bytes <= limit_bytes:
                 break
             if stored.pinned or stored.kept or stored.artifact in spare:
                 continue
             if self._copy(stored.artifact).finished:
                 going.append(stored)
-                held_bytes -= stored.size_bytes
+                own_bytes -= stored.size_bytes
         if not dry_run:
             for stored in going:
                 self.drop(stored.artifact)

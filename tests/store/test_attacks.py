@@ -237,7 +237,7 @@ def test_a_file_is_fetched_under_attack(
     assert attacker.swaps > 0
 
 
-def test_a_held_folder_is_dropped_under_attack(
+def test_an_own_folder_is_dropped_under_attack(
     origin: MemoryStore, published: Manifest, tmp_path: Path, victim: Path
 ) -> None:
     """Not that anybody else may write to it: but what removes a tree must never leave it."""

@@ -138,3 +138,21 @@ def test_an_installation_borrows_nothing(
     assert store.reuse(second.id, lambda index: None, borrows=True) == len(SECOND)
     assert store.finish(second.id).read_bytes() == SECOND
     assert len(os.listdir(store.folder / "held")) == 1
+
+
+def test_copied_chunks_are_flushed_before_their_loans_are_deleted(
+    store: DiskStore, versions: Versions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = store.path_of(versions.upload(SECOND).id)
+    table, fsync = path.with_name(loans.FOLDER) / "table", os.fsync
+    flushed = []
+
+    def watch(fd: int) -> None:
+        fsync(fd)
+        if os.path.samestat(os.fstat(fd), path.stat()):
+            flushed.append((path.read_bytes() == SECOND, table.exists()))
+
+    monkeypatch.setattr(os, "fsync", watch)
+    store.free_lent(1 << 62)
+    assert (True, True) in flushed, "after a power loss the chunks would be nowhere"
+    assert not table.parent.exists()

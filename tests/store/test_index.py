@@ -189,7 +189,7 @@ def test_only_a_download_that_begins_is_flushed_and_always_is(index: Index) -> N
 
 
 def test_the_size_of_what_is_held(index: Index) -> None:
-    assert index.held_bytes() == 0
+    assert index.own_bytes() == 0
     index.save(msgspec.structs.replace(row_of(ONE), kind="held"))
     index.save(row_of(TWO))
-    assert index.held_bytes() == ONE.size_bytes
+    assert index.own_bytes() == ONE.size_bytes

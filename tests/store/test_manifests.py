@@ -5,7 +5,7 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import IntegrityError, NotFoundError
-from strew.store.index import manifests as shelf_module
+from strew.store.index import manifests
 from strew.store.index.manifests import ManifestFiles
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import scan
@@ -49,7 +49,7 @@ def test_one_that_was_added_twice_is_still_read_once(folder: Path, manifest: Man
 def test_unused_manifests_leave_memory(
     folder: Path, manifest: Manifest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shelf_module, "_KEPT_BYTES_MAX", 0)
+    monkeypatch.setattr(manifests, "_KEPT_BYTES_MAX", 0)
     ManifestFiles(folder).add(manifest, durable=False)
     manifest_files = ManifestFiles(folder)
     manifest_files.get(manifest.id)
@@ -95,5 +95,5 @@ async def test_a_large_manifest_is_parsed_once_while_it_is_used(tmp_path: Path) 
         (tmp_path / f"{number:03}-{'x' * 30}").touch()
     raw = read_manifest(scan(tmp_path, "tree"), None).raw
     assert len(raw) > 64 * 1024
-    first = await shelf_module.parse(raw)
-    assert await shelf_module.parse(bytes(bytearray(raw))) is first
+    first = await manifests.parse(raw)
+    assert await manifests.parse(bytes(bytearray(raw))) is first

@@ -200,6 +200,17 @@ class TestIntake:
         monkeypatch.delattr(conversion, "compare")
         assert store.begin(final, None, provisional=early.id).complete
 
+    def test_the_reader_hashes_again_for_a_manifest_that_it_did_not_make(
+        self, store: DiskStore, origin: MemoryStore, tmp_path: Path
+    ) -> None:
+        changed = b"other" + CONTENT[5:]
+        write_bytes(tmp_path / "file", changed).chmod(0o644)
+        other = origin.ingest(tmp_path / "file")
+        early = of_file(sealer := Sealer())
+        assert read_all(store, early, sealer, CONTENT).id != other.id
+        assert list(store.begin(other, None, provisional=early.id).missing()) == [0]
+        assert fetch(store, origin, other, None).read_bytes() == changed
+
     def test_a_source_of_another_size_or_content_is_refused(self, store: DiskStore) -> None:
         early = of_file(first := Sealer())
         store.begin(early, None)

@@ -7,7 +7,7 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
-from strew.store.chunks.writers import PlaceWriter, SpareWriter
+from strew.store.chunks.copy import PlaceWriter, SpareWriter
 from strew.store.disk import DiskStore
 from strew.store.target import parts
 from tests.memory_store import MemoryStore

@@ -1,4 +1,4 @@
-"""The ChunkStore on disk: a data folder per node with an SQLite index.
+"""The store: one data folder per node, with an SQLite index.
 
     FOLDER/lock          locked (flock) while a process uses the folder
     FOLDER/index.sqlite  index of artifacts and chunks
@@ -32,7 +32,7 @@ from strew.store.chunks.reader import FileReader
 from strew.store.chunks.seals import Sealer
 from strew.store.chunks.states import STATES, CopyState
 from strew.store.compat.earlier_names import rename_earlier
-from strew.store.index import collection as retention
+from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import PLAIN, KeptAttributes, ScannedInput, scan
@@ -41,7 +41,6 @@ from strew.store.ranges import Ranges
 from strew.store.reuse.borrowing import Repayment
 from strew.store.reuse.conversion import Conversion, converting
 from strew.store.reuse.copying import reuse
-from strew.store.store import ChunkWriter, Kind, ProgressCallback, StoredArtifact
 from strew.store.system import reserve, temporary
 from strew.store.system.folders import folder_of, kind_at, remove
 from strew.store.system.posix import as_disk_errors, disk_error, free_bytes_at
@@ -57,13 +56,21 @@ from strew.store.target import hidden, parts, repair, shape, swap, user_files
 from strew.store.target.changes import Changes
 from strew.store.target.mark import Mark
 from strew.store.target.sharing import FileLinker
+from strew.store.values import ChunkWriter, Kind, ProgressCallback, StoredArtifact
 
 
 class DiskStore:
-    """See ChunkStore. A second store on the same folder is a DiskError. With `keeps_owners` what it
-    installs gets the owners and attributes that were published, which only root may give."""
+    """Stores the artifacts of one data folder.
+
+    A store *has* a chunk when its digest was checked and it is written, never before, and never
+    overwrites it then. All methods are thread-safe. They block on disk access and hashing, so
+    callers with an event loop should run them in a thread; only `put` of a small chunk takes less
+    time than switching threads. All methods raise NotFoundError if the artifact is unknown."""
 
     def __init__(self, folder: Path, *, keeps_owners: bool = False) -> None:
+        """With `keeps_owners`, installed files get the owners and attributes that were published,
+        which only root may give. Raises InUseError if another store has the folder open, and
+        DiskError if the folder cannot be used."""
         self._keeps_owners = keeps_owners
         self.folder = Path(os.path.realpath(folder))
         with _as_folder_errors(self.folder):
@@ -77,6 +84,8 @@ class DiskStore:
                 self._catalogue = Catalogue(self.folder)
                 recovery.recover(self._catalogue)
                 self.cache = Cache(self._catalogue)
+                """The cached artifacts and their keys. Methods that take an id work for these
+                too, but `artifacts`, `artifacts_below`, `ids` and `lost_places` leave them out."""
                 self._ranges = Ranges(self._catalogue)
                 self._repayment = Repayment(self._catalogue)
                 if any(self.folder.glob(f"{temporary.PREFIX}*")):
@@ -93,7 +102,12 @@ class DiskStore:
         on_progress: ProgressCallback | None = None,
         kept: KeptAttributes = PLAIN,
     ) -> Manifest:
-        """See ChunkStore.ingest. `kept`: of files, beside names, content, permissions and links."""
+        """Read, cut and hash a file or folder. It is then complete, pinned, and served from its
+        path.
+
+        UsageError for content that cannot be published (FIFOs, sockets, devices, links that leave
+        the folder, invalid names); InputChangedError if it changed in the meantime; NotFoundError;
+        DiskError. `kept`: of files, beside names, content, permissions and links."""
         source = scan(path, name, kept)
         manifest = read_manifest(source, on_progress)
         with self._catalogue.lock_for(manifest.id):
@@ -101,11 +115,11 @@ class DiskStore:
         return manifest
 
     def take(self, path: Path, *, on_progress: ProgressCallback | None = None) -> Manifest:
-        """See ChunkStore.take."""
+        """Ingest a file or folder that becomes the store's own: it is moved there."""
         manifest = read_manifest(scan(path, None), on_progress)
         catalogue = self._catalogue
-        held = Path(catalogue.held_root(manifest.id, manifest.name))
-        with catalogue.lock_for(manifest.id), as_disk_errors("prepare", held):
+        own = Path(catalogue.own_root(manifest.id, manifest.name))
+        with catalogue.lock_for(manifest.id), as_disk_errors("prepare", own):
             copy = self._copy_in_place(manifest.id)
             self._record_placed(copy)
             if (
@@ -117,10 +131,10 @@ class DiskStore:
                 return manifest
             # first: without it, the next start after a kill could not serve the files
             catalogue.manifest_files.add(manifest, durable=True)
-            retention.remove_held(catalogue.held_folder, manifest.id)
-            held.parent.mkdir()
-            _move(path, held, parts.part_path(str(held), manifest.id))
-            self._add(scan(held, None), manifest, "held")
+            collection.remove_own(catalogue.own_folder, manifest.id)
+            own.parent.mkdir()
+            _move(path, own, parts.part_path(str(own), manifest.id))
+            self._add(scan(own, None), manifest, "held")
         return manifest
 
     def _add(self, source: ScannedInput, manifest: Manifest, kind: Kind) -> None:
@@ -148,7 +162,21 @@ class DiskStore:
         provisional: ArtifactId | None = None,
         cached: bool = False,
     ) -> Bitfield:
-        """See ChunkStore.begin."""
+        """Start or resume a download that will be installed at `target` (None: in the store).
+
+        Returns a copy of the bitfield of verified chunks. Nothing appears at `target` before
+        `finish`. If the artifact already exists at `target`, it is used as it is, even if it was
+        unknown. Chunks that it has at another place count, and `finish` copies them. If the
+        target or a partial download has disappeared, it is created again. Files at `target` that
+        the store did not install are never deleted: `finish` moves them aside, see `notes`.
+
+        A damaged artifact at `target` (None: anywhere) is repaired in place. UsageError if it is
+        being downloaded to another target; NoRoomError with the required space; DiskError.
+
+        `provisional`: its files are taken over as far as they fit the manifest, and it is deleted;
+        ignored if it is not here. It takes no more chunks, also after an error.
+        `cached`, without a target: it goes into the cache, unless it has another place. Without
+        both, an intact cached artifact becomes an ordinary own one."""
         catalogue, artifact = self._catalogue, manifest.id
         assert target is None or not cached, target
         assert provisional is None or not manifest.is_provisional, manifest
@@ -184,13 +212,14 @@ class DiskStore:
             return self.bitfield(artifact)
 
     def accept_reader(self, artifact: ArtifactId, key: bytes) -> None:
-        """See ChunkStore.accept_reader."""
+        """Accept the seals of another reader for a provisional artifact that was begun."""
         self._provisional(artifact).readers.add(key)
 
     def open_intake(
         self, artifact: ArtifactId, sealer: Sealer, earlier: Manifest | None = None
     ) -> ProvisionalWriter:
-        """See ChunkStore.open_intake."""
+        """Fill a provisional artifact that was begun, as its reader. `earlier`: the version whose
+        chunks other machines have."""
         return ProvisionalWriter(self._provisional(artifact), sealer, earlier)
 
     def _provisional(self, artifact: ArtifactId) -> ProvisionalCopy:
@@ -200,11 +229,15 @@ class DiskStore:
         return copy
 
     def read_range(self, artifact: ArtifactId, offset_bytes: int, length_bytes: int) -> bytes:
-        """See ChunkStore.read_range."""
+        """A range of the content, up to the first chunk that is not here; empty if it starts there.
+        A provisional artifact is read from the final one once that has taken it over.
+
+        NotFoundError if the chunk is damaged, and not being downloaded again."""
         return self._ranges.read(artifact, offset_bytes, length_bytes)
 
     def confirm(self, provisional: ArtifactId) -> None:
-        """See ChunkStore.confirm."""
+        """InputChangedError unless all that could be read from a provisional artifact is in its
+        final one. UsageError while that lacks chunks; NotFoundError before it was begun."""
         self._ranges.confirm(provisional)
 
     def _copy_in_place(self, artifact: ArtifactId) -> LocalCopy | None:
@@ -248,7 +281,13 @@ class DiskStore:
     def reuse(
         self, artifact: ArtifactId, on_chunk: Callable[[int], None], *, borrows: bool = False
     ) -> int:
-        """See ChunkStore.reuse."""
+        """Copy missing chunks from other complete artifacts and from the old content of the target.
+
+        All are verified. Calls `on_chunk` with each index, in the same thread; what it raises ends
+        the work. Returns the number of bytes; 0 for a provisional artifact.
+
+        `borrows`: nobody is going to open the artifact by its path, so the store may copy chunks
+        after `finish` (strew.store.reuse.borrowing)."""
         catalogue = self._catalogue
         copy = catalogue.places(artifact)[-1]
         if not STATES[copy.state].takes_chunks or isinstance(copy, ProvisionalCopy):
@@ -262,27 +301,35 @@ class DiskStore:
         )
 
     def put(self, artifact: ArtifactId, index: int, data: bytes | bytearray | memoryview) -> bool:
-        """See ChunkStore.put."""
+        """Verify and write a chunk. False if the store already had it.
+
+        IntegrityError if digest or length is wrong; nothing is written then. DiskError.
+
+        For a provisional artifact the seal follows the data, also in `open_writer` and `reader`.
+        IntegrityError if it is not valid; UnknownReaderError if its key was not accepted.
+        """
         return self._catalogue.places(artifact)[-1].put(index, data)
 
     def open_writer(self, artifact: ArtifactId, index: int) -> ChunkWriter:
-        """See ChunkStore.open_writer."""
+        """A writer for a chunk that arrives in slices. Several writers for one chunk are
+        allowed."""
         return self._catalogue.places(artifact)[-1].open_writer(index, str(self.folder))
 
     def reader(self, artifact: ArtifactId, index: int) -> FileReader:
-        """See ChunkStore.reader."""
+        """Descriptors for sending a chunk. NotFoundError if the store does not have it."""
         return self._catalogue.read(artifact, index, lambda copy, index: copy.reader(index))
 
     def read(self, artifact: ArtifactId, index: int) -> bytes:
-        """See ChunkStore.read."""
+        """The data of a chunk. NotFoundError if the store does not have it."""
         return self._catalogue.read(artifact, index, LocalCopy.read)
 
     def recheck(self, artifact: ArtifactId, index: int) -> bool:
-        """See ChunkStore.recheck."""
+        """Hash a chunk again. If it is damaged, it counts as missing, and False is returned."""
         return self._catalogue.holder(artifact, index).recheck(index)
 
     def flush(self, artifact: ArtifactId) -> None:
-        """See ChunkStore.flush."""
+        """Bring a download that has all its chunks to the disk, so that a later `finish` is quick.
+        Does nothing for others. DiskError, as for `finish`."""
         with self._changing(artifact, "flush"):
             *sources, copy = self._catalogue.places(artifact)
             if copy.is_hidden and not isinstance(copy, ProvisionalCopy):
@@ -292,7 +339,13 @@ class DiskStore:
                     installing.flush(copy)
 
     def finish(self, artifact: ArtifactId) -> Path:
-        """See ChunkStore.finish."""
+        """Install a complete artifact: modes, links, fsync, one atomic rename. Idempotent.
+
+        Returns after it is in place and in the index. After a DiskError either the new or the old
+        version is in place, and the next call continues from there. If the replaced artifact is
+        pinned or kept, it moves into the store; otherwise it is deleted. UsageError if chunks are
+        missing, or it is provisional; DiskError. After a failed fsync everything is verified from
+        disk again, and chunks may be missing."""
         with self._changing(artifact, "install"):
             *sources, copy = self._catalogue.places(artifact)
             if isinstance(copy, ProvisionalCopy):
@@ -321,7 +374,7 @@ class DiskStore:
             yield
 
     def abandon(self, artifact: ArtifactId) -> None:
-        """See ChunkStore.abandon."""
+        """Cancel a download and delete its data. A complete artifact is kept."""
         with self._changing(artifact, "remove"):
             row = self._catalogue.row(artifact)
             if row.state == "partial" or self._catalogue.known(artifact) is None:
@@ -330,11 +383,12 @@ class DiskStore:
                 self._catalogue.drop_download(artifact)
 
     def manifest(self, artifact: ArtifactId) -> Manifest:
-        """See ChunkStore.manifest."""
+        """The manifest of an artifact."""
         return self._catalogue.manifest_files.get(artifact)
 
     def bitfield(self, artifact: ArtifactId) -> Bitfield:
-        """See ChunkStore.bitfield. For a download that was not resumed yet, nothing is verified."""
+        """A copy of the bitfield of chunks that the store has. It is empty for a download
+        that was not resumed yet, because nothing of that is verified."""
         try:
             places = self._catalogue.places(artifact)
         except NotFoundError:
@@ -345,35 +399,35 @@ class DiskStore:
         return have
 
     def write_seconds(self, artifact: ArtifactId) -> float:
-        """See ChunkStore.write_seconds."""
+        """Total time spent writing chunks, since this process opened the artifact."""
         return self._catalogue.places(artifact)[-1].write_s
 
     def artifacts(self) -> list[StoredArtifact]:
-        """See ChunkStore.artifacts."""
+        """All artifacts, oldest first."""
         return self._catalogue.stored(self._catalogue.index.all())
 
     def artifacts_below(self, folder: Path) -> list[StoredArtifact]:
-        """See ChunkStore.artifacts_below."""
+        """Those whose place is below a folder, which is given without links."""
         return self._catalogue.stored(self._catalogue.index.below(str(folder)))
 
     def find(self, artifact: ArtifactId) -> StoredArtifact | None:
-        """See ChunkStore.find."""
+        """One of `artifacts`; None if it is unknown."""
         row = self._catalogue.index.get(artifact)
         return self._catalogue.stored([row])[0] if row is not None else None
 
     def ids(self) -> set[ArtifactId]:
-        """See ChunkStore.ids."""
+        """The ids of all artifacts; much faster than `artifacts`."""
         return self._catalogue.index.ids()
 
     def path_of(self, artifact: ArtifactId) -> Path | None:
-        """See ChunkStore.path_of."""
+        """The path of a complete artifact; None while it is partial or only in memory."""
         row = self._catalogue.row(artifact)
         return Path(row.root) if row.state == "complete" else None
 
     def verify(
         self, artifact: ArtifactId, on_progress: ProgressCallback | None = None
     ) -> list[int]:
-        """See ChunkStore.verify."""
+        """Hash all chunks again. Returns the indexes of those that are missing or damaged."""
         places = self._catalogue.places(artifact)
         size_bytes = places[0].manifest.size_bytes
         done_bytes = 0
@@ -389,21 +443,22 @@ class DiskStore:
         return list(self.bitfield(artifact).missing())
 
     def discrepancies(self, artifact: ArtifactId) -> list[str]:
-        """See ChunkStore.discrepancies."""
+        """Differences in modes, links, folders and files from the manifest, a line each."""
         copy = self._catalogue.places(artifact)[0]
         return shape.discrepancies(copy.placement, copy.manifest)
 
     def pin(self, artifact: ArtifactId) -> None:
-        """See ChunkStore.pin."""
+        """Protect the artifact from `gc`, because this machine is its origin. A cached one becomes
+        an ordinary own one, as with `set_kept`; NotFoundError if it turns out to be damaged."""
         self._leave_cache(artifact)
         self._catalogue.index.set_pinned(self._catalogue.row(artifact).artifact, True)
 
     def unpin(self, artifact: ArtifactId) -> None:
-        """See ChunkStore.unpin."""
+        """Let `gc` delete the artifact again, unless it is kept."""
         self._catalogue.index.set_pinned(self._catalogue.row(artifact).artifact, False)
 
     def set_kept(self, artifact: ArtifactId, kept: bool) -> None:
-        """See ChunkStore.set_kept."""
+        """Set whether `gc` keeps the artifact although this machine is not its origin."""
         if kept:
             self._leave_cache(artifact)
         self._catalogue.index.set_kept(self._catalogue.row(artifact).artifact, kept)
@@ -414,29 +469,40 @@ class DiskStore:
                 promote(self._catalogue, artifact)
 
     def notes(self, artifact: ArtifactId) -> tuple[str, ...]:
-        """See ChunkStore.notes."""
+        """Messages for the user about the installation, a line each: files that were moved aside,
+        and copies of edited files."""
         return self._catalogue.index.notes(self._catalogue.row(artifact).artifact)
 
     def lent_bytes(self) -> int:
-        """See ChunkStore.lent_bytes."""
+        """The size of deleted versions from which others still borrow chunks (see `reuse`). `gc`
+        frees it when it is asked for space."""
         return self._repayment.lent_bytes()
 
     def lost_places(self) -> list[ArtifactId]:
-        """See ChunkStore.lost_places."""
+        """Complete artifacts whose file or folder is missing. Takes one lstat(2) each."""
         rows = self._catalogue.index.all()
-        return [row.artifact for row in rows if row.state == "complete" and retention.vanished(row)]
+        return [
+            row.artifact for row in rows if row.state == "complete" and collection.vanished(row)
+        ]
 
     def edited(self, artifact: ArtifactId) -> tuple[str, ...]:
-        """See ChunkStore.edited."""
+        """Paths of installed files that were edited since; not those with disk errors.
+
+        Do not download their chunks again: they stay as they are until the next version, which
+        keeps a copy beside it. For an artifact that is a single file, the path is its name."""
         copy = self._catalogue.places(artifact)[0]
         return () if copy.is_hidden else repair.edited_files(copy)
 
     def intact_file(self, artifact: ArtifactId, entry_index: int) -> os.stat_result | None:
-        """See ChunkStore.intact_file."""
+        """The status of a regular file at the artifact's path, if all of it was verified there, and
+        nobody has written to it since."""
         return self._catalogue.places(artifact)[0].intact_file(entry_index)
 
     def uninstall(self, artifact: ArtifactId) -> tuple[str, ...]:
-        """See ChunkStore.uninstall."""
+        """Delete installed files that are unchanged, and remove the artifact from the store.
+
+        Returns the paths of files that were changed or added, and therefore kept. Held files are
+        deleted, the publisher's files are kept."""
         catalogue = self._catalogue
         with catalogue.lock_for(artifact):
             row = catalogue.row(artifact)
@@ -454,11 +520,12 @@ class DiskStore:
             return left
 
     def disk_problem(self, folder: Path) -> str:
-        """See ChunkStore.disk_problem."""
+        """Why nothing can be installed in the folder now: its disk is not mounted, or a different
+        one is. Empty if there is no problem. Must be called before the folder is created."""
         return self._catalogue.disk_problem(os.path.realpath(folder))
 
     def drop(self, artifact: ArtifactId) -> None:
-        """See ChunkStore.drop."""
+        """Remove an artifact from the store. Files are deleted only if they are own or partial."""
         with self._changing(artifact, "remove"):
             self._catalogue.forget(self._catalogue.row(artifact))
 
@@ -471,7 +538,16 @@ class DiskStore:
         spare: frozenset[ArtifactId] = frozenset(),
         cache_limit_bytes: int | None = None,
     ) -> list[StoredArtifact]:
-        """See ChunkStore.gc."""
+        """Remove artifacts whose files are gone, then delete own ones that are neither pinned nor
+        kept, oldest first, until they fit into `limit_bytes` (None: no limit) and `free_bytes` are
+        free on the store's disk. Cached artifacts are deleted first, see `Cache.trim`; they count
+        for `cache_limit_bytes` instead.
+
+        With only a limit above 0, as after each download, no files are looked at while the limit is
+        kept, and what was left by killed processes stays.
+
+        Never deletes artifacts in `spare`, or those being downloaded. Returns what was deleted, or
+        would be with `dry_run`."""
         if not dry_run:
             self.free_lent(free_bytes)
         cached = self.cache.trim(
@@ -479,7 +555,7 @@ class DiskStore:
         )
         catalogue = self._catalogue
         is_after_download = bool(limit_bytes) and not free_bytes
-        if is_after_download and not dry_run and catalogue.index.held_bytes() <= (limit_bytes or 0):
+        if is_after_download and not dry_run and catalogue.index.own_bytes() <= (limit_bytes or 0):
             return cached
         rows = catalogue.index.all()
         spare |= {row.artifact for row in rows if catalogue.is_unmounted(row)}
@@ -490,7 +566,7 @@ class DiskStore:
         short_bytes = free_bytes - free_bytes_at(str(self.folder)) if free_bytes else 0
         if dry_run:
             short_bytes -= sum(artifact.size_bytes for artifact in cached)
-        going = retention.choose(rows, limit_bytes, is_busy=is_busy, short_bytes=short_bytes)
+        going = collection.choose(rows, limit_bytes, is_busy=is_busy, short_bytes=short_bytes)
         stored = catalogue.stored(going)
         if not dry_run:
             for row, artifact in zip(going, list(stored), strict=True):
@@ -504,19 +580,24 @@ class DiskStore:
         return cached + stored
 
     def free_lent(self, free_bytes: int) -> None:
-        """See ChunkStore.free_lent."""
+        """If less than `free_bytes` are free, copy all borrowed chunks now. That frees the space of
+        the deleted versions that lent them."""
         if free_bytes and free_bytes > free_bytes_at(str(self.folder)):
             self._repayment.run_now()
 
     def clean_up(self) -> None:
-        """See ChunkStore.clean_up."""
+        """Delete files that killed processes left behind; no artifact is deleted. Raises
+        DiskError."""
         with self._catalogue.placing, as_disk_errors("clean up", self.folder):
             errors = recovery.clean_up(self._catalogue)
         if errors:
             raise errors[0]
 
     def close(self, within_s: float | None = None) -> None:
-        """See ChunkStore.close."""
+        """Close the store.
+
+        Waits until replaced versions are deleted, at most `within_s`; the next process continues.
+        Deleting 20,000 files can take half a minute."""
         self._repayment.close()
         self._catalogue.close(within_s)
         try:
@@ -530,7 +611,7 @@ class DiskStore:
         if cached and ((row := self._catalogue.index.get(manifest.id)) is None or row.is_cached):
             return self._catalogue.cache_root(manifest.id)
         if target is None:
-            return self._catalogue.held_root(manifest.id, manifest.name)
+            return self._catalogue.own_root(manifest.id, manifest.name)
         parent = os.path.realpath(target.parent)
         if not os.path.isdir(parent):
             raise UsageError(
@@ -673,13 +754,13 @@ def _lock_folder(folder: Path) -> int:
     return fd
 
 
-def _move(path: Path, held: Path, part: str) -> None:
+def _move(path: Path, own: Path, part: str) -> None:
     """Rename a file or folder, or copy it to `part` first if the store's folder is a link to
     another disk. OSError."""
     try:
-        path.rename(held)
+        path.rename(own)
     except OSError as error:
         if error.errno != errno.EXDEV:
             raise
         shutil.move(path, part)
-        os.rename(part, held)
+        os.rename(part, own)

@@ -15,13 +15,13 @@ from strew.errors import DiskError
 from strew.store.chunks.comparing import compare
 from strew.store.chunks.loans import Loans
 from strew.store.chunks.placement import Placement
-from strew.store.index import collection as retention
+from strew.store.index import collection
 from strew.store.index.database import STATE_FILE, IndexRow, cache_usage_of, rows_of
 from strew.store.index.manifests import ManifestFiles
-from strew.store.store import CacheUsage, ProgressCallback
 from strew.store.system.pool import FilePool
 from strew.store.system.private import LOCK_FILE
 from strew.store.target import shape
+from strew.store.values import CacheUsage, ProgressCallback
 
 _BUSY_TIMEOUT_S = 5.0
 """The node writes for milliseconds, and readers do not block it (WAL)."""
@@ -74,8 +74,8 @@ class StoreInspection:
         return found[0] if found else None
 
     def droppable(self, limit_bytes: int | None) -> list[IndexRow]:
-        """What ChunkStore.gc would delete, if nothing is being downloaded."""
-        return retention.choose(self.rows, limit_bytes, is_busy=lambda artifact: False)
+        """What DiskStore.gc would delete, if nothing is being downloaded."""
+        return collection.choose(self.rows, limit_bytes, is_busy=lambda artifact: False)
 
 
 def is_in_use(folder: Path) -> bool:

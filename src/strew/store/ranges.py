@@ -34,7 +34,7 @@ class Ranges:
                 self._converted[provisional] = converted
 
     def read(self, artifact: ArtifactId, offset_bytes: int, length_bytes: int) -> bytes:
-        """See ChunkStore.read_range."""
+        """See DiskStore.read_range."""
         converted = self._converted.get(artifact)
         if converted is None:
             try:
@@ -47,7 +47,7 @@ class Ranges:
         return self._read(converted.final, offset_bytes, length_bytes)
 
     def confirm(self, provisional: ArtifactId) -> None:
-        """See ChunkStore.confirm."""
+        """See DiskStore.confirm."""
         converted = self._converted.get(provisional)
         if converted is None:
             raise NotFoundError(f"no final artifact of {provisional} is known")

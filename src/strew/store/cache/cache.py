@@ -1,6 +1,6 @@
 """Cached artifacts: contents from outside, which can be read from their source again.
 
-They are held artifacts with a time of last use, and lie in `held/cache/ID`. There may be hundreds
+They are own artifacts with a time of last use, and lie in `held/cache/ID`. There may be hundreds
 of thousands, so nothing that lists artifacts sees them, and their manifests are in the index.
 Nothing of them is flushed. After a power loss their files may therefore hold anything: each chunk
 is hashed before it is first read from an artifact that was opened from the index. Files without an
@@ -18,14 +18,14 @@ from strew.content.manifest import Manifest
 from strew.errors import NotFoundError, StrewError
 from strew.store.cache.spool import Spool, is_left_over
 from strew.store.chunks.states import CopyState
-from strew.store.index import collection as retention
+from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import CACHED_BYTES_MIN, IndexRow
 from strew.store.install import keeping
-from strew.store.store import CacheEntry, CacheUsage, StoredArtifact
 from strew.store.system.folders import remove
 from strew.store.system.posix import as_disk_errors, free_bytes_at
 from strew.store.target import hidden, shape
+from strew.store.values import CacheEntry, CacheUsage, StoredArtifact
 
 KEYS_AT_ONCE = 2000
 """Saved in one transaction, for which all other use of the index waits."""
@@ -70,7 +70,7 @@ class Cache:
         """What a key names, which counts as used. It may be partial."""
         entry = self._index.key(key)
         row = self._index.get(entry.artifact) if entry is not None else None
-        if row is None or (row.state == "complete" and retention.vanished(row)):
+        if row is None or (row.state == "complete" and collection.vanished(row)):
             return None
         self.touch(row.artifact)
         return entry
@@ -106,8 +106,8 @@ class Cache:
         catalogue = self._catalogue
         surplus_bytes = 0 if limit_bytes is None else self.usage().size_bytes - limit_bytes
         if free_bytes:
-            with as_disk_errors("use store folder", catalogue.held_folder):
-                short_bytes = free_bytes - free_bytes_at(str(catalogue.held_folder))
+            with as_disk_errors("use store folder", catalogue.own_folder):
+                short_bytes = free_bytes - free_bytes_at(str(catalogue.own_folder))
             surplus_bytes = max(surplus_bytes, short_bytes)
         deleted: list[StoredArtifact] = []
         rows = self._index.least_recently_used()
@@ -154,7 +154,7 @@ def _has_files(row: IndexRow | None, *, is_part: bool) -> bool:
 
 
 def promote(catalogue: Catalogue, artifact: ArtifactId) -> None:
-    """Make a complete cached artifact an ordinary held one, verified and flushed; ignores others.
+    """Make a complete cached artifact an ordinary own one, verified and flushed; ignores others.
     The caller holds its lock. After a kill the next start finds it at either place. OSError."""
     copy = catalogue.known(artifact)
     if copy is None or not copy.is_cached or copy.state is not CopyState.COMPLETE:
@@ -165,10 +165,10 @@ def promote(catalogue: Catalogue, artifact: ArtifactId) -> None:
         raise NotFoundError(f"the cached copy of {manifest.name!r} is damaged", hint="try again")
     shape.flush(copy.placement, manifest)
     catalogue.manifest_files.add(manifest, durable=True)
-    held = catalogue.held_root(artifact, manifest.name)
+    own = catalogue.own_root(artifact, manifest.name)
     with copy.placement.moving():
-        keeping.rename_into_store(copy.root, held)
-        catalogue.move(copy, "held", held)
-    for folder in Path(held).parents[:2]:
+        keeping.rename_into_store(copy.root, own)
+        catalogue.move(copy, "held", own)
+    for folder in Path(own).parents[:2]:
         shape.flush_folder_at(str(folder))
     catalogue.record_complete(copy)

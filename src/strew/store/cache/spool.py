@@ -12,7 +12,7 @@ from strew.content.digest import digest_of
 from strew.content.listing import Entry
 from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.store.chunks.placement import Placement, write_all
-from strew.store.index import collection as retention
+from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.system.folders import OPEN_SAFELY, give_open_mode, kind_at
 from strew.store.system.posix import as_disk_errors
@@ -40,7 +40,7 @@ class Spool:
         """What was written so far."""
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
         with as_disk_errors("write", self._path):
-            retention.make_held_folder(self._path)
+            collection.make_own_folder(self._path)
             if taken is not None:
                 os.rename(taken, self._path)
                 flags, self.size_bytes = os.O_RDWR | OPEN_SAFELY, os.lstat(self._path).st_size

@@ -10,6 +10,7 @@ file whose signature changed has its chunks hashed again before any of them is s
 """
 
 import os
+import tempfile
 import threading
 import time
 from array import array
@@ -17,19 +18,20 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
 
+from blake3 import blake3
+
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId, Digest, digest_of
 from strew.content.listing import Span
 from strew.content.manifest import Manifest
-from strew.errors import DiskError, NotFoundError, UsageError
+from strew.errors import DiskError, IntegrityError, NotFoundError, StrewError, UsageError
 from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.comparing import GONE, compare
 from strew.store.chunks.placement import Placement, doubt, is_signed, sign
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.states import STATES, CopyEvent, CopyState
-from strew.store.chunks.writers import PlaceWriter, SpareWriter, wrong_bytes
-from strew.store.store import ChunkWriter, Kind
 from strew.store.system.posix import can_send, disk_error, free_bytes_at, is_no_room, no_room_error
+from strew.store.values import ChunkWriter, Kind
 
 SPANS_MAX = 8
 """A chunk in more files than this is sent from memory: one of 64 KiB may span hundreds of small
@@ -126,7 +128,7 @@ class LocalCopy:
                 self.state = STATES[self.state].transitions.get(CopyEvent.FILE_MISSED, self.state)
 
     def put(self, index: int, data: bytes | bytearray | memoryview) -> bool:
-        """See ChunkStore.put."""
+        """See DiskStore.put."""
         if not self._is_wanted(index, len(data)):
             return False
         self.accept(index, digest_of(data), b"")
@@ -216,7 +218,7 @@ class LocalCopy:
         return no_room_error(self.root, need_bytes, free_bytes_at(os.path.dirname(self.root)))
 
     def open_writer(self, index: int, spare_folder: str) -> ChunkWriter:
-        """See ChunkStore.open_writer. `spare_folder`: for a second writer's temporary file."""
+        """See DiskStore.open_writer. `spare_folder`: for a second writer's temporary file."""
         manifest = self.manifest
         if not 0 <= index < manifest.chunk_count:
             raise NotFoundError(f"{self.artifact} has no chunk {index}")
@@ -229,7 +231,7 @@ class LocalCopy:
                 return writer
         return SpareWriter(self, manifest, index, spare_folder)
 
-    def end_writer(self, index: int, writer: PlaceWriter, *, verified: bool) -> bool:
+    def end_writer(self, index: int, writer: "PlaceWriter", *, verified: bool) -> bool:
         """Called by a PlaceWriter when it is done; True if that made the chunk had."""
         if verified and self.claims is not None:
             self.claims.claim(index)
@@ -239,7 +241,7 @@ class LocalCopy:
             return verified and self.have.add(index)
 
     def reader(self, index: int) -> FileReader:
-        """See ChunkStore.reader."""
+        """See DiskStore.reader."""
         return self.data_reader(index)
 
     def data_reader(self, index: int) -> FileReader:
@@ -263,7 +265,7 @@ class LocalCopy:
         raise lost_chunk(self.artifact, index)
 
     def intact_file(self, entry_index: int) -> os.stat_result | None:
-        """See ChunkStore.intact_file."""
+        """See DiskStore.intact_file."""
         manifest = self.manifest
         try:
             status = self.placement.stat(manifest.entries[entry_index].path)
@@ -315,7 +317,7 @@ class LocalCopy:
         return True
 
     def read(self, index: int) -> bytes:
-        """See ChunkStore.read. The bytes are verified if they lie where others may write."""
+        """See DiskStore.read. The bytes are verified if they lie where others may write."""
         is_private = self.is_hidden and self.placement.shared is None
         self._require(index)
         manifest = self.manifest
@@ -328,7 +330,7 @@ class LocalCopy:
         return bytes(buffer)
 
     def recheck(self, index: int) -> bool:
-        """See ChunkStore.recheck."""
+        """See DiskStore.recheck."""
         return not self.recheck_all([index]) and index in self.have
 
     def recheck_all(
@@ -474,4 +476,128 @@ def lost_chunk(artifact: ArtifactId, index: int) -> NotFoundError:
     """The error for a chunk that is damaged on disk."""
     return NotFoundError(
         f"chunk {index} of {artifact} was changed on disk", hint="repair it: strew verify --repair"
+    )
+
+
+class PlaceWriter:
+    """Streams a chunk straight into its place. See ChunkWriter."""
+
+    def __init__(self, copy: LocalCopy, manifest: Manifest, index: int) -> None:
+        self._copy = copy
+        self._manifest = manifest
+        self._index = index
+        self._offset_bytes = manifest.offset(index)
+        self._left_bytes = manifest.wire_length(index)
+        self._seal = bytearray()
+        self._hash = blake3()
+        self._lock = threading.Lock()
+        self._superseded = False
+        self._ended = False
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        """See ChunkWriter; a superseded writer swallows what still comes."""
+        with self._lock:
+            if self._superseded or self._ended:
+                return
+            if len(data) > self._left_bytes:
+                self._end(verified=False)
+                raise wrong_bytes(self._copy.artifact, self._index)
+            content = memoryview(data)[
+                : self._manifest.offset(self._index + 1) - self._offset_bytes
+            ]
+            self._seal += data[len(content) :]
+            self._hash.update(content)
+            try:
+                self._copy.write(self._manifest, self._offset_bytes, content)
+            except OSError as error:
+                self._end(verified=False)
+                raise self._copy.write_error(error) from None
+            self._offset_bytes += len(content)
+            self._left_bytes -= len(data)
+
+    def commit(self) -> bool:
+        """See ChunkWriter."""
+        with self._lock:
+            if self._superseded or self._ended:
+                return False
+            try:
+                if self._left_bytes:
+                    raise wrong_bytes(self._copy.artifact, self._index)
+                self._copy.accept(self._index, Digest(self._hash.digest()), bytes(self._seal))
+            except StrewError:
+                self._end(verified=False)
+                raise
+            return self._end(verified=True)
+
+    def abort(self) -> None:
+        """See ChunkWriter."""
+        with self._lock:
+            if not self._ended:
+                self._end(verified=False)
+
+    def supersede(self) -> None:
+        """Stop for good: when this returns, no byte of this writer can reach the disk any more."""
+        with self._lock:
+            self._superseded = True
+
+    def _end(self, *, verified: bool) -> bool:
+        self._ended = True
+        return self._copy.end_writer(self._index, self, verified=verified)
+
+
+class SpareWriter:
+    """Streams into an anonymous file, because the place is taken; copies on commit."""
+
+    def __init__(self, copy: LocalCopy, manifest: Manifest, index: int, spare_folder: str) -> None:
+        self._copy = copy
+        self._index = index
+        self._size_bytes = manifest.wire_length(index)
+        self._done_bytes = 0
+        self._spare_folder = spare_folder
+        try:
+            # Closed by `commit` or `abort`, not by a block.
+            self._file = tempfile.TemporaryFile(buffering=0, dir=spare_folder)  # noqa: SIM115
+        except OSError as error:
+            raise disk_error(error, "make a temporary file in", spare_folder) from None
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        """See ChunkWriter."""
+        if self._file.closed:
+            return
+        if self._done_bytes + len(data) > self._size_bytes:
+            self.abort()
+            raise wrong_bytes(self._copy.artifact, self._index)
+        try:
+            written = 0
+            while written < len(data):
+                written += os.pwrite(
+                    self._file.fileno(), memoryview(data)[written:], self._done_bytes + written
+                )
+        except OSError as error:
+            self.abort()
+            raise disk_error(error, "write", self._spare_folder) from None
+        self._done_bytes += len(data)
+
+    def commit(self) -> bool:
+        """See ChunkWriter; the digest is compared by `put`."""
+        if self._file.closed:
+            return False
+        try:
+            data = os.pread(self._file.fileno(), self._size_bytes, 0)
+        except OSError as error:
+            raise disk_error(error, "read", self._spare_folder) from None
+        finally:
+            self.abort()
+        return self._copy.put(self._index, data)
+
+    def abort(self) -> None:
+        """See ChunkWriter."""
+        self._file.close()
+
+
+def wrong_bytes(artifact: ArtifactId, index: int) -> IntegrityError:
+    """What a sender of a bad chunk is refused with."""
+    return IntegrityError(
+        f"chunk {index} of {artifact} does not match its digest",
+        hint="download it from another node",
     )

@@ -19,7 +19,7 @@ _BUFFERED_CHUNKS = 3
 class ProvisionalWriter:
     """One pass over the content, from its first byte. Not thread-safe, and of no use after an
     error. A reader that takes over begins a new one, and writes what is here already from
-    `ChunkStore.read_range`."""
+    `DiskStore.read_range`."""
 
     def __init__(self, copy: ProvisionalCopy, sealer: Sealer, earlier: Manifest | None) -> None:
         self._copy = copy

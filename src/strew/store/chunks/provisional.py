@@ -11,10 +11,9 @@ from strew.content.digest import ArtifactId, Digest, digest_of
 from strew.content.manifest import SEAL_BYTES, Manifest
 from strew.errors import NotFoundError
 from strew.store.chunks.comparing import compare
-from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.copy import LocalCopy, wrong_bytes
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.seals import UnknownReaderError, signer_of
-from strew.store.chunks.writers import wrong_bytes
 
 
 class ProvisionalCopy(LocalCopy):
@@ -35,7 +34,7 @@ class ProvisionalCopy(LocalCopy):
         self._is_frozen = False
 
     def put(self, index: int, data: bytes | bytearray | memoryview) -> bool:
-        """See ChunkStore.put."""
+        """See DiskStore.put."""
         if not self._is_wanted(index, len(data)):
             return False
         content, seal = memoryview(data)[:-SEAL_BYTES], bytes(data[-SEAL_BYTES:])
@@ -81,7 +80,7 @@ class ProvisionalCopy(LocalCopy):
             self._is_frozen = True
 
     def reader(self, index: int) -> FileReader:
-        """See ChunkStore.reader."""
+        """See DiskStore.reader."""
         reader = super().reader(index)
         reader.add_bytes(self._seals[index])
         return reader

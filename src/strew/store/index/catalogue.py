@@ -1,7 +1,11 @@
 """The artifacts of a DiskStore: its index on disk, and their places that are open in memory.
 
 An artifact has one place in the index. While it is downloaded to a second one, the first stays
-there and is served. The second takes over when it is recorded; only then is the first given up."""
+there and is served. The second takes over when it is recorded; only then is the first given up.
+
+A copy is open only while the index has the entry that it was opened from. Any thread may open one
+at any time, so two steps keep that rule: `known` compares the entry again under the lock that adds
+the copy, and whoever deletes or replaces an entry closes or replaces the copy afterwards."""
 
 import contextlib
 import os
@@ -23,18 +27,17 @@ from strew.store.chunks.loans import Loans
 from strew.store.chunks.placement import SIGNATURE_WORDS, Placement
 from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.chunks.states import CopyState
-from strew.store.index import collection as retention
+from strew.store.index import collection
 from strew.store.index.database import (
     CACHE_FOLDER,
     STATE_FILE,
     Index,
     IndexRow,
     cache_root,
-    held_folder_in,
-    held_root,
+    own_folder_in,
+    own_root,
 )
 from strew.store.index.manifests import ManifestFiles
-from strew.store.store import Kind, StoredArtifact
 from strew.store.system import mounts
 from strew.store.system.folders import remove
 from strew.store.system.pool import FilePool
@@ -44,6 +47,7 @@ from strew.store.target import hidden, parts
 from strew.store.target.deletion import Deletion
 from strew.store.target.leftovers import Leftovers
 from strew.store.target.sharing import FileLinker
+from strew.store.values import Kind, StoredArtifact
 
 OPEN_CACHED_MAX = 1024
 """Cached artifacts that stay open in memory. Others are hashed again when they are read."""
@@ -58,8 +62,8 @@ class Catalogue:
     """Thread-safe, but the caller must not change one artifact from two threads."""
 
     def __init__(self, folder: Path) -> None:
-        self.held_folder = held_folder_in(folder)
-        self.cache_folder = f"{self.held_folder}/{CACHE_FOLDER}"
+        self.own_folder = own_folder_in(folder)
+        self.cache_folder = f"{self.own_folder}/{CACHE_FOLDER}"
         self.copies: dict[ArtifactId, LocalCopy] = {}
         """Copies that are in their place, as far as they were used."""
         self.downloads: dict[ArtifactId, LocalCopy] = {}
@@ -96,15 +100,15 @@ class Catalogue:
 
     def cache_root(self, artifact: ArtifactId) -> str:
         """The place of an artifact in the cache."""
-        return cache_root(str(self.held_folder), artifact)
+        return cache_root(str(self.own_folder), artifact)
 
     def is_in_cache(self, root: str) -> bool:
         """Whether a place is one of the cache."""
         return root.rpartition("/")[0] == self.cache_folder
 
-    def held_root(self, artifact: ArtifactId, name: str) -> str:
+    def own_root(self, artifact: ArtifactId, name: str) -> str:
         """The place of an artifact in the store's own folder."""
-        return held_root(str(self.held_folder), artifact, name)
+        return own_root(str(self.own_folder), artifact, name)
 
     def open_complete(
         self, manifest: Manifest, placement: Placement, kind: Kind, signatures: "array[int]"
@@ -121,7 +125,7 @@ class Catalogue:
         verified first, those of files that are shared were."""
         if kind == "held":
             with as_disk_errors("use store folder", root):
-                retention.make_held_folder(root)
+                collection.make_own_folder(root)
                 if (earlier := Loans.load(root, manifest)) is not None:
                     earlier.delete_table()
         part = parts.open_part(self.pool, manifest, root, sharing, is_cached=self.is_in_cache(root))
@@ -184,7 +188,7 @@ class Catalogue:
         except (NotFoundError, PeerError):  # without a valid manifest nothing can be verified
             return None
         saved, lost = self.index.marks(artifact)
-        if not saved and self.index.get(artifact) != row:  # another thread has just deleted it
+        if not saved and not self._is_current(row):  # the marks were deleted with the entry
             return self.known(artifact)
         signatures = array("Q", bytes(len(saved)) if row.is_cached else saved)  # see `cache`
         assert len(signatures) == SIGNATURE_WORDS * len(manifest.entries), len(signatures)
@@ -203,9 +207,17 @@ class Catalogue:
         with self._lock:
             if artifact in self.downloads:  # it began because these files are gone
                 return self.copies.get(artifact)
-            copy = self.copies.setdefault(artifact, copy)
+            if is_current := self._is_current(row):
+                copy = self.copies.setdefault(artifact, copy)
+        if not is_current:
+            return self.known(artifact)
         self._limit_open_cached(copy)
         return copy
+
+    def _is_current(self, row: IndexRow) -> bool:
+        """Whether the index still has an artifact in the state and at the place of a row."""
+        now = self.index.get(row.artifact)
+        return now is not None and (now.state, now.root) == (row.state, row.root)
 
     def _limit_open_cached(self, opened: LocalCopy) -> None:
         if not opened.is_cached:
@@ -284,6 +296,7 @@ class Catalogue:
             is_cached = self.is_in_cache(root)
             row = IndexRow.from_manifest(manifest, "partial", kind, root, is_cached=is_cached)
             self.index.save(row, manifest=manifest.raw if is_cached else b"")
+        self.close_copy(manifest.id)
 
     def serve(self, copy: LocalCopy) -> None:
         """Serve an artifact from a copy that is in its place, and from no other."""
@@ -320,9 +333,9 @@ class Catalogue:
         if earlier is not None and earlier.is_cached:
             with contextlib.suppress(OSError):  # the next start deletes it
                 remove(earlier.root)
-        held = self.held_root(artifact, row.name)
-        if copy.root != held and os.path.lexists(os.path.dirname(held)):
-            retention.remove_held(self.held_folder, artifact)
+        own = self.own_root(artifact, row.name)
+        if copy.root != own and os.path.lexists(os.path.dirname(own)):
+            collection.remove_own(self.own_folder, artifact)
         self.index.add_chunks(copy.manifest)
         if copy.kind == "installed":
             self.leftovers.replaced(copy.root)
@@ -368,23 +381,30 @@ class Catalogue:
         return bool(replaced_rows)
 
     def forget(self, row: IndexRow, *, keep_files: bool = False) -> None:
-        """Remove from memory and index; also delete `.part`s and held files, unless
+        """Remove from memory and index; also delete `.part`s and own files, unless
         `keep_files`."""
-        self.close_copy(row.artifact)
         self.drop_download(row.artifact)
+        self.close_copy(row.artifact)  # open files would keep the space that the index may need
         if row.is_cached:  # first: a full disk may refuse the change of the index
             remove(row.root)
         elif row.kind == "held" and not keep_files:  # first: otherwise the next start finds them
             with contextlib.suppress(NoRoomError):  # the deletion makes room
                 self.index.set_pinned(row.artifact, False)  # or, after a kill, fetches them again
-            retention.remove_held(self.held_folder, row.artifact)
-        self.index.delete(row.artifact)
+            collection.remove_own(self.own_folder, row.artifact)
+        self.delete_entry(row.artifact)
         if not keep_files:
             if row.state == "partial":
                 parts.remove_part(row.root, row.artifact)
             if row.is_beside_target:
                 self._delete_beside_target(row, 0)
-        retention.remove_rest(self.manifest_files, self.held_folder, row.artifact)
+        collection.remove_rest(self.manifest_files, self.own_folder, row.artifact)
+
+    def delete_entry(self, artifact: ArtifactId) -> None:
+        """Delete an artifact from the index, then close the copy that any thread has opened."""
+        try:
+            self.index.delete(artifact)
+        finally:
+            self.close_copy(artifact)
 
     def _delete_beside_target(self, row: IndexRow, entry_count: int) -> None:
         old = OldVersion(os.path.basename(row.root), entry_count)
@@ -445,7 +465,7 @@ class Catalogue:
         )
 
     def disk_problem(self, folder: str) -> str:
-        """See ChunkStore.disk_problem; takes an absolute path without links."""
+        """See DiskStore.disk_problem; takes an absolute path without links."""
         known = self.index.mount_of(folder)
         if known is None:
             return ""
@@ -474,7 +494,7 @@ class Catalogue:
 
     def is_unmounted(self, row: IndexRow) -> bool:
         """Whether a file is missing only because its disk is not mounted."""
-        return retention.vanished(row) and bool(self.disk_problem(os.path.dirname(row.root)))
+        return collection.vanished(row) and bool(self.disk_problem(os.path.dirname(row.root)))
 
     def add_note(self, root: str, line: str) -> None:
         """Save a message for the user about the artifact at a path."""

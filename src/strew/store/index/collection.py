@@ -23,7 +23,7 @@ def choose(
     is_busy: Callable[[ArtifactId], bool],
     short_bytes: int = 0,
 ) -> list[IndexRow]:
-    """The artifacts to delete: those whose files are gone, except published ones, then held ones
+    """The artifacts to delete: those whose files are gone, except published ones, then own ones
     that are neither pinned nor kept.
 
     `rows` are sorted by age, oldest first. Held artifacts are deleted until the rest fits into
@@ -31,34 +31,34 @@ def choose(
     lost = [row for row in rows if vanished(row) and not is_busy(row.artifact)]
     going = [row for row in lost if not row.is_published]
     gone = {row.artifact for row in lost}
-    held = [row for row in rows if row.kind == "held" and row.artifact not in gone]
-    held_bytes = sum(row.size_bytes for row in held)
-    for row in held:
-        if short_bytes <= 0 and (limit_bytes is None or held_bytes <= limit_bytes):
+    own = [row for row in rows if row.kind == "held" and row.artifact not in gone]
+    own_bytes = sum(row.size_bytes for row in own)
+    for row in own:
+        if short_bytes <= 0 and (limit_bytes is None or own_bytes <= limit_bytes):
             break
         if not (row.stays or is_busy(row.artifact)):
             going.append(row)
-            held_bytes -= row.size_bytes
+            own_bytes -= row.size_bytes
             short_bytes -= row.size_bytes
     return going
 
 
-def held_in(held_folder: Path) -> set[ArtifactId]:
+def own_artifacts(own_folder: Path) -> set[ArtifactId]:
     """The artifacts that have a folder in the store's own. Other names there are a user's, who
     chose a data folder that was in use. OSError."""
-    ids = [ARTIFACT_ID_PREFIX + name for name in os.listdir(held_folder)]
+    ids = [ARTIFACT_ID_PREFIX + name for name in os.listdir(own_folder)]
     return {ArtifactId(id) for id in ids if is_artifact_id(id)}
 
 
-def make_held_folder(root: str) -> None:
+def make_own_folder(root: str) -> None:
     """Create the folder for the place of an artifact in the store. OSError."""
     os.makedirs(os.path.dirname(root), mode=0o700, exist_ok=True)
 
 
-def remove_rest(manifest_files: ManifestFiles, held_folder: Path, artifact: ArtifactId) -> None:
+def remove_rest(manifest_files: ManifestFiles, own_folder: Path, artifact: ArtifactId) -> None:
     """Delete the manifest and an unfinished copy of an artifact that is not in the index. Complete
     content stays, as it may be the only copy: the next start enters it again."""
-    folder = str(held_folder / artifact.removeprefix(ARTIFACT_ID_PREFIX))
+    folder = str(own_folder / artifact.removeprefix(ARTIFACT_ID_PREFIX))
     if kind_at(folder):
         with contextlib.suppress(StrewError):
             name = manifest_files.get(artifact).name
@@ -69,19 +69,19 @@ def remove_rest(manifest_files: ManifestFiles, held_folder: Path, artifact: Arti
         manifest_files.remove(artifact)
 
 
-def finish_deletions(held_folder: Path) -> None:
-    """Delete what `remove_held` left after an error or a kill, unless the disk refuses it."""
-    for name in os.listdir(held_folder):
+def finish_deletions(own_folder: Path) -> None:
+    """Delete what `remove_own` left after an error or a kill, unless the disk refuses it."""
+    for name in os.listdir(own_folder):
         artifact = ARTIFACT_ID_PREFIX + name.removesuffix(_DELETED)
         if name.endswith(_DELETED) and is_artifact_id(artifact):
             with contextlib.suppress(OSError):
-                remove(str(held_folder / name))
+                remove(str(own_folder / name))
 
 
-def remove_held(held_folder: Path, artifact: ArtifactId) -> None:
-    """Delete a held artifact's files. Their folder is renamed first, as what a kill leaves must
+def remove_own(own_folder: Path, artifact: ArtifactId) -> None:
+    """Delete a own artifact's files. Their folder is renamed first, as what a kill leaves must
     not be taken for content that the index does not know."""
-    folder = str(held_folder / artifact.removeprefix(ARTIFACT_ID_PREFIX))
+    folder = str(own_folder / artifact.removeprefix(ARTIFACT_ID_PREFIX))
     try:
         remove(folder + _DELETED)
         with contextlib.suppress(FileNotFoundError):

@@ -18,10 +18,10 @@ import msgspec
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
-from strew.store.store import CacheEntry, CacheUsage, Kind, State
 from strew.store.system.posix import full_disk_error
 from strew.store.system.private import keep_database_private
 from strew.store.target import hidden
+from strew.store.values import CacheEntry, CacheUsage, Kind, State
 
 STATE_FILE = "index.sqlite"
 CACHE_FOLDER = "cache"
@@ -196,7 +196,7 @@ class Index:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._held_folder = str(held_folder_in(path.parent))
+        self._held_folder = str(own_folder_in(path.parent))
         self._lock = threading.Lock()
         keep_database_private(path)
         try:
@@ -267,7 +267,7 @@ class Index:
         """Artifacts that are being downloaded, or whose download was interrupted."""
         return self._rows("WHERE state='partial'")
 
-    def held_bytes(self) -> int:
+    def own_bytes(self) -> int:
         """Size of all artifacts in the store's own folder, except cached ones."""
         query = f"SELECT total(size_bytes) FROM artifacts WHERE {_NOT_CACHED} AND kind='held'"
         return int(self._run(query)[0][0])
@@ -527,20 +527,20 @@ class Index:
         )
 
 
-def held_folder_in(folder: Path) -> Path:
+def own_folder_in(folder: Path) -> Path:
     """The store's own folder for artifacts, in a data folder. It may be a link to a larger disk;
     while a process runs, links on the way to its files are not followed."""
     return Path(os.path.realpath(folder / "held"))
 
 
-def held_root(held_folder: str, artifact: ArtifactId, name: str) -> str:
+def own_root(own_folder: str, artifact: ArtifactId, name: str) -> str:
     """The path of an artifact in the store's own folder."""
-    return f"{held_folder}/{artifact.removeprefix(ARTIFACT_ID_PREFIX)}/{name}"
+    return f"{own_folder}/{artifact.removeprefix(ARTIFACT_ID_PREFIX)}/{name}"
 
 
-def cache_root(held_folder: str, artifact: ArtifactId) -> str:
+def cache_root(own_folder: str, artifact: ArtifactId) -> str:
     """The path of a cached artifact."""
-    return f"{held_folder}/{CACHE_FOLDER}/{artifact.removeprefix(ARTIFACT_ID_PREFIX)}"
+    return f"{own_folder}/{CACHE_FOLDER}/{artifact.removeprefix(ARTIFACT_ID_PREFIX)}"
 
 
 def _use_time() -> float:
@@ -560,8 +560,8 @@ def rows_of(connection: sqlite3.Connection, folder: Path) -> list[IndexRow]:
     columns = f"{_COLUMNS}, kept" if "kept" in names else _COLUMNS
     condition = f"WHERE {_NOT_CACHED}" if "used_unix_s" in names else ""
     query = f"SELECT {columns} FROM artifacts {condition} ORDER BY added_unix_s, number"
-    held_folder = str(held_folder_in(folder))
-    return [_row(row, held_folder) for row in connection.execute(query)]
+    own_folder = str(own_folder_in(folder))
+    return [_row(row, own_folder) for row in connection.execute(query)]
 
 
 def _column_names(connection: sqlite3.Connection) -> set[str]:
@@ -573,13 +573,13 @@ def prefix_of(digest: bytes) -> int:
     return int.from_bytes(digest[:8], "little", signed=True)
 
 
-def _row(values: tuple, held_folder: str) -> IndexRow:  # type: ignore[type-arg]
+def _row(values: tuple, own_folder: str) -> IndexRow:  # type: ignore[type-arg]
     artifact, root = ArtifactId(values[0]), os.fsdecode(values[7])
     used_unix_s = values[12] if len(values) > 12 else 0.0
     if used_unix_s:
-        root = cache_root(held_folder, artifact)
+        root = cache_root(own_folder, artifact)
     elif values[6] == "held":
-        root = held_root(held_folder, artifact, root.rpartition("/")[2])
+        root = own_root(own_folder, artifact, root.rpartition("/")[2])
     return IndexRow(
         artifact=artifact,
         name=values[1],

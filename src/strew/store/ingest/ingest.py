@@ -10,9 +10,9 @@ from strew.content.listing import Span
 from strew.content.manifest import Manifest
 from strew.store.ingest.cutting import Cutting
 from strew.store.ingest.scanning import ScannedInput, changed
-from strew.store.store import ProgressCallback
 from strew.store.system.folders import OPEN_SAFELY, OpenFolders, open_folder
 from strew.store.system.posix import disk_error
+from strew.store.values import ProgressCallback
 
 _PROGRESS_STEP_BYTES = 8 * 1024 * 1024
 """Interval between progress updates."""

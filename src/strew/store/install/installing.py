@@ -221,8 +221,8 @@ def copy_into_store(catalogue: Catalogue, artifact: ArtifactId) -> None:
         source = catalogue.copy_at(row)
         if source is None or not row.is_beside_target or artifact in catalogue.downloads:
             return
-        held = catalogue.held_root(artifact, row.name)
-        copy = catalogue.open_part(source.manifest, held, "held")
+        own = catalogue.own_root(artifact, row.name)
+        copy = catalogue.open_part(source.manifest, own, "held")
         with contextlib.closing(copy):
             copy_chunks(source, copy, catalogue.deletion.is_over)
             require_all_chunks(copy)

@@ -12,8 +12,9 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, StrewError
 from strew.logs import Logger
 from strew.store.chunks.placement import SIGNATURE_WORDS, Placement
-from strew.store.compat.earlier_names import rename_earlier
-from strew.store.index import collection as retention
+from strew.store.compat.earlier_names import name_today, rename_earlier
+from strew.store.compat.unnamed_versions import find_without_name
+from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
 from strew.store.install import installing, keeping
@@ -28,7 +29,7 @@ _log = Logger(__name__)
 def recover(catalogue: Catalogue) -> None:
     """Called when a store is opened. OSError if its own folder cannot be read."""
     _resolve_roots(catalogue)
-    _find_held(catalogue)
+    _find_own(catalogue)
     _delete_provisional(catalogue)
     targets = defaultdict(set)
     for row in catalogue.index.all():
@@ -36,7 +37,7 @@ def recover(catalogue: Catalogue) -> None:
     for folder in catalogue.index.output_folders():
         restore_old(folder, targets[folder])
         catalogue.leftovers.cleaned.add(folder)
-    keeping.find_without_name(catalogue)
+    find_without_name(catalogue)
     clean_up(catalogue)
 
 
@@ -52,25 +53,25 @@ def clean_up(catalogue: Catalogue) -> list[DiskError]:
             with contextlib.suppress(OSError, StrewError):
                 keeping.settle(catalogue, row, may_rename=False)
     for row in index.all():
-        if row.state == "complete" and retention.vanished(row):
+        if row.state == "complete" and collection.vanished(row):
             if not row.is_published and not catalogue.is_unmounted(row):
                 with catalogue.idle(row.artifact) as is_idle:
                     if is_idle and index.get(row.artifact) == row:
-                        index.delete(row.artifact)
+                        catalogue.delete_entry(row.artifact)
         elif row.state == "complete" or (
-            retention.vanished(row) and not parts.restore_part(row.root, row.artifact)
+            collection.vanished(row) and not parts.restore_part(row.root, row.artifact)
         ):
             try:  # a kill during the swap can leave the old version and a list of chunks
                 parts.remove_part(row.root, row.artifact)
             except DiskError as error:
                 errors.append(error)
-    retention.finish_deletions(catalogue.held_folder)
+    collection.finish_deletions(catalogue.own_folder)
     rows = index.all()
-    on_disk = retention.held_in(catalogue.held_folder) | catalogue.manifest_files.artifacts()
+    on_disk = collection.own_artifacts(catalogue.own_folder) | catalogue.manifest_files.artifacts()
     for artifact in on_disk - {row.artifact for row in rows}:
         with catalogue.idle(artifact) as is_idle:
             if is_idle and index.get(artifact) is None:
-                retention.remove_rest(catalogue.manifest_files, catalogue.held_folder, artifact)
+                collection.remove_rest(catalogue.manifest_files, catalogue.own_folder, artifact)
     kept = {hidden.kept_as_old(row.kept_name) for row in rows if row.kept_name}
     for row in rows:
         if row.is_beside_target:
@@ -100,24 +101,24 @@ def _resolve_roots(catalogue: Catalogue) -> None:
         if hidden.is_long(name):
             rename_once(parent)
         if hidden.is_old(name) and not os.path.lexists(os.path.join(parent, name)):
-            name = hidden.today(name)
+            name = name_today(name)
         root = os.path.join(parent, name)
         if root != row.root:
             catalogue.index.set_root(row.artifact, root)
 
 
-def _find_held(catalogue: Catalogue) -> None:
+def _find_own(catalogue: Catalogue) -> None:
     """Enter what lies in the store's own folder but not in the index: that may be older, from a
     backup or after a power loss, or new, because the one before was damaged. These may be the only
     copies. They are hashed when somebody reads them."""
     rows = {row.artifact: row for row in catalogue.index.all()}
-    for artifact in retention.held_in(catalogue.held_folder):
+    for artifact in collection.own_artifacts(catalogue.own_folder):
         row = rows.get(artifact)
-        if row is not None and not retention.vanished(row):
+        if row is not None and not collection.vanished(row):
             continue
         try:
-            with as_disk_errors("read", catalogue.held_folder):
-                _enter_held(catalogue, catalogue.manifest_files.get(artifact), row)
+            with as_disk_errors("read", catalogue.own_folder):
+                _enter_own(catalogue, catalogue.manifest_files.get(artifact), row)
         except DiskError as error:
             _log.warning(
                 "cannot serve a stored artifact before the next start",
@@ -127,13 +128,13 @@ def _find_held(catalogue: Catalogue) -> None:
         except StrewError as error:
             _log.warning(
                 "cannot serve what is in this folder: push it again, then delete the folder",
-                folder=os.path.dirname(catalogue.held_root(artifact, "_")),
+                folder=os.path.dirname(catalogue.own_root(artifact, "_")),
                 reason=str(error),
             )
 
 
-def _enter_held(catalogue: Catalogue, manifest: Manifest, row: IndexRow | None) -> None:
-    root = catalogue.held_root(manifest.id, manifest.name)
+def _enter_own(catalogue: Catalogue, manifest: Manifest, row: IndexRow | None) -> None:
+    root = catalogue.own_root(manifest.id, manifest.name)
     if hidden.is_long(manifest.name):
         rename_earlier(os.path.dirname(root))
     if kind_at(root) == ("dir" if manifest.is_tree else "file"):

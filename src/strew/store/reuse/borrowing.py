@@ -38,14 +38,14 @@ def can_borrow(copy: LocalCopy) -> bool:
     manifest = copy.manifest
     return (
         copy.state is CopyState.FILLING
-        and _is_plain_held_file(copy)
+        and _is_plain_own_file(copy)
         and manifest.size_bytes >= BORROWED_BYTES_MIN
         and manifest.root.owner is None
         and not manifest.root.attributes
     )
 
 
-def _is_plain_held_file(copy: LocalCopy) -> bool:
+def _is_plain_own_file(copy: LocalCopy) -> bool:
     manifest = copy.manifest
     if copy.kind != "held" or copy.is_cached or manifest.is_tree:
         return False
@@ -63,7 +63,7 @@ class Borrower:
 
     def borrow(self, index: int, lender: LocalCopy, lender_index: int, buffer: memoryview) -> bool:
         """Have a chunk without copying it; False if it must be copied. `buffer` has its length."""
-        if lender.state is not CopyState.COMPLETE or not _is_plain_held_file(lender):
+        if lender.state is not CopyState.COMPLETE or not _is_plain_own_file(lender):
             return False
         path, offset_bytes = lender.root, lender.manifest.offset(lender_index)
         if (loans := lender.placement.loans) and (loan := loans.chunks.get(lender_index)):

@@ -15,11 +15,11 @@ from strew.store.chunks.comparing import compare
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.provisional import ProvisionalCopy
 from strew.store.chunks.states import CopyState
-from strew.store.index import collection as retention
+from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
-from strew.store.store import Kind
 from strew.store.target import parts
 from strew.store.target.sharing import FileLinker
+from strew.store.values import Kind
 
 
 class Converted(NamedTuple):
@@ -66,7 +66,7 @@ class Conversion:
             return None
         catalogue.save_download(final, kind, root)
         if kind == "held":
-            retention.make_held_folder(root)
+            collection.make_own_folder(root)
         if not parts.move_part(provisional, root, final.id):
             return None
         self.is_moved = True

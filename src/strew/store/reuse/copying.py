@@ -47,7 +47,7 @@ class _Source(NamedTuple):
 def reuse(
     copy: LocalCopy, index: Index, open_copy: OpenCopy, on_chunk: OnChunk, *, borrows: bool
 ) -> int:
-    """See ChunkStore.reuse."""
+    """See DiskStore.reuse."""
     filling = _Filling(copy, on_chunk)
     if not copy.have.complete:
         filling.from_index(

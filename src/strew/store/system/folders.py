@@ -341,3 +341,11 @@ def _kind(mode: int) -> str:
     if stat.S_ISREG(mode):
         return "file"
     return "dir" if stat.S_ISDIR(mode) else "other"
+
+
+def inode_at(path: str) -> int:
+    """The inode at a path; 0 if nothing is there. Raises OSError if the path cannot be read."""
+    try:
+        return os.lstat(path).st_ino
+    except (FileNotFoundError, NotADirectoryError):
+        return 0

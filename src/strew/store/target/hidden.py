@@ -28,9 +28,9 @@ ASIDE = ".before-strew"
 SHORT_BYTES_MAX = 143
 """Names of this length are possible everywhere: eCryptfs takes no longer ones."""
 
-_NAME_BYTES_MAX = 114
+NAME_BYTES_MAX = 114
 """Length of the target's name in a hidden name; the rest of the 143 bytes is for prefix, inode and
-suffix. Versions up to 0.1.0 took 180, and cut within letters: see `today`."""
+suffix."""
 
 _NUMBER_BYTES = 5
 """Space for a number after `ASIDE`."""
@@ -44,12 +44,12 @@ _ID_CHARS = 12
 
 def of_artifact(name: str, artifact: ArtifactId, suffix: str) -> str:
     """The hidden name of a file that belongs to a download."""
-    return f"{PREFIX}{cut(name, _NAME_BYTES_MAX)}-{_short(artifact)}.{suffix}"
+    return f"{PREFIX}{cut(name, NAME_BYTES_MAX)}-{_short(artifact)}.{suffix}"
 
 
 def of_inode(name: str, inode: int, suffix: str) -> str:
     """The hidden name of something that belongs to the file or folder with this inode."""
-    return f"{PREFIX}{cut(name, _NAME_BYTES_MAX)}-{inode:x}{suffix}"
+    return f"{PREFIX}{cut(name, NAME_BYTES_MAX)}-{inode:x}{suffix}"
 
 
 def inode_in(hidden_name: str) -> int:
@@ -64,7 +64,7 @@ def inode_in(hidden_name: str) -> int:
 def target_in(hidden_name: str, names: Collection[str] = ()) -> str:
     """The target's name in a hidden name. If it was shortened, the one of `names` that it belongs
     to, if there is one."""
-    target = _stem(hidden_name)
+    target = stem_of(hidden_name)
     if target in names or len(os.fsencode(target)) <= _MAYBE_CUT_BYTES:
         return target
     return next((name for name in names if is_of(hidden_name, name)), target)
@@ -72,21 +72,12 @@ def target_in(hidden_name: str, names: Collection[str] = ()) -> str:
 
 def is_of(hidden_name: str, name: str) -> bool:
     """Whether a hidden name belongs to a target."""
-    return _stem(hidden_name) == cut(name, _NAME_BYTES_MAX)
+    return stem_of(hidden_name) == cut(name, NAME_BYTES_MAX)
 
 
 def is_long(name: str) -> bool:
     """Whether hidden names have only a part of a target's name."""
-    return len(os.fsencode(name)) > _NAME_BYTES_MAX
-
-
-def today(hidden_name: str) -> str:
-    """The name that something with a hidden name of a released version has now; the same if that
-    was not longer."""
-    stem = _stem(hidden_name)
-    if not hidden_name.startswith(PREFIX) or not is_long(stem):
-        return hidden_name
-    return f"{PREFIX}{cut(stem, _NAME_BYTES_MAX)}{hidden_name[len(PREFIX) + len(stem) :]}"
+    return len(os.fsencode(name)) > NAME_BYTES_MAX
 
 
 def kept_as_old(name: str) -> str:
@@ -143,7 +134,8 @@ def _short(artifact: ArtifactId) -> str:
     return artifact.removeprefix("blake3:")[:_ID_CHARS]
 
 
-def _stem(hidden_name: str) -> str:
+def stem_of(hidden_name: str) -> str:
+    """The part of a hidden name that comes from the name of its target."""
     return hidden_name.removeprefix(PREFIX).rpartition("-")[0]
 
 

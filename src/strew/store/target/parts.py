@@ -377,3 +377,16 @@ def _is_own(folder_fd: int, status: os.stat_result) -> bool:
 
 def _foreign_file(name: str, what: str) -> DiskError:
     return DiskError(f"cannot use {name!r}: it is {what}", hint="remove it, then try again")
+
+
+def old_names_in(folder: str) -> list[str]:
+    """Hidden names in a folder that may be those of old versions. OSError."""
+    try:
+        with folder_of(f"{folder}/") as (folder_fd, _):
+            return [
+                name
+                for name in os.listdir(folder_fd)
+                if hidden.is_old(name) or (hidden.is_part(name) and is_replaced(folder_fd, name))
+            ]
+    except (FileNotFoundError, NotADirectoryError):
+        return []

@@ -80,7 +80,7 @@ def require_unedited(copy: LocalCopy) -> None:
 
 
 def edited_files(copy: LocalCopy) -> tuple[str, ...]:
-    """See ChunkStore.edited."""
+    """See DiskStore.edited."""
     if copy.kind == "held" or _is_locked(copy.root):
         return ()
     return tuple(

@@ -1,0 +1,73 @@
+"""The values that a store takes and returns."""
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Literal, Protocol
+
+import msgspec
+
+from strew.content.digest import ArtifactId
+
+State = Literal["partial", "complete"]
+
+Kind = Literal["held", "installed", "external"]
+"""Whose a place is: the store's, in its own folder; a target's, in an output folder; or the
+publisher's. `gc` and `drop` only delete own files."""
+
+ProgressCallback = Callable[[int, int], None]
+"""Called with (bytes done, total bytes)."""
+
+
+class StoredArtifact(msgspec.Struct, frozen=True):
+    """An artifact in the store. `path`: the file or folder, or where it will be installed; None
+    while it has borrowed chunks.
+
+    `pinned`: this machine is its origin; `kept`: protected for other reasons. `gc` deletes neither.
+    `added_unix_s`: when it was published here, or its download started. `cached`: it is own in
+    the cache. `provisional`: see `Manifest.provisional`."""
+
+    artifact: ArtifactId
+    name: str
+    is_tree: bool
+    size_bytes: int
+    chunk_count: int
+    have_chunks: int
+    state: State
+    kind: Kind
+    path: Path | None
+    pinned: bool
+    added_unix_s: float
+    kept: bool = False
+    cached: bool = False
+    provisional: bool = False
+
+
+class CacheEntry(msgspec.Struct, frozen=True):
+    """The artifact that a key names. The store does not read `record`."""
+
+    key: str
+    artifact: ArtifactId
+    record: bytes
+
+
+class CacheUsage(msgspec.Struct, frozen=True):
+    """All cached artifacts; partial ones count with their full size."""
+
+    count: int
+    size_bytes: int
+
+
+class ChunkWriter(Protocol):
+    """A chunk that arrives in slices. Finish with `commit` or `abort`. Not thread-safe."""
+
+    def write(self, data: bytes | bytearray | memoryview) -> None:
+        """Append data. IntegrityError if the chunk gets too long; DiskError."""
+
+    def commit(self) -> bool:
+        """Verify and store the chunk. False if the store already had it.
+
+        IntegrityError if the data is wrong or incomplete; nothing is stored then.
+        """
+
+    def abort(self) -> None:
+        """Discard the data; does nothing after `commit`."""
