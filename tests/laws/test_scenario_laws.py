@@ -98,6 +98,18 @@ def test_every_working_machine_finishes_in_time(scenario: str, seed: int) -> Non
         assert class_result.ratio_to_bound > 1.0
 
 
+@pytest.mark.parametrize("seed", [19, 130])
+def test_the_busiest_machine_can_succeed_the_reader(seed: int) -> None:
+    """With these seeds the successor joined first, and still has the most chunks to pass on."""
+    assert run("mirror-dies", seed).origin_sent_ratio < 1.15
+
+
+def test_the_course_does_not_depend_on_the_description_of_a_scenario() -> None:
+    reworded = {"die10": replace(SCENARIOS["die10"], meaning="other words")}
+    outcome = simulate(SWARM, "die10", config_of("die10", 1), scenarios=reworded)
+    assert outcome.result.trace_digest == first_run("die10", 1).trace_digest
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_chunk_crosses_between_racks_about_once(seed: int) -> None:
     print(f"seed {seed}")

@@ -153,6 +153,23 @@ def test_a_successor_assigns_only_what_is_new_and_requests_what_it_missed() -> N
     assert containing(board.wait(0.2), "<<") == ["a << 2 owned"]
 
 
+def test_a_successor_assigns_the_chunks_that_it_had_yet_to_pass_on() -> None:
+    board = Board()
+    board.joins("origin", origin=True)
+    for name in "abc":
+        board.joins(name)
+    board.receives("origin", plan("mabc", version=1))
+    sent = [line for index in range(4) for line in board.brings("origin", index, Role.OWNED)]
+    assert containing(sent, "<< 1") and not containing(sent, "<< 3")
+    board.leaves("origin")
+    lines = board.play(BECAME_ORIGIN)
+    for line in containing(sent, "<<"):
+        name, _, index, _ = line.split()
+        lines += board.sent(name, int(index))
+    [assigned] = containing(lines + board.wait(0.2), "<< 3")
+    assert assigned.endswith("owned")
+
+
 def test_the_plan_of_a_successor_outlasts_old_plans_and_the_old_link() -> None:
     board = Board()
     board.joins("origin", origin=True)

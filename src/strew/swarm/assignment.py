@@ -294,6 +294,7 @@ class Assignment:
                 self._skipped.append(index)
             elif (
                 index not in self._assigned
+                and index not in owner.sending
                 and not (owner.have.bits | owner.sent_chunks) >> index & 1
             ):
                 return index

@@ -65,6 +65,14 @@ class Backlog:
         self._waiting.append(passing)
         self._include(passing)
 
+    def give_up(self) -> set[int]:
+        """Pass nothing on any more. Returns the chunks for which receivers still waited."""
+        waiting, rests = self._waiting, self._rests
+        self._waiting, self._rests = deque(), deque()
+        for passing in waiting:
+            self._on_passed(passing.upstream, passing.index)
+        return {passing.index for passing in (*waiting, *rests)}
+
     def _include(self, passing: Passing) -> None:
         """The chunk is searched for free receivers from now on: some may be free already."""
         if self._free is not None:

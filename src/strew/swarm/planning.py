@@ -85,11 +85,14 @@ class Planning:
     # --- changes of the part ---------------------------------------------------------------------
 
     def become_origin(self, now: float, *, takes_offers: bool) -> None:
-        """The artifact is published here from now on."""
+        """The artifact is published here from now on. Chunks that this node was still passing on
+        are assigned like new ones, because its uplink is now the one that all machines wait for."""
         state = self._state
         state.publishes = True
         is_known = any(not neighbour.have.complete for neighbour in state.neighbours.values())
-        spreading = state.have if is_known and takes_offers and state.missing else ()
+        unpassed = self._push.backlog.give_up()
+        received = state.have if is_known and takes_offers and state.missing else ()
+        spreading = [index for index in received if index not in unpassed]
         self._begin_to_assign(now + ANNOUNCED_S if is_known else now, spreading)
         if self.election.gateway.node or state.far:
             self.election.announce_origin(now)

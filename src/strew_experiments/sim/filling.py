@@ -130,7 +130,6 @@ class MirrorFleet(FillingFleet):
         self.holes = Bitfield(len(self.lengths))
         """Chunks that are read and not spread."""
         self._participants = [_named(self.origin)]
-        self._sent_before_bytes = 0
 
     def publish(self) -> None:
         """The origin begins to read."""
@@ -174,7 +173,8 @@ class MirrorFleet(FillingFleet):
         for peer in self.peers:
             for part in peer.node.participations.values():
                 together.include(part.swarm.have.bits)
-        self.reader, self._sent_before_bytes = successor, successor.sent_bytes
+        self.reader = successor
+        successor.count_anew()
         successor.handle(BecameOrigin(ARTIFACT))
         successor.handle(PeersNamed(ARTIFACT, tuple(self._participants[1:])))
         self._read(successor, next(together.missing(), len(self.lengths)))
@@ -185,9 +185,8 @@ class MirrorFleet(FillingFleet):
 
     @property
     def sent_by_origin_bytes(self) -> int:
-        """Payload that the origin sent, and its successor since it took over."""
-        since_bytes = self.reader.sent_bytes - self._sent_before_bytes
-        return self.origin.sent_bytes + (since_bytes if self.reader is not self.origin else 0)
+        """Payload that the origin sent, and that its successor began to send after it took over."""
+        return sum(peer.sent_bytes for peer in {self.origin, self.reader})
 
 
 class SparseMirrorFleet(MirrorFleet):

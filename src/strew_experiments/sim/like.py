@@ -60,6 +60,7 @@ def like(recording: Recording, seed: int) -> tuple[SimConfig, Scenario]:
         into[:] = made
 
     scenario = Scenario(
+        name=LIKE,
         meaning=f"as {recording.reference or recording.artifact} was recorded",
         formula="max(F/u_s, F/d, N F/(u_s + all uplinks)), and not before its start",
         bound=fluid_bound,

@@ -149,6 +149,8 @@ class SimPeer:
         self.done_s: float | None = None
         self.started_s = 0.0
         self.sent_bytes = 0
+        self._uncounted: set[tuple[PeerId, int]] = set()
+        """Receiver and index of the chunks that were on a connection at `count_anew`."""
         self.received_bytes = 0
         self.duplicate_bytes = 0
         self.control_bytes = 0
@@ -321,6 +323,15 @@ class SimPeer:
         self.handle(ChunkSent(action.peer, action.swarm, action.index))
         self._go_on(link)
 
+    def count_anew(self) -> None:
+        """Let `sent_bytes` count only the chunks that the node decides to send from now on."""
+        self.sent_bytes = 0
+        self._uncounted = {
+            (action.peer, action.index)
+            for link in self.links.values()
+            for action in (*link.queue, *link.kernel)
+        }
+
     def _go_on(self, link: Link) -> None:
         if link.queue and not link.handing and link.up:
             self._start(link)
@@ -330,7 +341,10 @@ class SimPeer:
         action = link.kernel.pop(0)
         link.flow = None
         length_bytes = self._lengths[action.index]
-        self.sent_bytes += length_bytes
+        if (action.peer, action.index) in self._uncounted:
+            self._uncounted.remove((action.peer, action.index))
+        else:
+            self.sent_bytes += length_bytes
         self.world.trace(SENT, self.host.number, link.far.host.number, action.index)
         slice_bytes = min(length_bytes, SLICE_BYTES_MAX)
         stored_s = self._data_arrives_s(link) + slice_bytes / VERIFY_BYTES_PER_S + PROCESS_S

@@ -3,7 +3,7 @@
 Each declares its changes to the configuration and to single machines, the events that it plans on
 the world's clock, and the bound (sim.bounds) of each kind of machine. Which machines are slow, die
 or send wrong bytes is drawn with a random generator of the scenario's own, seeded with the run's
-seed and the scenario's `meaning`: another text there is another draw.
+seed and the scenario's name.
 """
 
 from __future__ import annotations
@@ -63,6 +63,7 @@ class Scenario:
     `plain` scenarios support the other strategies (sim.baselines). Those about a `tracker` need
     one. `sites` fills in what the configuration does not say about its sites."""
 
+    name: str
     meaning: str
     formula: str
     bound: Callable[[SimConfig, Sequence[Machine]], Bounds]
@@ -84,8 +85,7 @@ class Scenario:
     def fleet(self, config: SimConfig) -> SimFleet:
         """A fleet with these machines and planned events; it must have `nodes_min` machines."""
         assert config.nodes >= self.nodes_min
-        # a change of this text changes the course of every run
-        rng = random.Random(f"{config.seed} {self.meaning}")
+        rng = random.Random(f"{config.seed} {self.name}")
         machines = config.machines()
         if self.machines is not None:
             self.machines(config, machines, rng)
@@ -405,75 +405,86 @@ def _when(
 
 EQUAL = "F/B (1 + floor(log2 N)/M)"
 
-SCENARIOS: dict[str, Scenario] = {
-    "flash": Scenario(
+_ALL = (
+    Scenario(
+        name="flash",
         meaning="flash crowd: all machines hear of the artifact at once",
         formula=EQUAL,
         bound=equal_bound,
         plain=True,
     ),
-    "staggered": Scenario(
+    Scenario(
+        name="staggered",
         meaning="staggered start: the machines come one by one, over half of F/B",
         formula="F/B since its own start",
         bound=joining_bound,
         machines=_staggered,
     ),
-    "die10": Scenario(
+    Scenario(
+        name="die10",
         meaning="10 % of the machines die, at random times",
         formula=f"{EQUAL}, N the survivors",
         bound=survivors_bound,
         events=_deaths,
         nodes_min=2,
     ),
-    "origin-dies": Scenario(
+    Scenario(
+        name="origin-dies",
         meaning="the origin dies, tracker and all, as soon as one copy is out",
         formula=EQUAL,
         bound=equal_bound,
         events=_origin_dies,
     ),
-    "origin4": Scenario(
+    Scenario(
+        name="origin4",
         meaning="the origin's links have 4 times the machines' rate",
         formula="F/B (1 + (ceil(log2(N/4 + 1)) - 1)/M)",
         bound=equal_bound,
         changes={"origin_ratio": 4.0},
         plain=True,
     ),
-    "origin-half": Scenario(
+    Scenario(
+        name="origin-half",
         meaning="the origin's links have half the machines' rate",
         formula="F/B (2 + floor(log2 N)/M)",
         bound=equal_bound,
         changes={"origin_ratio": 0.5},
         plain=True,
     ),
-    "slow10": Scenario(
+    Scenario(
+        name="slow10",
         meaning="10 % of the machines have a quarter of the rate, both ways",
         formula="max(F/u_s, F/d, n F/(u_s + all uplinks)) of each class",
         bound=fluid_bound,
         machines=_slow,
         nodes_min=2,
     ),
-    "slow-up10": Scenario(
+    Scenario(
+        name="slow-up10",
         meaning="10 % of the machines have a quarter of the rate upwards",
         formula="max(F/u_s, F/d, N F/(u_s + all uplinks))",
         bound=fluid_bound,
         machines=_slow_up,
         nodes_min=2,
     ),
-    "racks2": Scenario(
+    Scenario(
+        name="racks2",
         meaning="two racks, whose links to the core carry a quarter of what their machines could",
         formula=f"max({EQUAL}, F/rack's link)",
         bound=equal_bound,
         changes={"racks": 2, "rack_ratio": 4.0},
         nodes_min=2,
     ),
-    "racks4": Scenario(
+    Scenario(
+        name="racks4",
         meaning="four racks, whose links to the core carry a quarter of what their machines could",
         formula=f"max({EQUAL}, F/rack's link)",
         bound=equal_bound,
         changes={"racks": 4, "rack_ratio": 4.0},
         nodes_min=4,
     ),
-    "partition": Scenario(
+    Scenario(
+        name="partition",
         meaning="a quarter of the machines is cut off from all others for a quarter of F/B",
         formula=f"{EQUAL}; F/B + the partition for those cut off",
         bound=partition_bound,
@@ -481,14 +492,16 @@ SCENARIOS: dict[str, Scenario] = {
         events=_partition,
         nodes_min=2,
     ),
-    "tracker-gone": Scenario(
+    Scenario(
+        name="tracker-gone",
         meaning="the tracker dies as soon as every machine has joined the swarm",
         formula=EQUAL,
         bound=equal_bound,
         events=_tracker_dies,
         tracker=True,
     ),
-    "hybrid-tracker-dies": Scenario(
+    Scenario(
+        name="hybrid-tracker-dies",
         meaning="machines gossip beside their tracker, which dies at three tenths of F/B",
         formula=EQUAL,
         bound=equal_bound,
@@ -496,46 +509,53 @@ SCENARIOS: dict[str, Scenario] = {
         events=_tracker_dies_midway,
         tracker=True,
     ),
-    "liars": Scenario(
+    Scenario(
+        name="liars",
         meaning="20 % of the machines are broken: half send wrong bytes, half stall",
         formula=f"{EQUAL}, N the others",
         bound=equal_bound,
         machines=_broken,
         nodes_min=3,
     ),
-    "latency5": Scenario(
+    Scenario(
+        name="latency5",
         meaning="5 ms from machine to machine, one way",
         formula=EQUAL,
         bound=equal_bound,
         changes={"latency_s": 0.005},
     ),
-    "update": Scenario(
+    Scenario(
+        name="update",
         meaning="a new version, of which a fifth changed; every machine has the old one",
         formula="F/5B",
         bound=update_bound,
         machines=_all_have_old_version,
     ),
-    "update-half": Scenario(
+    Scenario(
+        name="update-half",
         meaning="a new version, of which a fifth changed; half of the machines have the old one",
         formula="F/B; F/5B with the old version",
         bound=update_bound,
         machines=_half_has_old_version,
         nodes_min=2,
     ),
-    "upload": Scenario(
+    Scenario(
+        name="upload",
         meaning="a publisher uploads to the origin, and machines fetch meanwhile",
         formula="F/B",
         bound=source_bound,
         fleet_type=UploadFleet,
     ),
-    "upload-slow": Scenario(
+    Scenario(
+        name="upload-slow",
         meaning="an upload from a publisher with a tenth of the machines' rate",
         formula="10 F/B",
         bound=source_bound,
         changes={"source_ratio": TENTH},
         fleet_type=UploadFleet,
     ),
-    "upload-mixed": Scenario(
+    Scenario(
+        name="upload-mixed",
         meaning="an upload; half of the machines run an old release and wait for the name",
         formula="F/B; 2 F/B with the old release",
         bound=source_bound,
@@ -543,13 +563,15 @@ SCENARIOS: dict[str, Scenario] = {
         fleet_type=UploadFleet,
         nodes_min=2,
     ),
-    "mirror": Scenario(
+    Scenario(
+        name="mirror",
         meaning="the origin reads a source outside, and programs on all machines read in order",
         formula="F/B",
         bound=source_bound,
         fleet_type=MirrorFleet,
     ),
-    "mirror-slow25": Scenario(
+    Scenario(
+        name="mirror-slow25",
         meaning="a mirror; 25 % of the machines have a quarter of the rate, both ways",
         formula="max(F/u_s, F/d, n F/(u_s + all uplinks)) of each class",
         bound=fluid_bound,
@@ -557,7 +579,8 @@ SCENARIOS: dict[str, Scenario] = {
         fleet_type=MirrorFleet,
         nodes_min=2,
     ),
-    "mirror-late": Scenario(
+    Scenario(
+        name="mirror-late",
         meaning="a mirror; one machine begins to read when the others are done",
         formula="F/B since its own start",
         bound=joining_bound,
@@ -565,48 +588,55 @@ SCENARIOS: dict[str, Scenario] = {
         fleet_type=MirrorFleet,
         nodes_min=2,
     ),
-    "mirror-update": Scenario(
+    Scenario(
+        name="mirror-update",
         meaning="a mirror that reads a new version, and spreads only the fifth that changed",
         formula="F/B",
         bound=source_bound,
         fleet_type=SparseMirrorFleet,
     ),
-    "mirror-dies": Scenario(
+    Scenario(
+        name="mirror-dies",
         meaning="a mirror whose origin dies at half; another machine reads on",
         formula="F/B",
         bound=source_bound,
         events=_reader_dies,
         fleet_type=MirrorFleet,
     ),
-    "sites3": Scenario(
+    Scenario(
+        name="sites3",
         meaning="three sites, whose machines are told their zones",
         formula=EQUAL,
         bound=equal_bound,
         sites=_three_sites,
         nodes_min=3,
     ),
-    "sites-unzoned": Scenario(
+    Scenario(
+        name="sites-unzoned",
         meaning="three sites, whose machines are not told their zones",
         formula=EQUAL,
         bound=equal_bound,
         sites=_unzoned_sites,
         nodes_min=3,
     ),
-    "sites-nat": Scenario(
+    Scenario(
+        name="sites-nat",
         meaning="three sites, of which all but the first are behind NAT",
         formula=EQUAL,
         bound=equal_bound,
         sites=_sites_behind_nat,
         nodes_min=3,
     ),
-    "branch": Scenario(
+    Scenario(
+        name="branch",
         meaning="three sites; the link of the second to join has a fifth of the others' rate",
         formula=EQUAL,
         bound=equal_bound,
         sites=_branch,
         nodes_min=3,
     ),
-    "site-late": Scenario(
+    Scenario(
+        name="site-late",
         meaning="three sites; the last one starts when the others are done",
         formula="F/B since its own start",
         bound=joining_bound,
@@ -614,7 +644,8 @@ SCENARIOS: dict[str, Scenario] = {
         sites=_three_sites,
         nodes_min=3,
     ),
-    "site-midway": Scenario(
+    Scenario(
+        name="site-midway",
         meaning="three sites; the last one starts when the others can be half done",
         formula="F/B since its own start",
         bound=joining_bound,
@@ -622,7 +653,8 @@ SCENARIOS: dict[str, Scenario] = {
         sites=_three_sites,
         nodes_min=3,
     ),
-    "site-update": Scenario(
+    Scenario(
+        name="site-update",
         meaning="three sites; every machine has the old version, of which a fifth changed",
         formula="F/5B",
         bound=update_bound,
@@ -630,7 +662,8 @@ SCENARIOS: dict[str, Scenario] = {
         sites=_three_sites,
         nodes_min=3,
     ),
-    "site-mirror": Scenario(
+    Scenario(
+        name="site-mirror",
         meaning="three sites; the origin is a mirror, and all machines read in order",
         formula="F/B",
         bound=source_bound,
@@ -638,7 +671,8 @@ SCENARIOS: dict[str, Scenario] = {
         fleet_type=MirrorFleet,
         nodes_min=3,
     ),
-    "site-entry-dies": Scenario(
+    Scenario(
+        name="site-entry-dies",
         meaning="three sites; the half of the last one through which most enters dies midway",
         formula="F/B",
         bound=joining_bound,
@@ -646,11 +680,14 @@ SCENARIOS: dict[str, Scenario] = {
         sites=_three_sites,
         nodes_min=6,
     ),
-    "regions": Scenario(
+    Scenario(
+        name="regions",
         meaning="three regions of four racks, 80 ms apart",
         formula=EQUAL,
         bound=equal_bound,
         sites=_regions,
         nodes_min=3,
     ),
-}
+)
+
+SCENARIOS = {scenario.name: scenario for scenario in _ALL}
