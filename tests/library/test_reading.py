@@ -146,12 +146,17 @@ def test_a_node_waits_briefly_for_a_chunk_far_ahead() -> None:
     assert waits_s == [files.ARRIVAL_S, files.ARRIVAL_S, files.FAR_ARRIVAL_S]
 
 
-async def test_reading_in_an_event_loop(far: Path) -> None:
+async def test_reading_in_an_event_loop(far: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("strew.library.file.PIECE_BYTES", 1 << 20)
     async with strew.aio.open("model:1", "w.bin") as file:
+        await file.seek(7)
         reading_all = asyncio.create_task(file.read())
-        await asyncio.sleep(0)
+        while await file.tell() == 7 and not reading_all.done():  # until it has read a piece
+            await asyncio.sleep(0)
         reading_all.cancel()
-        assert await file.read(5) == WEIGHTS[:5]
+        with pytest.raises(asyncio.CancelledError):
+            await reading_all
+        assert await file.read(5) == WEIGHTS[7:12]
         await file.seek(-3, os.SEEK_END)
         assert await file.read() == WEIGHTS[-3:]
     await strew.aio.get("model:1", "in")
