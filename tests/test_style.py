@@ -35,6 +35,25 @@ CORES = (
 CLOCKS = {"now", "utcnow", "today"}
 RANDOM_ALLOWED = {"Random"}
 
+WITHOUT_OWNER = {"create_task", "ensure_future", "gather", "to_thread", "run_in_executor"}
+"""Calls that start a task outside a group, or a thread that a cancelled task does not wait for."""
+
+STARTS_TASKS = (
+    "tasks.py",
+    "library/calls.py",  # the main task of an event loop that is not running yet
+)
+
+NOT_YET_OWNED = (
+    "store",
+    "mirrors",
+    "agent/artifacts",
+    "agent/requests",
+    "agent/process.py",
+    "agent/install/early_downloads.py",
+    "agent/install/following.py",
+    "agent/install/images.py",
+)
+
 MODULES = sorted(SOURCE.parent.rglob("*.py"))
 CORE_MODULES = [path for core in CORES for path in MODULES if path.is_relative_to(SOURCE / core)]
 
@@ -71,6 +90,24 @@ def breaches_of_purity(tree: ast.Module) -> Iterator[str]:
                         yield f"{node.lineno}: {source or alias.name}"
             case ast.Call(func=ast.Attribute(attr="Random"), args=[]):
                 yield f"{node.lineno}: Random() without a seed"
+
+
+def starts_without_owner(tree: ast.Module) -> Iterator[str]:
+    """Every task or thread that is started by other means than strew.tasks and TaskGroup."""
+    groups = {
+        ast.unparse(node.optional_vars)
+        for node in ast.walk(tree)
+        if isinstance(node, ast.withitem) and node.optional_vars is not None
+        if ast.unparse(node.context_expr) == "asyncio.TaskGroup()"
+    }
+    for node in ast.walk(tree):
+        match node:
+            case ast.Attribute(value=owner, attr=name) if name in WITHOUT_OWNER:
+                is_namesake = name == "gather" and ast.unparse(owner) != "asyncio"
+                if not (is_namesake or ast.unparse(owner) in groups):
+                    yield f"{node.lineno}: {name}"
+            case ast.ImportFrom(module="asyncio", names=names):
+                yield from (f"{node.lineno}: {a.name}" for a in names if a.name in WITHOUT_OWNER)
 
 
 def test_functions_fit_on_a_screen() -> None:
@@ -117,6 +154,30 @@ def test_the_check_of_purity_sees_each_breach(source: str) -> None:
 @pytest.mark.parametrize("source", ["import random", "def f(rng: random.Random): rng.random()"])
 def test_the_check_of_purity_accepts_a_generator_that_is_passed_in(source: str) -> None:
     assert not list(breaches_of_purity(ast.parse(source)))
+
+
+def test_tasks_and_threads_have_an_owner() -> None:
+    exempt = [SOURCE / name for name in (*STARTS_TASKS, *NOT_YET_OWNED)]
+    checked = [path for path in MODULES if not any(map(path.is_relative_to, exempt))]
+    starts = {name_of(path): list(starts_without_owner(tree_of(path))) for path in checked}
+    assert checked and not {name: found for name, found in starts.items() if found}
+
+
+@pytest.mark.parametrize(
+    ("source", "has_owner"),
+    [
+        ("asyncio.create_task(work())", False),
+        ("self._loop.create_task(work())", False),
+        ("asyncio.ensure_future(work())", False),
+        ("asyncio.gather(work(), work())", False),
+        ("partial(asyncio.to_thread, work)", False),
+        ("from asyncio import to_thread", False),
+        ("async with asyncio.TaskGroup() as group: loop.create_task(work())", False),
+        ("async with asyncio.TaskGroup() as group: group.create_task(work())", True),
+    ],
+)
+def test_the_check_of_owners(source: str, has_owner: bool) -> None:
+    assert any(starts_without_owner(ast.parse(source))) != has_owner
 
 
 def test_the_repository_names_no_machine() -> None:

@@ -1,9 +1,11 @@
 """Tasks and threads that have an owner.
 
-A task belongs to a group: an `asyncio.TaskGroup` where the tasks succeed or fail together, and
-`Tasks` where one may fail and the others go on. The group ends only after its tasks have ended.
-A task that is cancelled waits for its thread, so its caller can then close or delete the files
-that the thread used.
+A task belongs to a group: `together` or an `asyncio.TaskGroup` where the tasks succeed or fail
+together, and `Tasks` where one may fail and the others go on. The group ends only after its tasks
+have ended.
+
+A task that is cancelled waits for its thread (`in_thread`, `stoppable`), so its caller can then
+close or delete the files that the thread used. `in_detached_thread` is the exception.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ import asyncio
 import contextlib
 import contextvars
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Final, ParamSpec, Self, TypeVar
@@ -60,7 +62,14 @@ class Tasks:
         await self.aclose()
 
     def start(self, work: Coroutine[Any, Any, _T], *, name: str | None = None) -> asyncio.Task[_T]:
-        """Run a coroutine as a task of this group."""
+        """Run a coroutine as a task of this group. If it fails, its error is logged."""
+        task = self.submit(work, name=name)
+        task.add_done_callback(_log_failure)
+        return task
+
+    def submit(self, work: Coroutine[Any, Any, _T], *, name: str | None = None) -> asyncio.Task[_T]:
+        """Like `start`, for a task whose result the caller may ask for. Its error is raised to the
+        caller then, and is never logged."""
         name = name or getattr(work, "__qualname__", None)
         task = asyncio.get_running_loop().create_task(work, name=name)
         self._tasks.add(task)
@@ -69,21 +78,54 @@ class Tasks:
 
     def _on_done(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
-        error = None if task.cancelled() else task.exception()
-        if error is not None:
-            _log.error("task failed", task=task.get_name(), exc_info=error)
+        _error_of(task)
 
     async def aclose(self) -> None:
-        """Cancel all tasks, also those that they start meanwhile, and wait for their end."""
+        """Cancel all tasks, also those that they start meanwhile, and wait for their end. If the
+        caller is cancelled meanwhile, it learns of that afterwards."""
+        cancellation: asyncio.CancelledError | None = None
         while self._tasks:
-            for task in self._tasks:
+            ending = set(self._tasks)
+            for task in ending:
                 task.cancel()
-            await asyncio.wait(self._tasks)
+            while not self._tasks.isdisjoint(ending):
+                try:
+                    await asyncio.wait(ending)
+                except asyncio.CancelledError as error:
+                    cancellation = error
+        if cancellation is not None:
+            raise cancellation
+
+
+def _error_of(future: asyncio.Future[Any]) -> BaseException | None:
+    """The error of a future that has ended. It counts as retrieved, so asyncio does not log it."""
+    return None if future.cancelled() else future.exception()
+
+
+def _log_failure(task: asyncio.Task[Any]) -> None:
+    if (error := _error_of(task)) is not None:
+        _log.error("task failed", task=task.get_name(), exc_info=error)
+
+
+async def together(works: Iterable[Coroutine[Any, Any, _T]]) -> list[_T]:
+    """Run coroutines at the same time, and return their results in order.
+
+    The first error cancels the others. It is raised once they have ended, and keeps its type, where
+    `asyncio.TaskGroup` would wrap it in an ExceptionGroup.
+    """
+    async with Tasks() as group:
+        tasks = [group.submit(work) for work in works]
+        if tasks:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
+        for task in tasks:
+            if task.done() and (error := _error_of(task)) is not None:
+                raise error
+        return [task.result() for task in tasks]
 
 
 async def keep_running(name: str, work: Work, *, is_vital: bool = False) -> None:
-    """Run `work` until it returns or this task is cancelled. If a vital one fails HOPELESS_AFTER
-    times in a row, its last exception is raised."""
+    """Run `work` until it returns or this task is cancelled, and start it again if it fails. If
+    vital work fails HOPELESS_AFTER times in a row, its last exception is raised."""
     loop = asyncio.get_running_loop()
     failures, last = 0, ""
     while True:
@@ -112,7 +154,7 @@ async def keep_running(name: str, work: Work, *, is_vital: bool = False) -> None
 
 @asynccontextmanager
 async def running(works: Mapping[str, Work]) -> AsyncIterator[None]:
-    """Keep these running, by name, while the context lasts."""
+    """Keep each of these named works running while the context lasts."""
     async with Tasks() as tasks:
         for name, work in works.items():
             tasks.start(keep_running(name, work), name=name)
@@ -133,18 +175,25 @@ async def _outlast(future: asyncio.Future[Any]) -> None:
     while not future.done():
         with contextlib.suppress(asyncio.CancelledError):
             await asyncio.wait({future})
-    if not future.cancelled():
-        future.exception()  # marks it as retrieved, so that asyncio does not log it
+    _error_of(future)
 
 
-def _submit(work: Callable[[], _T]) -> asyncio.Future[_T]:
-    context = contextvars.copy_context()
-    return asyncio.get_running_loop().run_in_executor(None, context.run, work)
+def in_detached_thread(
+    work: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs
+) -> asyncio.Future[_T]:
+    """Call `work` in a thread that goes on if the caller is cancelled.
+
+    This is for calls that can hang, such as a name lookup or a query to a remote database, where
+    waiting would defeat a timeout or delay Ctrl-C. The call must do no harm if it outlives its
+    caller.
+    """
+    call = partial(contextvars.copy_context().run, partial(work, *args, **kwargs))
+    return asyncio.get_running_loop().run_in_executor(None, call)
 
 
 async def in_thread(work: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
     """Call `work` in a thread. If the caller is cancelled, it waits until the call has returned."""
-    return await uninterrupted(_submit(partial(work, *args, **kwargs)))
+    return await uninterrupted(in_detached_thread(work, *args, **kwargs))
 
 
 class _Stopped(Exception):
@@ -163,7 +212,7 @@ async def stoppable(work: Callable[[Step], _T]) -> _T:
         if stopped.is_set():
             raise _Stopped
 
-    future = _submit(partial(work, step))
+    future = in_detached_thread(work, step)
     try:
         return await asyncio.shield(future)
     finally:

@@ -64,3 +64,34 @@ async def test_the_command_runs_for_a_version_that_returns_after_an_interrupted_
         (tmp_path / "into/app").unlink()  # or the command of version 2 would run again first
         async with member(data, origin, **settings):
             await until(lambda: content(log) == b"121")
+
+
+async def test_a_node_that_stops_ends_its_command_and_what_that_started(tmp_path: Path) -> None:
+    pids = tmp_path / "pids"
+    settings = running(tmp_path / "into", f'sleep 100 & echo $$ $! > "{pids}"; wait')
+    async with member(tmp_path / "origin") as origin:
+        async with member(tmp_path / "node", origin, **settings):
+            publish(origin, write(tmp_path / "1/app", b"1"), "app:1")
+            await until(lambda: content(pids))
+        shell, program = (Path(f"/proc/{int(pid)}") for pid in content(pids).split())
+        assert not shell.exists()
+        await until(lambda: not content(program / "cmdline"))
+
+
+async def test_a_node_that_stops_during_a_timeout_ends_a_program_that_ignores_sigterm(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The shell has ended by then, and the node still waits for the program."""
+    monkeypatch.setattr(hooks, "STOP_WITHIN_S", 100.0)
+    pids = tmp_path / "pids"
+    line = f"""sh -c 'trap "" TERM; echo $PPID $$ > "{pids}"; exec sleep 100'; true"""
+    settings = running(tmp_path / "into", line)
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, run_timeout_s=1.0, **settings),
+    ):
+        publish(origin, write(tmp_path / "1/app", b"1"), "app:1")
+        await until(lambda: content(pids))
+        shell, program = (Path(f"/proc/{int(pid)}") for pid in content(pids).split())
+        await until(lambda: not shell.exists())
+    await until(lambda: not content(program / "cmdline"))

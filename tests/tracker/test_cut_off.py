@@ -112,8 +112,7 @@ async def test_while_no_tracker_has_the_database_all_keep_their_nodes(
         try:
             await until(lambda: not one.is_up and not two.is_up)
             await until(lambda: not one.tracker.gate.lacking(False))
-            with pytest.raises(UnavailableError):
-                await one.client.has_database()
+            assert not await one.client.has_database()
             assert await answers(one.client)
             await one.client.announce(announce(5))
         finally:

@@ -13,6 +13,7 @@ import pytest
 import structlog
 from structlog.testing import capture_logs
 
+from strew.tasks import Tasks
 from strew.transfer import accepting
 from strew.transfer.accepting import Acceptor
 from strew.transfer.listening import stream_sockets
@@ -81,7 +82,7 @@ async def visited(
     visits: Visits, count: int, knows: bool = True
 ) -> tuple[Acceptor, list[socket.socket]]:
     sockets = await stream_sockets("127.0.0.1", 0, 512)
-    acceptor = Acceptor(sockets, visits.protocol, lambda host: knows, visits.make_room)
+    acceptor = Acceptor(sockets, visits.protocol, lambda host: knows, visits.make_room, Tasks())
     address = sockets[0].getsockname()
     return acceptor, [socket.create_connection(address) for _ in range(count)]
 

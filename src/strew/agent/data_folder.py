@@ -3,7 +3,6 @@ the id of the node."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import random
 import re
@@ -25,7 +24,7 @@ from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder, remedy_for
-from strew.tasks import running
+from strew.tasks import in_thread, running
 from strew.tracker.clock import SteadyClock, follow_system
 from strew.tracker.followers import AWAY_FOR_S
 from strew.tracker.recording_files import RecordingFiles
@@ -61,9 +60,9 @@ async def open_guard(settings: Settings, database: Database | None = None) -> As
     folder, and in the `database` of a tracker that has one. The first start creates the admin
     token."""
     folder = settings.data_folder
-    vault, audit = await asyncio.to_thread(_access_files, folder, database)
+    vault, audit = await in_thread(_access_files, folder, database)
     try:
-        await asyncio.to_thread(vault.own_admin_token)
+        await in_thread(vault.own_admin_token)
         rule = host_rule(*settings.allow_host)
         yield Guard(
             *(rule, vault, audit),
@@ -99,14 +98,14 @@ async def open_tracker(
     clock = SteadyClock()
     sharing: Sharing | None = None
     if database is None:
-        state: StateStore = await asyncio.to_thread(SqliteState, folder / TRACKER_FILE)
+        state: StateStore = await in_thread(SqliteState, folder / TRACKER_FILE)
         files = RecordingFiles(folder)
     else:
         from strew.tracker.sharing import Sharing
 
         vault, audit = (guard.vault, guard.audit) if guard is not None else (None, None)
         me = peer_id_in(folder)
-        sharing = await asyncio.to_thread(Sharing, database, folder, me, host, clock, vault, audit)
+        sharing = await in_thread(Sharing, database, folder, me, host, clock, vault, audit)
         state, files = sharing.state, sharing.files
     rng = random.Random(secrets.randbits(64))
     try:
@@ -119,7 +118,7 @@ async def open_tracker(
             away_for_s=away_for_s,
         )
         try:
-            await asyncio.to_thread(tracker.renew)
+            await in_thread(tracker.renew)
         except (DatabaseAwayError, DiskError) as error:  # names are valid for a year
             _log.warning("the next start renews signatures of names", reason=str(error))
         # trackers that share a database follow its date (strew.tracker.sharing)
@@ -129,7 +128,7 @@ async def open_tracker(
     finally:
         if sharing is not None:
             with contextlib.suppress(DatabaseAwayError):  # others notice it by its silence
-                await asyncio.to_thread(sharing.leave)
+                await in_thread(sharing.leave)
         state.close()
 
 

@@ -14,6 +14,8 @@ import sys
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 
+from strew.tasks import Tasks
+
 NOTIFICATIONS_PER_WATCHDOG = 3
 """Notifications per watchdog timeout."""
 
@@ -57,18 +59,14 @@ async def supervised(status: str) -> AsyncIterator[None]:
     """
     manager = ServiceManager(os.environ)
     manager.notify("READY=1", f"STATUS={status}")
-    alive: asyncio.Task[None] | None = None
-    if manager.watchdog_every_s is not None:
-        alive = asyncio.create_task(
-            manager.notify_watchdog(manager.watchdog_every_s), name="watchdog"
-        )
-    try:
-        yield
-    finally:
-        if not is_restarting():  # systemd kills a process that goes on after it
-            manager.notify("STOPPING=1")
-        if alive is not None:
-            alive.cancel()
+    async with Tasks() as tasks:
+        if manager.watchdog_every_s is not None:
+            tasks.start(manager.notify_watchdog(manager.watchdog_every_s), name="watchdog")
+        try:
+            yield
+        finally:
+            if not is_restarting():  # systemd kills a process that goes on after it
+                manager.notify("STOPPING=1")
 
 
 # --- restart -------------------------------------------------------------------------------------

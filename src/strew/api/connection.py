@@ -23,7 +23,7 @@ from strew.api.proving import Prover, Servers, bearer
 from strew.api.values import DATABASE
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
-from strew.errors import ProtocolError, UnavailableError
+from strew.errors import ProtocolError, StrewError, UnavailableError
 from strew.fleet import FleetKey
 from strew.protocol.addresses import is_dialable
 from strew.security.certificates.refusals import refusal
@@ -134,9 +134,11 @@ class Connection:
         await self._read_ready("/readyz")
 
     async def has_database(self) -> bool:
-        """Whether a tracker says that the database answers which it shares with others.
-        UnavailableError if not, or if nobody answers."""
-        await self._read_ready(f"/readyz?{DATABASE}")
+        """Whether a tracker answers, and says that it reaches the database that it shares."""
+        try:
+            await self._read_ready(f"/readyz?{DATABASE}")
+        except StrewError:
+            return False
         return True
 
     async def _read_ready(self, path: str) -> None:

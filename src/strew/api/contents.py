@@ -7,7 +7,6 @@ NAME, and those in this node's store that were published under the same file nam
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import heapq
 from collections.abc import Callable, Iterable, Sequence
@@ -28,6 +27,7 @@ from strew.errors import NotFoundError, PeerError
 from strew.protocol.publication import Publication, ReferenceText
 from strew.store.index import manifests
 from strew.store.store import ChunkStore
+from strew.tasks import in_thread
 
 FILES_MAX: Final = 2000
 """Most entries in a report, the largest files first, some 200 kB. Lower: the search of the
@@ -58,11 +58,11 @@ class ContentHandlers:
     async def _answer(self, request: web.Request) -> web.Response:
         artifact = parse_artifact_id(request.match_info["id"])
         try:
-            manifest = await asyncio.to_thread(self.manifest, artifact)  # it may have 64 MiB
+            manifest = await in_thread(self.manifest, artifact)  # it may have 64 MiB
         except NotFoundError:
             manifest = await manifests.parse(await self._fleet.manifest(artifact))
         names = self._fleet.names()
-        return json_response(await asyncio.to_thread(self.report, manifest, names))
+        return json_response(await in_thread(self.report, manifest, names))
 
     def manifest(self, artifact: ArtifactId) -> Manifest:
         """As far as this process keeps it. NotFoundError."""

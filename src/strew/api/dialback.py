@@ -18,6 +18,7 @@ from strew import __version__
 from strew.api.values import ProbeReport, ProbeRequest
 from strew.discovery.announce.protocol import decoded
 from strew.errors import UnavailableError
+from strew.tasks import Tasks
 from strew.transfer.sealing import DATAGRAM_BYTES_MAX
 
 DIALS_MAX: Final = 8
@@ -66,9 +67,10 @@ class PortProber:
                 raise UnavailableError("too many port checks; try again")
             self._dials += 1
             try:
-                reason, udp = await asyncio.gather(
-                    _dialled(host, request.port), _echoed(host, request.port, request.nonce)
-                )
+                async with Tasks() as tasks:
+                    echoed = tasks.submit(_echoed(host, request.port, request.nonce))
+                    reason = await _dialled(host, request.port)
+                    udp = await echoed
             finally:
                 self._dials -= 1
             tcp = not reason

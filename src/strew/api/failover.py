@@ -15,6 +15,7 @@ from strew.api.client import NodeClient
 from strew.api.connection import NoAnswerError
 from strew.content.reference import Address
 from strew.errors import DatabaseAwayError, PeerError, StrewError, UnavailableError
+from strew.tasks import Tasks
 
 NEXT_AFTER_S = 1.0
 """Lower: a tracker far away is passed over; higher: commands wait longer for a dead one."""
@@ -86,15 +87,12 @@ class FailoverClient(NodeClient):
         self, tracker: NodeClient, exchange: Coroutine[Any, Any, bytes]
     ) -> bytes:
         """The answer; NoAnswerError if only another tracker answers meanwhile."""
-        request = asyncio.create_task(exchange)
-        try:
+        async with Tasks() as tasks:
+            request = tasks.submit(exchange)
             while not (await asyncio.wait({request}, timeout=SILENT_S))[0]:
                 if await self.trackers.leave(tracker):
                     raise NoAnswerError(f"tracker {tracker.address} does not answer any more")
             return request.result()
-        finally:
-            request.cancel()
-            await asyncio.gather(request, return_exceptions=True)
 
     def _answer(self, *exchange: Any) -> Any:
         return self.trackers.present._answer(*exchange)
@@ -113,11 +111,11 @@ async def _first_to_answer(clients: Sequence[NodeClient]) -> NodeClient:
     waiting, greetings = list(clients), dict[asyncio.Task[None], NodeClient]()
     errors: list[BaseException] = []
     unready: NodeClient | None = None
-    try:
+    async with Tasks() as tasks:
         while waiting or greetings:
             if waiting:
                 client = waiting.pop(0)
-                greetings[asyncio.create_task(client.greet())] = client
+                greetings[tasks.submit(client.greet())] = client
             ended, _ = await asyncio.wait(
                 greetings,
                 timeout=NEXT_AFTER_S if waiting else None,
@@ -130,10 +128,6 @@ async def _first_to_answer(clients: Sequence[NodeClient]) -> NodeClient:
                 if not isinstance(error, NoAnswerError) and isinstance(error, UnavailableError):
                     unready = unready or client
                 errors.append(error)
-    finally:
-        for task in greetings:
-            task.cancel()
-        await asyncio.gather(*greetings, return_exceptions=True)
     if unready is not None:
         return unready
     for error in errors:

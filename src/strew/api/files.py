@@ -30,6 +30,7 @@ from strew.errors import NotFoundError, StrewError, UnavailableError
 from strew.fleet import FleetKey
 from strew.protocol.addresses import is_same_machine
 from strew.store.store import ChunkStore
+from strew.tasks import in_thread
 from strew.transfer.limits import ByteRate
 from strew.transfer.secured import SecuredTransport
 from strew.transfer.secured_sending import WRITE_BYTES
@@ -76,12 +77,12 @@ class FileHandlers:
     async def get(self, request: web.Request) -> web.StreamResponse:
         """Serve a whole file or the one range that was asked for (RFC 9110, section 14)."""
         artifact = parse_artifact_id(request.match_info["id"])
-        manifest = await asyncio.to_thread(self._store.manifest, artifact)  # it may have 64 MiB
+        manifest = await in_thread(self._store.manifest, artifact)  # it may have 64 MiB
         path = request.match_info["path"]
         if CHUNK in request.query and not path:
             return await self._chunk(request, manifest)
         if PLACE in request.query and request.method == hdrs.METH_HEAD and _is_local(request):
-            place = await asyncio.to_thread(self._place, manifest, path)
+            place = await in_thread(self._place, manifest, path)
             return web.Response(headers=_BINARY | {places.HEADER: place})
         number = _entry_of(manifest, path)
         size_bytes = manifest.entries[number].size_bytes

@@ -35,6 +35,7 @@ from strew.discovery.announce.redirects import REFERRED_WITHIN_S
 from strew.errors import NotFoundError, UnavailableError
 from strew.protocol.publication import Publication
 from strew.store.store import ChunkStore, StoredArtifact
+from strew.tasks import in_thread
 from strew.telemetry.recording import Recording, encode_recording
 from strew.telemetry.report import report_of
 from strew.telemetry.steps import Steps
@@ -153,7 +154,7 @@ class FleetHandlers:
 
     async def _stored(self) -> list[StoredArtifact]:
         assert self._store is not None
-        return await asyncio.to_thread(self._store.artifacts)
+        return await in_thread(self._store.artifacts)
 
     async def _manifest(self, request: web.Request) -> web.StreamResponse:
         """If many nodes ask at once, most are redirected to others."""
@@ -224,7 +225,7 @@ class FleetHandlers:
         """Where the time of a transfer went, or the recording that says so."""
         recording = await self._fleet.recording(parse_artifact_id(request.match_info["id"]))
         make = encode_recording if RECORDING in request.query else _encode_report
-        body = await asyncio.to_thread(make, recording)
+        body = await in_thread(make, recording)
         return web.Response(body=body, content_type="application/json")
 
 

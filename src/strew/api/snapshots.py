@@ -12,6 +12,7 @@ from strew.api.client import Clients
 from strew.api.values import NodeReport, NodeSnapshot
 from strew.content.reference import Address
 from strew.errors import StrewError
+from strew.tasks import together
 from strew.telemetry.site_map import SiteLinks
 
 AT_ONCE: Final = 32
@@ -46,4 +47,4 @@ async def with_snapshots(
         node = msgspec.structs.replace(node, deployment=deployment, machine=machine)
         return node, snapshot.site_links
 
-    return await asyncio.gather(*map(ask, nodes))
+    return await together(map(ask, nodes))

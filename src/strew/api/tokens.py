@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 import time
 from collections.abc import Awaitable, Callable, Mapping
@@ -32,6 +31,7 @@ from strew.security.access.joining import (
 )
 from strew.security.access.tokens import Record
 from strew.security.vault import Vault
+from strew.tasks import in_thread
 
 REQUEST_BYTES_MAX = 4096
 """Largest body here: proof of a join token has 300 bytes."""
@@ -95,7 +95,7 @@ class TokenHandlers:
     async def _new(self, request: web.Request) -> web.Response:
         body = await body_of(request, REQUEST_BYTES_MAX)
         wanted = decoded(body, _token_decoder, "request for a token")
-        record, text = await asyncio.to_thread(
+        record, text = await in_thread(
             self._vault.make,
             wanted.role,
             scope=wanted.scope,
@@ -114,9 +114,9 @@ class TokenHandlers:
         used to make others. With `alone` in the query these stay."""
         token_id = request.match_info["token"]
         if ALONE in request.query:
-            ended = [await asyncio.to_thread(self._vault.revoke, token_id)]
+            ended = [await in_thread(self._vault.revoke, token_id)]
         else:
-            ended = await asyncio.to_thread(self._vault.revoke_all, token_id)
+            ended = await in_thread(self._vault.revoke_all, token_id)
         for record in ended:
             self._gate.end_held(record.id)
             self._gate.note(request, "token-revoked", id=record.id, made=record.role)
@@ -173,7 +173,7 @@ class TokenHandlers:
         is_fresh = self._challenges.holds(said, time.monotonic())
         if not (proves(verifier, said) and is_fresh and record is not None):
             raise _denied("unknown join token")
-        if not await asyncio.to_thread(self._vault.use, said.id, source):
+        if not await in_thread(self._vault.use, said.id, source):
             raise _denied(f"join token {said.id} is used, revoked or expired")
         self._gate.note(request, "join", id=said.id)
         _log.info("a node joined with a token", source=source, token=said.id)

@@ -27,6 +27,7 @@ from strew.fleet import FleetKey
 from strew.protocol.publication import Publication
 from strew.settings.config import Configuration
 from strew.settings.settings import Settings
+from strew.tasks import in_thread
 from strew.transfer.paths import small_socket
 
 if TYPE_CHECKING:
@@ -171,7 +172,7 @@ async def resolve(
         if publication.reference != str(name):
             raise IntegrityError(f"{client.address} answered with {publication.reference}")
         if trusting is not None:
-            await asyncio.to_thread(trusting.require, publication, time.time())
+            await in_thread(trusting.require, publication, time.time())
         return Found(publication.artifact, publication.reference, publication)
     return Found(reference, "", None)
 

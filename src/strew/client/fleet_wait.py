@@ -28,6 +28,7 @@ from strew.errors import NotFoundError, PartialError, ProtocolError, Unavailable
 from strew.limits.backoff import Backoff
 from strew.protocol.prefetches import is_image_name
 from strew.settings.quantity import format_duration
+from strew.tasks import Tasks
 
 POLL_S: Final = 1.0
 POLL_S_PER_NODE: Final = 0.005
@@ -141,7 +142,6 @@ class FleetWait:
         replaced. Returns the last one. UnavailableError."""
         nodes, artifact, name = self._nodes, self._artifact, self._name
         seems_over = asyncio.Event()
-        events = asyncio.create_task(_follow_events(client, artifact, seems_over), name="waiting")
 
         def pauses(report: SwarmReport) -> Backoff:
             pause_s = max(POLL_S, POLL_S_PER_NODE * len(report.nodes))
@@ -149,7 +149,8 @@ class FleetWait:
                 pause_s = POLL_AT_END_S
             return Backoff(pause_s, pause_s)
 
-        try:
+        async with Tasks() as tasks:
+            events = tasks.submit(_follow_events(client, artifact, seems_over), name="waiting")
             async for report in waiting.poll(lambda: self._update(client), pauses, wake=seems_over):
                 progress.update(str(name), _progress_of(nodes, report))
                 is_over = nodes.is_over(self._updated_s)
@@ -162,9 +163,6 @@ class FleetWait:
                 if is_over or self._replaced:
                     break
             return report
-        finally:
-            events.cancel()
-            await asyncio.gather(events, return_exceptions=True)
 
     async def _update(self, client: NodeClient) -> SwarmReport:
         """Ask for a report, and apply it as of the time of the request."""

@@ -29,6 +29,7 @@ from strew.errors import (
 )
 from strew.protocol.publication import Publication
 from strew.settings.settings import Settings
+from strew.tasks import in_detached_thread
 
 if TYPE_CHECKING:
     from strew.security.trust.signing import Signatory
@@ -147,7 +148,8 @@ async def _signed(
     facts = ArtifactFacts.from_manifest(Manifest.parse(raw), now_s)
     version = version_to_sign(draft, present, signatory, now_s)
     record = signatory.sign(draft_of(str(name), facts, version, now_s - upload_s), now_s)
-    return await client.hand_in(name, record, await asyncio.to_thread(signatory.sign_manifest, raw))
+    signature = await in_detached_thread(signatory.sign_manifest, raw)
+    return await client.hand_in(name, record, signature)
 
 
 async def withdraw(

@@ -52,6 +52,7 @@ from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.protocol.addresses import is_loopback
 from strew.settings.settings import Settings
+from strew.tasks import Tasks
 
 AHEAD_BYTES_MAX = 32 << 20
 """Requested beyond a read: as much as was read in order before it, or as the caller wants next."""
@@ -199,6 +200,7 @@ class FileReading:
         self._entry_index = entry_index
         self._clients: Clients | None = None
         self._nodes: list[Address] = []
+        self._tasks = Tasks()
         self._requests: dict[int, asyncio.Task[bytes]] = {}
         chunk_bytes = self._manifest.size_bytes / max(1, self._manifest.chunk_count)
         self._window = RequestWindow(chunk_bytes, AHEAD_BYTES_MAX)
@@ -212,14 +214,12 @@ class FileReading:
     async def run(self) -> Never:
         """Keep the connections until cancelled."""
         self._nodes = nodes_here(self._located.key)
-        async with member_clients(self._located.settings, self._located.key) as self._clients:
-            try:
-                while True:
-                    await asyncio.Event().wait()
-            finally:
-                for request in self._requests.values():
-                    request.cancel()
-                await asyncio.gather(*self._requests.values(), return_exceptions=True)
+        async with (
+            member_clients(self._located.settings, self._located.key) as self._clients,
+            self._tasks,
+        ):
+            while True:
+                await asyncio.Event().wait()
 
     def remembered(self, first: int, end: int) -> bytes | None:
         """A range of the file, if all its chunks are in memory."""
@@ -245,8 +245,7 @@ class FileReading:
         for index in self._indexes(first, ahead):
             request = earlier.pop(index, None)
             if request is None or _has_failed(request):
-                request = asyncio.create_task(self._chunk(index))
-                request.add_done_callback(_has_failed)  # perhaps nobody waits for it
+                request = self._tasks.submit(self._chunk(index))
             self._requests[index] = request
         for request in earlier.values():
             request.cancel()

@@ -17,6 +17,7 @@ from strew.content.manifest import Manifest
 from strew.content.paths import broken_name_rule, display_name
 from strew.content.reference import Name
 from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError, quoted
+from strew.tasks import in_thread
 
 SCHEMES = ("https://", "http://", "s3://", "hf://")
 
@@ -117,7 +118,7 @@ class Import:
             raw = await self.client.held_manifest(ArtifactId(self.report.provisional))
         except NotFoundError:
             return None  # the reading has just ended
-        return await asyncio.to_thread(Manifest.parse, raw)
+        return await in_thread(Manifest.parse, raw)
 
     async def hold(self) -> Never:
         """Have the process go on reading and offering it, until cancelled."""

@@ -43,7 +43,7 @@ from strew.limits.backoff import Backoff
 from strew.protocol.messages import Dial
 from strew.settings.settings import Settings
 from strew.store.ingest.scanning import PLAIN, KeptAttributes
-from strew.tasks import uninterrupted
+from strew.tasks import in_thread
 from strew.transfer.paths import is_own_address
 
 if TYPE_CHECKING:
@@ -135,7 +135,7 @@ async def ingested(
         yield LocalInput(manifest, store)
     finally:
         progress.close()
-        await uninterrupted(asyncio.to_thread(store.close))
+        await in_thread(store.close)
 
 
 async def upload(

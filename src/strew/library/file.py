@@ -20,6 +20,7 @@ from strew.errors import UsageError
 from strew.library.calls import Call, Operation, Reporter
 from strew.library.options import Options, StrPath, settings_of
 from strew.settings.settings import Settings
+from strew.tasks import in_thread
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -201,7 +202,7 @@ class AsyncFile:
     async def _piece(self, size_bytes: int) -> bytes | memoryview:
         if self._raw.on_disk is not None:
             view = memoryview(bytearray(min(size_bytes, PIECE_BYTES)))
-            if count := await asyncio.to_thread(self._raw.from_disk, view):
+            if count := await in_thread(self._raw.from_disk, view):
                 return view[:count]
         return await asyncio.wrap_future(self._raw.request(size_bytes))
 
@@ -213,7 +214,7 @@ class AsyncFile:
         return self._raw.tell()
 
     async def close(self) -> None:
-        await asyncio.shield(asyncio.to_thread(self._file.close))
+        await in_thread(self._file.close)
 
     async def __aenter__(self) -> Self:
         return self

@@ -16,6 +16,7 @@ from strew.api.client import Clients
 from strew.content.reference import Address
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
+from strew.tasks import together
 
 LOOK_EVERY_S: Final = 5.0
 
@@ -73,9 +74,8 @@ class CutOff:
             return False
         if away_s < SURE_AFTER_S:
             return False
-        checks = (self._clients.at(address).has_database() for address in self._others())
-        found = await asyncio.gather(*checks, return_exceptions=True)
-        return True in found and self._away_s() is not None  # it may be back meanwhile
+        found = await together(self._clients.at(other).has_database() for other in self._others())
+        return any(found) and self._away_s() is not None  # it may be back meanwhile
 
     def sends_away(self, node: PeerId) -> bool:
         """Whether a node that announces is to ask another tracker."""

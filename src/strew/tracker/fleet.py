@@ -8,7 +8,6 @@ gossip only if it has no lease, or is silent about a publication.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import starmap
 from typing import Final, NamedTuple, Protocol
@@ -36,6 +35,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.prefetches import is_too_old
 from strew.protocol.publication import Publication, is_withdrawn
+from strew.tasks import together
 from strew.telemetry.progress import Facts
 from strew.telemetry.recording import Recording
 from strew.telemetry.rows import MachineAnnounce
@@ -431,7 +431,7 @@ class FleetView:
             report = snapshot.inactive.get(facts.reported_as, {}) if snapshot is not None else {}
             self._reasons[held] = str(report.get("reason", ""))[:REASON_CHARS_MAX]
 
-        await asyncio.gather(*starmap(ask, failed[:AT_ONCE]))
+        await together(starmap(ask, failed[:AT_ONCE]))
         return bool(failed)
 
     def replaced(self, artifact: ArtifactId, references: Iterable[str]) -> Callable[[PeerId], bool]:

@@ -11,7 +11,6 @@ them, they are neither here nor away, and clients that wait for all followers mu
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -26,6 +25,7 @@ from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member
 from strew.protocol.messages import PeerId
 from strew.store.system.saved import SavedFile
+from strew.tasks import in_thread
 
 FILE: Final = "followers"
 
@@ -331,7 +331,7 @@ class Followers:
         saved: Saved = {**self._away, **self._returning, **self._here}
         for peer in self._replaced:
             saved.pop(peer, None)
-        await asyncio.to_thread(self._file.save, saved)
+        await in_thread(self._file.save, saved)
 
     def _read(self) -> None:
         now = self._clock()

@@ -30,7 +30,7 @@ from strew.errors import NotFoundError
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.security.access.budgets import Budgets
-from strew.tasks import Work, running
+from strew.tasks import Tasks, Work, running
 from strew.telemetry.board import Board
 from strew.telemetry.progress import Facts
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
@@ -141,7 +141,7 @@ class Observer:
         self._reporting = ReportingNodes()
         self._budgets = Budgets(TELEMETRY_PER_S, TELEMETRY_BURST)
         self._probed_s: dict[PeerId, float] = {}
-        self._probing: set[asyncio.Task[None]] = set()
+        self._probing = Tasks()
         self._probes = asyncio.Semaphore(PROBES_AT_ONCE)
         self._interval = TelemetryInterval()
         self._turns = Turns()
@@ -166,9 +166,7 @@ class Observer:
             async with running(works):
                 yield
         finally:
-            for probing in self._probing:
-                probing.cancel()
-            await asyncio.gather(*self._probing, return_exceptions=True)
+            await self._probing.aclose()
             await self._followers.keep(last=True)
 
     # --- events at a tracker ---------------------------------------------------------------------
@@ -391,9 +389,7 @@ class Observer:
                 peer: at_s for peer, at_s in self._probed_s.items() if now - at_s < PROBE_AGAIN_S
             }
         self._probed_s[row.id] = now
-        task = asyncio.create_task(self._probe(board, row))
-        self._probing.add(task)
-        task.add_done_callback(self._probing.discard)
+        self._probing.start(self._probe(board, row))
 
     async def _probe(self, board: Board, row: Row) -> None:
         async with self._probes:

@@ -7,7 +7,6 @@ loop.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final, Protocol
@@ -19,6 +18,7 @@ from strew.errors import NotFoundError, ProtocolError, StrewError
 from strew.logs import Logger
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
+from strew.tasks import in_thread
 from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.telemetry.recorder import MachineAddress, Recorder, Snapshot
 from strew.telemetry.recording import Recording
@@ -138,7 +138,7 @@ class Recordings:
                 self._closed_unix_s[artifact] = running.recorder.publication.published_s
                 snapshot = running.recorder.snapshot(partial, sites=self.sites.map)
                 try:
-                    await asyncio.to_thread(self._keep, snapshot)
+                    await in_thread(self._keep, snapshot)
                 except StrewError as error:
                     _log.warning("cannot save a recording", artifact=artifact, reason=str(error))
             self._running.pop(artifact, None)  # until now it answers for itself
@@ -189,7 +189,7 @@ class Recordings:
         running = self._running.get(artifact)
         if running is not None:
             snapshot = running.recorder.snapshot("it is still under way", sites=self.sites.map)
-            return await asyncio.to_thread(snapshot.recording)
+            return await in_thread(snapshot.recording)
         for summary in self.summaries():
             if summary.artifact == artifact:
                 return await self.read(summary)
@@ -200,4 +200,4 @@ class Recordings:
 
     async def read(self, summary: Summary) -> Recording:
         """Read a saved recording. NotFoundError."""
-        return await asyncio.to_thread(self._files.read, summary)
+        return await in_thread(self._files.read, summary)

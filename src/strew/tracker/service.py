@@ -74,7 +74,7 @@ from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature, is_withdrawn
 from strew.security.trust.signing import UNSIGNED, Signatory
-from strew.tasks import Work, running
+from strew.tasks import Work, in_detached_thread, in_thread, running
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.telemetry.steps import Steps
 from strew.tracker.copies import OriginCopies
@@ -338,7 +338,7 @@ class Tracker:
 
     async def _prune(self, now: float) -> None:
         try:
-            for artifact in await asyncio.to_thread(self.state.prune, now - UNNAMED_KEPT_S):
+            for artifact in await in_thread(self.state.prune, now - UNNAMED_KEPT_S):
                 _log.info("removed a manifest without a name", artifact=artifact)
         except StrewError as error:
             _log.error("cannot remove old manifests", error=str(error))
@@ -434,7 +434,7 @@ class Tracker:
         """The addresses of the other trackers, as far as the database answers."""
         if self._sharing is not None:
             with contextlib.suppress(DatabaseAwayError):
-                return await asyncio.to_thread(self._sharing.others)
+                return await in_detached_thread(self._sharing.others)
         return []
 
     def _address(self) -> Address | None:
@@ -472,8 +472,8 @@ class Tracker:
 
     async def put_manifest(self, artifact: ArtifactId, raw: bytes) -> tuple[ArtifactReport, bool]:
         # in threads: hashing, parsing and writing 16 MiB would delay announces
-        facts = await asyncio.to_thread(_facts_from, artifact, raw, self.clock())
-        is_new = await asyncio.to_thread(self.state.put_manifest, facts, raw)
+        facts = await in_thread(_facts_from, artifact, raw, self.clock())
+        is_new = await in_thread(self.state.put_manifest, facts, raw)
         return artifact_report(facts, self.state.names_of(artifact)), is_new
 
     async def publish(
@@ -486,7 +486,7 @@ class Tracker:
             await self._find_manifest(artifact)
             if not request.draft:
                 # before nodes hear of the name: they must get the signatures with the manifest
-                await asyncio.to_thread(self._witness, artifact, request.manifest_signatures)
+                await in_thread(self._witness, artifact, request.manifest_signatures)
         above = self.fleet.newest_by_gossip()
 
         def decide() -> Decision:
@@ -558,7 +558,7 @@ class Tracker:
                     names = [
                         write for write in decision.writes if isinstance(write, PutPublication)
                     ]
-                    await asyncio.to_thread(self.state.apply, names, last)
+                    await in_thread(self.state.apply, names, last)
                     break
                 except Overtaken:
                     if self._sharing is not None:

@@ -30,7 +30,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.security.audit import AuditLog
 from strew.security.vault import Vault
-from strew.tasks import Work, running
+from strew.tasks import Work, in_detached_thread, running
 from strew.tracker.clock import SteadyClock, follow
 from strew.tracker.database import CHANNEL, Database, notify
 from strew.tracker.postgres import NAMES, PostgresState, copy_path
@@ -276,13 +276,13 @@ class Sharing:
                 _log.exception("cannot take over the changes of another tracker")
 
     async def _read_all(self, tracker: SharingTracker) -> None:
-        await asyncio.to_thread(self.state.refresh, whole=True)
+        await in_detached_thread(self.state.refresh, whole=True)
         for reader in self._readers.values():
-            await asyncio.to_thread(reader)
+            await in_detached_thread(reader)
         await self.pass_on(tracker)
-        await asyncio.to_thread(self.others)
-        tracker.joined(await asyncio.to_thread(self._group))
-        await self._take(await asyncio.to_thread(self.nodes.read), tracker)
+        await in_detached_thread(self.others)
+        tracker.joined(await in_detached_thread(self._group))
+        await self._take(await in_detached_thread(self.nodes.read), tracker)
         await self._write_again()
 
     def _group(self) -> str:
@@ -298,9 +298,9 @@ class Sharing:
         what, _, who = word.partition(" ")
         if what == NODES and who != self.nodes.me:
             self._live_now(self._living | {who})
-            await self._take(await asyncio.to_thread(self.nodes.read, who), tracker)
+            await self._take(await in_detached_thread(self.nodes.read, who), tracker)
         elif what in self._readers:
-            await asyncio.to_thread(self._readers[what])
+            await in_detached_thread(self._readers[what])
             await self.pass_on(tracker)
 
     async def _keep_looking(self) -> None:
@@ -339,10 +339,10 @@ class Sharing:
             outbox = self.nodes.take_outbox()
             try:
                 if outbox:
-                    await asyncio.to_thread(self.nodes.store, outbox)
+                    await in_detached_thread(self.nodes.store, outbox)
                     outbox = {}
                 if self._audit is not None and self._audit.is_waiting:
-                    await asyncio.to_thread(self._audit.flush)
+                    await in_detached_thread(self._audit.flush)
             except StrewError as error:
                 self.nodes.put_back(outbox)
                 self._away(error)
@@ -357,9 +357,9 @@ class Sharing:
             try:
                 if own_address is not None:
                     await self._beat(own_address)
-                await asyncio.to_thread(self.others)
+                await in_detached_thread(self.others)
                 await self._renew_leases(tracker)
-                await asyncio.to_thread(self.nodes.forget)
+                await in_detached_thread(self.nodes.forget)
             except StrewError as error:
                 self._away(error)
             except Exception:  # as above
@@ -373,7 +373,7 @@ class Sharing:
             if self._failing:
                 continue
             with suppress(DatabaseAwayError):
-                date_s = await asyncio.to_thread(_date_of, self._database)
+                date_s = await in_detached_thread(_date_of, self._database)
                 if follow(self._clock, date_s, self.state):
                     await self._write_again()
 
@@ -413,7 +413,7 @@ class Sharing:
         """Say that this tracker lives. If the database takes that, it is not away (any more)."""
         if self._spoke_s is None:
             self._spoke_s = time.monotonic()
-        if await asyncio.to_thread(self.live, address):
+        if await in_detached_thread(self.live, address):
             await self._write_again()
         if self._failing:
             self._failing = False

@@ -15,9 +15,11 @@ import resource
 import socket
 import sys
 from collections.abc import Callable
+from functools import partial
 
 from strew.logs import Logger
 from strew.protocol.addresses import is_loopback
+from strew.tasks import Tasks
 
 TURN_MAX = 64
 """Connections accepted in one iteration of the event loop."""
@@ -43,7 +45,7 @@ class Acceptor:
     each.
 
     `is_peer` tells whether an address is that of a connected peer. `make_room` closes an idle
-    connection, if there is one.
+    connection, if there is one. `tasks` owns the tasks that give new connections their transport.
     """
 
     def __init__(
@@ -52,13 +54,14 @@ class Acceptor:
         factory: Callable[[], asyncio.Protocol],
         is_peer: Callable[[str], bool],
         make_room: Callable[[], bool],
+        tasks: Tasks,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self.sockets = sockets
         self._factory = factory
         self._is_peer = is_peer
         self._make_room = make_room
-        self._tasks: set[asyncio.Task[object]] = set()
+        self._tasks = tasks
         self._timer: asyncio.TimerHandle | None = None
         self._logged_s: float | None = None
         self._refused = 0
@@ -106,9 +109,8 @@ class Acceptor:
                 self._log_shortage("few file descriptors left", limit)
                 continue
             sock.setblocking(False)
-            task = self._loop.create_task(self._connect(sock))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            connecting = self._tasks.start(self._connect(sock))
+            connecting.add_done_callback(partial(_close_if_cancelled, sock))
 
     async def _connect(self, sock: socket.socket) -> None:
         try:
@@ -137,6 +139,11 @@ class Acceptor:
             self._loop.remove_reader(sock)
             sock.close()
         self.sockets = []
+
+
+def _close_if_cancelled(sock: socket.socket, connecting: asyncio.Task[None]) -> None:
+    if connecting.cancelled():
+        sock.close()
 
 
 def _left_of(limit: int, listening: socket.socket) -> int:

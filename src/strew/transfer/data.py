@@ -15,6 +15,7 @@ from typing import Protocol
 from strew.logs import Logger
 from strew.protocol.codec import ChunkHeader
 from strew.protocol.messages import PeerFault
+from strew.tasks import Tasks
 from strew.transfer.limits import Buckets
 from strew.transfer.payload_loops import DataLoop, PayloadLoops, ThreadLoop
 from strew.transfer.receiving import ChunkReceiver, SliceBuffer
@@ -63,7 +64,6 @@ class DataConnection:
         self._moved_to_receive = False
         self._early: list[Callable[[ChunkSender], object]] | None = None
         """While it moves: calls that wait until it is on its thread."""
-        self._task: asyncio.Task[None] | None = None
         self._closed = False
 
     def open(self, transport: asyncio.Transport, rtt_s: float) -> socket.socket:
@@ -180,13 +180,13 @@ class DataConnection:
         receiver.leave_loop(thread.pool)
         sender.leave_loop()
         self.data_loop, self._early = thread, []
-        thread.run(self._enter_thread, sock)
+        thread.run(self._enter_thread, thread.tasks, sock)
 
     # --- on its own loop -------------------------------------------------------------------------
 
-    def _enter_thread(self, sock: socket.socket) -> None:
-        self._task = asyncio.get_running_loop().create_task(self._connect(sock))
-        self._task.add_done_callback(lambda task: sock.close() if task.cancelled() else None)
+    def _enter_thread(self, tasks: Tasks, sock: socket.socket) -> None:
+        connecting = tasks.start(self._connect(sock))
+        connecting.add_done_callback(lambda task: sock.close() if task.cancelled() else None)
 
     async def _connect(self, sock: socket.socket) -> None:
         """Give the socket a transport on this loop."""

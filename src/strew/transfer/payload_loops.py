@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from strew.store.system.cores import available_cores
+from strew.tasks import Tasks, in_thread, together
 from strew.transfer.limits import Buckets
 from strew.transfer.receiving import BUFFERS_MAX, BufferPool
 
@@ -182,6 +183,8 @@ class ThreadLoop:
         self.connections = 0
         self.receiving = 0
         """Those of its connections that came to receive a chunk."""
+        self.tasks = Tasks()
+        """The tasks on this loop. Only its own thread may start one."""
         self._loops = loops
         self.run_on_main = main.put
         self._loop = asyncio.new_event_loop()
@@ -207,23 +210,19 @@ class ThreadLoop:
         asyncio.set_event_loop(self._loop)
         try:
             self._loop.run_forever()
-            self._loop.run_until_complete(_finish())
+            self._loop.run_until_complete(self._finish())
         finally:
             self._loop.close()
 
     async def stop(self) -> None:
         """Stop the loop after all calls made before, and wait for its thread."""
         self.run(self._loop.stop)
-        await asyncio.to_thread(self._thread.join, STOP_WITHIN_S)
+        await in_thread(self._thread.join, STOP_WITHIN_S)
 
-
-async def _finish() -> None:
-    """Cancel all tasks, and let closed transports call connection_lost."""
-    tasks = asyncio.all_tasks() - {asyncio.current_task()}
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
-    await asyncio.sleep(0)
+    async def _finish(self) -> None:
+        """Cancel all tasks, and let closed transports call connection_lost."""
+        await self.tasks.aclose()
+        await asyncio.sleep(0)
 
 
 class PayloadLoops:
@@ -289,4 +288,4 @@ class PayloadLoops:
     async def close(self) -> None:
         """Stop the threads. Their connections must be closed already."""
         threads, self._threads, self._count = self._threads, [], 0
-        await asyncio.gather(*(loop.stop() for loop in threads))
+        await together(loop.stop() for loop in threads)

@@ -25,6 +25,7 @@ from strew.fleet import FleetKey
 from strew.logs import Logger
 from strew.protocol.codec import PREFACE, Hello
 from strew.protocol.messages import PROTOCOL_VERSION, PeerId
+from strew.tasks import Tasks
 from strew.transfer.accepting import Acceptor
 from strew.transfer.clients import ClientConnections
 from strew.transfer.handshake import Handshake
@@ -178,7 +179,7 @@ class Port:
         self.port = 0
         self._paths = Paths()
         self._path_timer: asyncio.TimerHandle | None = None
-        self._redials: set[asyncio.Task[None]] = set()
+        self._tasks = Tasks()
         self.on_failed_handshake: Callable[[str, StrewError], None] | None = None
         """Called with the address of an incoming peer connection that sent a Hello and then failed
         to prove the fleet key, and with the error. A peer with another fleet key closes the
@@ -206,6 +207,7 @@ class Port:
             lambda: Sniffer(self),
             self._has_link_to,
             lambda: self.clients.make_room(),
+            self._tasks,
         )
         self._check_paths()
 
@@ -262,27 +264,24 @@ class Port:
             if not (future.done() or timeout.expired()):
                 timeout.reschedule(began_s + DIAL_S + DIAL_ROUND_TRIPS * rtt_s)
 
-        tasks = [
-            loop.create_task(self._dial_one(host, port, session, channel, future, reached))
-            for channel in ("control", "data")
-        ]
-        try:
-            async with timeout:
-                return await future
-        except TimeoutError:
-            within_s = loop.time() - began_s
-            raise UnavailableError(
-                f"{host}:{port} did not answer within {within_s:.0f} s"
-            ) from None
-        finally:
-            for task in tasks:
-                task.cancel()
-            del self._dials[session]
-            if self._dials_by_address.get((host, port)) is future:
-                del self._dials_by_address[host, port]
-            future.cancel()
-            for key in [key for key in self._half_open if key[1] == session]:
-                self._half_open.pop(key)[1].abort()
+        async with Tasks() as tasks:
+            for channel in ("control", "data"):
+                tasks.start(self._dial_one(host, port, session, channel, future, reached))
+            try:
+                async with timeout:
+                    return await future
+            except TimeoutError:
+                within_s = loop.time() - began_s
+                raise UnavailableError(
+                    f"{host}:{port} did not answer within {within_s:.0f} s"
+                ) from None
+            finally:
+                del self._dials[session]
+                if self._dials_by_address.get((host, port)) is future:
+                    del self._dials_by_address[host, port]
+                future.cancel()
+                for key in [key for key in self._half_open if key[1] == session]:
+                    self._half_open.pop(key)[1].abort()
 
     async def _dial_one(
         self,
@@ -348,9 +347,7 @@ class Port:
             self._paths.note(link.host, loop.time())
             link.lose(f"large packets are lost on the way to {link.host}")
             if link.port:  # the peer may not notice the problem, and would dial with large segments
-                task = loop.create_task(self._redial(link.host, link.port))
-                self._redials.add(task)
-                task.add_done_callback(self._redials.discard)
+                self._tasks.start(self._redial(link.host, link.port))
 
     async def _redial(self, host: str, port: int) -> None:
         with contextlib.suppress(StrewError):  # the node dials lost peers again anyway
@@ -447,15 +444,16 @@ class Port:
             self._acceptor.close()
         if self._path_timer is not None:
             self._path_timer.cancel()
-        for task in self._redials:
-            task.cancel()
         for link in list(self.links.values()):
             link.close()
         for _, transport, _ in self._half_open.values():
             transport.abort()
         self._half_open.clear()
         self.clients.clear()
-        await self._loops.close()
+        try:
+            await self._tasks.aclose()
+        finally:
+            await self._loops.close()
 
 
 def _close_if_failed(transport: asyncio.Transport, dial: asyncio.Future[PeerLink]) -> None:

@@ -20,6 +20,7 @@ import msgspec
 import strew
 from strew.errors import PartialError, StrewError
 from strew.fleet import FleetKey
+from strew.tasks import Tasks
 
 LINE_BYTES_MAX = 1 << 20
 """Longest event; most have some hundred bytes."""
@@ -46,7 +47,8 @@ class Child:
         self._awaited: dict[tuple[str, str], asyncio.Future[ChildEvent]] = {}
         self._error_fields: dict[str, Any] = {}
         self._over: StrewError | None = None
-        self._reading = asyncio.create_task(self._read())
+        self._tasks = Tasks()
+        self._reading = self._tasks.submit(self._read())
 
     @property
     def pid(self) -> int:
@@ -114,7 +116,8 @@ class Child:
     async def stop(self) -> None:
         """Kill the process; a second call does nothing."""
         self._kill()
-        await self._reading
+        async with self._tasks:
+            await self._reading
 
     def _kill(self) -> None:
         if self._process.returncode is None:

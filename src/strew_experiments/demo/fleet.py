@@ -6,11 +6,11 @@ import asyncio
 import re
 import secrets
 import time
-from collections.abc import AsyncIterator, Awaitable, Iterable, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import aiohttp
 from aiohttp import hdrs
@@ -23,7 +23,7 @@ from strew.errors import UnavailableError
 from strew.fleet import SECRET_BYTES, FleetKey
 from strew.settings.quantity import exact_rate
 from strew.store.disk import DiskStore
-from strew.tasks import Step, stoppable
+from strew.tasks import Step, Tasks, stoppable, together
 from strew_experiments.demo.child import Child, start_child
 
 Value = TypeVar("Value")
@@ -81,15 +81,7 @@ class DemoFleet:
 
     async def until_one_ends(self) -> None:
         """Wait until the origin or a node ends, and raise PartialError."""
-        ends = [
-            asyncio.ensure_future(member.child.ended()) for member in (self.origin, *self.nodes)
-        ]
-        try:
-            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            raise next(end.result() for end in ends if end.done())
-        finally:
-            for end in ends:
-                end.cancel()
+        raise await first_of(*(member.child.ended() for member in (self.origin, *self.nodes)))
 
     async def push(self, path: Path, reference: str) -> Child:
         """Start `strew push`; it ends with the fleet."""
@@ -120,11 +112,11 @@ class DemoFleet:
         self.nodes = [await self._ready(child) for child in children]
         if trackerless:
             members = (self.origin, *self.nodes)
-            await concurrently(until_node_knows(m.client, len(members)) for m in members)
+            await together(until_node_knows(m.client, len(members)) for m in members)
         else:
             await until_tracker_knows(self._session, self.origin.client, self._key, nodes + 1)
             # a node downloads only from members that it knows
-            await concurrently(until_node_knows(m.client, nodes + 1) for m in self.nodes)
+            await together(until_node_knows(m.client, nodes + 1) for m in self.nodes)
 
     async def _start_member(self, name: str, arguments: Sequence[str]) -> Child:
         place = self._place(name)
@@ -152,7 +144,7 @@ class DemoFleet:
 
     async def stop(self) -> None:
         """End all processes."""
-        await asyncio.gather(*(child.stop() for child in self._children))
+        await together(child.stop() for child in self._children)
 
 
 @asynccontextmanager
@@ -205,14 +197,12 @@ def stage(folder: Path, paths: Sequence[Path], step: Step) -> list[Manifest]:
 # --- waiting for a fleet -------------------------------------------------------------------------
 
 
-async def concurrently(jobs: Iterable[Awaitable[Value]]) -> list[Value]:
-    """The results of all jobs; the first failure is raised and cancels the others."""
-    tasks = [asyncio.ensure_future(job) for job in jobs]
-    try:
-        return await asyncio.gather(*tasks)
-    finally:
-        for task in tasks:
-            task.cancel()
+async def first_of(*jobs: Coroutine[Any, Any, Value]) -> Value:
+    """Run all jobs until one ends, and cancel the others. Returns or raises what that one did."""
+    async with Tasks() as group:
+        tasks = [group.submit(job) for job in jobs]
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        return next(task for task in tasks if task.done()).result()
 
 
 async def published_s(origin: NodeClient, artifact: ArtifactId) -> float:

@@ -48,11 +48,12 @@ class SourceFile:
     size_bytes: int
     digest: bytes
 
-    def count_identical(self, copies: Iterable[Sequence[Path]]) -> int:
+    def count_identical(self, copies: Iterable[Sequence[Path]], step: Step = unstopped) -> int:
         """How many copies are identical to the file. A copy is its parts in order; one that cannot
         be read does not count."""
         identical = 0
         for parts in copies:
+            step()
             with suppress(OSError):
                 identical += digest_of_files(parts) == self.digest
         return identical

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Literal, get_args
 
 from strew.content.digest import ArtifactId
-from strew_experiments.demo.fleet import DemoFleet, DemoMember, concurrently, published_s
+from strew.tasks import together
+from strew_experiments.demo.fleet import DemoFleet, DemoMember, published_s
 from strew_experiments.sim.baselines import servers as baselines
 
 Strategy = Literal["single", "replicated", "sharded", "scatter", "swarm"]
@@ -100,18 +101,16 @@ async def distribute(strategy: Strategy, transfer: DemoTransfer) -> None:
 async def _single(transfer: DemoTransfer) -> None:
     transfer.begin()
     fleet = transfer.fleet
-    await concurrently(
-        transfer.fetch(node, transfer.parts[0], fleet.origin) for node in fleet.nodes
-    )
+    await together(transfer.fetch(node, transfer.parts[0], fleet.origin) for node in fleet.nodes)
 
 
 async def _replicated(transfer: DemoTransfer) -> None:
     transfer.begin()
     origin, nodes, part = transfer.fleet.origin, transfer.fleet.nodes, transfer.parts[0]
     servers, others = nodes[: transfer.servers], nodes[transfer.servers :]
-    await concurrently(transfer.fetch(server, part, origin) for server in servers)
+    await together(transfer.fetch(server, part, origin) for server in servers)
     sources = [origin, *servers]
-    await concurrently(
+    await together(
         transfer.fetch(node, part, sources[number % len(sources)])
         for number, node in enumerate(others)
     )
@@ -122,8 +121,8 @@ async def _in_parts(transfer: DemoTransfer) -> None:
     transfer.begin()
     origin, nodes = transfer.fleet.origin, transfer.fleet.nodes
     held = list(zip(nodes[: transfer.servers], transfer.parts, strict=True))
-    await concurrently(transfer.fetch(server, part, origin) for server, part in held)
-    await concurrently(
+    await together(transfer.fetch(server, part, origin) for server, part in held)
+    await together(
         transfer.fetch(node, part, server)
         for node in nodes
         for server, part in held
@@ -138,7 +137,7 @@ async def _swarm(transfer: DemoTransfer) -> None:
     part = Part(ArtifactId(fields["artifact"]), fields["size_bytes"], fields["chunks"])
     transfer.parts = [part]
     transfer.begin(await published_s(fleet.origin.client, part.artifact))
-    await concurrently(transfer.arrival(node, part.artifact) for node in fleet.nodes)
+    await together(transfer.arrival(node, part.artifact) for node in fleet.nodes)
 
 
 _RUN: dict[Strategy, Callable[[DemoTransfer], Awaitable[None]]] = {

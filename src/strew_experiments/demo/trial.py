@@ -7,6 +7,7 @@ import shutil
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +16,8 @@ import msgspec
 from strew.api.values import NodeSnapshot
 from strew.errors import UnavailableError, UsageError
 from strew.settings.quantity import GIB, MIB
-from strew.tasks import Step, stoppable
-from strew_experiments.demo.fleet import DemoFleet, open_fleet
+from strew.tasks import Step, stoppable, together
+from strew_experiments.demo.fleet import DemoFleet, first_of, open_fleet
 from strew_experiments.demo.measure import (
     Counts,
     Result,
@@ -133,7 +134,7 @@ async def measured(
             counts = await _transfer(strategy, config, source, fleet, on_progress)
             result = result_of(strategy, source.size_bytes, config.rate_bytes_per_s, counts)
             if stay is not None:
-                await _first_of(fleet.until_one_ends(), stay(fleet, result))
+                await first_of(fleet.until_one_ends(), stay(fleet, result))
         return result
     finally:
         shutil.rmtree(folder, ignore_errors=True)
@@ -163,7 +164,7 @@ async def _transfer(
 
     servers = servers_of(strategy, config.nodes, config.servers)
     transfer = DemoTransfer(fleet, source.path, servers, begun)
-    await _first_of(
+    await first_of(
         fleet.until_one_ends(), distribute(strategy, transfer), _watch(transfer, on_progress)
     )
     spent_s += cpu_s(fleet.pids)
@@ -174,26 +175,10 @@ async def _transfer(
         chunks=sum(part.chunks for part in transfer.parts),
         origin_sent_bytes=counter_sum("sent_bytes", transfer.artifacts, [origin]),
         duplicate_bytes=counter_sum("duplicate_bytes", transfer.artifacts, reports),
-        verified=await asyncio.to_thread(source.count_identical, transfer.copies()),
+        verified=await stoppable(partial(source.count_identical, transfer.copies())),
         cpu_s=spent_s,
         rss_peak_bytes=max(rss_peak_bytes(node.child.pid) for node in fleet.nodes),
     )
-
-
-async def _first_of(*jobs: Coroutine[Any, Any, None]) -> None:
-    """Run all jobs until the first one ends, then cancel the others. Raises the error of that
-    one."""
-    tasks = [asyncio.create_task(job) for job in jobs]
-    try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in tasks:
-            if task.done():
-                task.result()
-                return
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 async def _watch(transfer: DemoTransfer, on_progress: Watcher) -> None:
@@ -234,7 +219,7 @@ def _waiting(transfer: DemoTransfer, reports: Sequence[NodeSnapshot]) -> str:
 async def _poll(transfer: DemoTransfer, on_progress: Watcher) -> list[NodeSnapshot]:
     """Ask all nodes for their counters, and report their progress."""
     nodes = transfer.fleet.nodes
-    reports = list(await asyncio.gather(*(node.client.node() for node in nodes)))
+    reports = await together(node.client.node() for node in nodes)
     total_bytes = sum(part.size_bytes for part in transfer.parts)
     for node, report in zip(nodes, reports, strict=True):
         done_bytes = neighbours = 0

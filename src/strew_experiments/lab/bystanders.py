@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 
+from strew.tasks import Tasks
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.network import Bench, Host
 
@@ -70,13 +71,10 @@ async def observed(bench: Bench) -> AsyncIterator[Observations]:
             server, client = bound(near, socket.SOCK_STREAM), bound(far, socket.SOCK_STREAM)
             server.listen()
             jobs += [_serve(bench, server), _download(client, near), _sample(bench, far, seen)]
-        tasks = [asyncio.create_task(job) for job in jobs]
-        try:
+        async with Tasks() as tasks:
+            for job in jobs:
+                tasks.start(job)
             yield seen
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
 
 
 async def _echo(echo: socket.socket) -> None:

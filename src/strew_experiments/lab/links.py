@@ -9,6 +9,7 @@ from pathlib import Path
 import msgspec
 
 from strew.errors import ConfigurationError
+from strew.tasks import together
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import Bench, Host, open_bench
 
@@ -55,7 +56,7 @@ async def check_links(config: LabConfig, folder: Path) -> LinksCheck:
         ring = list(zip(bench.hosts, [*bench.hosts[1:], bench.hosts[0]], strict=True))
         for host in bench.hosts:
             await bench.spawn(host, ["iperf3", "--server", "--one-off"])
-        checks = await asyncio.gather(*(_check(bench, source, target) for source, target in ring))
+        checks = await together(_check(bench, source, target) for source, target in ring)
         return LinksCheck(links=tuple(checks), dropped_packets=bench.dropped_packets())
 
 

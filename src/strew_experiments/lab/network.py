@@ -353,7 +353,7 @@ class Bench:
         """End all processes, then remove everything."""
         names = [self._switch, *(host.namespace for host in self._linked)]
         try:
-            self._account.unwatch()
+            await self._account.unwatch()
             # contenders end and reap their own processes first
             await self.until_closed.aclose()
             for process in self._processes:

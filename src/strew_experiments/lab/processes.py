@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from strew.errors import ConfigurationError
+from strew.tasks import Tasks
 from strew_experiments.demo.measure import cpu_s, rss_peak_bytes
 from strew_experiments.lab import namespaces
 
@@ -38,7 +39,7 @@ class Account:
         self._marked_s = 0.0
         self._spent_s: dict[int, float] = {}
         self._peak_bytes: dict[str, int] = {}
-        self._watching: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
 
     @property
     def group(self) -> Path | None:
@@ -59,11 +60,11 @@ class Account:
 
     def watch(self) -> None:
         """Begin to sample the processes."""
-        self._watching = asyncio.create_task(self._watch())
+        self._tasks.start(self._watch())
 
-    def unwatch(self) -> None:
-        if self._watching is not None:
-            self._watching.cancel()
+    async def unwatch(self) -> None:
+        """Stop sampling the processes."""
+        await self._tasks.aclose()
 
     async def _watch(self) -> None:
         while True:

@@ -8,9 +8,11 @@ import os
 import shutil
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 
 from strew.errors import ConfigurationError, DeniedError, UnavailableError, UsageError
+from strew.tasks import stoppable
 from strew_experiments.demo.source import SourceFile, held_source
 from strew_experiments.lab.bystanders import observed
 from strew_experiments.lab.config import SITE_MTU_BYTES, LabConfig, goodput, site_goodput
@@ -136,7 +138,7 @@ async def measured(
                     seen=seen,
                 )
                 copies = [_parts(path) for path in transfer.outputs.values()]
-                verified = await asyncio.to_thread(source.count_identical, copies)
+                verified = await stoppable(partial(source.count_identical, copies))
             return lab_result(contender.name, number, config, transfer, spent, verified)
     finally:
         shutil.rmtree(folder, ignore_errors=True)

@@ -23,10 +23,10 @@ from strew.errors import PartialError, StrewError
 from strew.fleet import SECRET_BYTES, FleetKey
 from strew.node.dialling import MESH_MEMBERS_MAX, NEIGHBOURS_DEFAULT
 from strew.settings.settings import NODE_PORT, TRACKER_PORT
+from strew.tasks import Tasks, together
 from strew.telemetry.recording import Recording
 from strew_experiments.demo.child import Child, start_child
 from strew_experiments.demo.fleet import (
-    concurrently,
     published_s,
     until_node_has_links,
     until_node_knows,
@@ -125,22 +125,18 @@ class _Fleet:
         await self._start_early_hosts()
         if way.before and self._source is not None:
             early = [host for host in bench.machines if not host.late_s]
-            await concurrently(self._run(host, way.before) for host in early)
+            await together(self._run(host, way.before) for host in early)
             self._source.count_anew()
         bench.count_traffic()  # payload moves before this process learns of the publication
         if way != PUBLISHED:
             bench.mark()
         transfer = FinishedTransfer(started_s=_now(), chunks=0)
         push = await self._pushed(transfer) if way.is_push else None
-        killing = asyncio.gather(
-            self._kill(transfer.started_s),
-            self._kill_tracker(tracker, transfer.started_s, size_bytes),
-        )
-        try:
+        async with Tasks() as tasks:
+            tasks.start(self._kill(transfer.started_s))
+            tasks.start(self._kill_tracker(tracker, transfer.started_s, size_bytes))
             arrivals = [self._arrival(host, push, transfer) for host in bench.machines]
-            await concurrently([*arrivals, self._kill_reader(transfer)])
-        finally:
-            killing.cancel()
+            await together([*arrivals, self._kill_reader(transfer)])
         if push is not None:
             await self._count(push, transfer)
         if self._source is not None:
@@ -152,14 +148,14 @@ class _Fleet:
         """Start the origin and the nodes that are not late, and wait until they are one fleet."""
         await self._started(self._bench.origin)
         early = [host for host in self._bench.machines if not host.late_s]
-        await concurrently(self._started(host) for host in early)
+        await together(self._started(host) for host in early)
         hosts = [self._bench.origin, *early]
         clients = [self._client(host) for host in hosts]
         if self._is_served:
             await until_tracker_knows(self._session, clients[0], self._key, len(clients))
         else:
             members = len(clients) + (self._tracker is not None)
-            await concurrently(until_node_knows(client, members) for client in clients)
+            await together(until_node_knows(client, members) for client in clients)
         if len(clients) < MESH_MEMBERS_MAX:
             await self._until_linked(hosts)
 
@@ -174,7 +170,7 @@ class _Fleet:
 
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(None if config.sites is None else SITES_LINKED_WITHIN_S):
-                await concurrently(
+                await together(
                     until_node_has_links(self._client(host), links(host.number)) for host in hosts
                 )
 
@@ -255,8 +251,8 @@ class _Fleet:
         command = self._way.command
         if command[0] == "strew" or self._way.output == IMAGE:
             return await self._run(host, command)
-        ending = asyncio.ensure_future(self._run(host, command))
-        try:
+        async with Tasks() as tasks:
+            ending = tasks.submit(self._run(host, command))
             while not ending.done() and not _has_bytes(_into(host)):
                 await asyncio.wait([ending], timeout=FIRST_BYTE_LOOK_S)
             if self._source is not None and not host.late_s:
@@ -264,8 +260,6 @@ class _Fleet:
                 first = FirstByte(_now() - transfer.started_s, sent_bytes)
                 transfer.first_bytes[host.number] = first
             return await ending
-        finally:
-            ending.cancel()
 
     async def _run(self, host: Host, template: tuple[str, ...]) -> float:
         """Run a command of the way on a machine; returns when it was done."""
@@ -374,7 +368,7 @@ class _Fleet:
         artifact = await _artifact(push)
         transfer.chunks = (await push.event("published")).fields["chunks"]
         clients = [self._client(host) for host in self._bench.hosts]
-        origin, *nodes = await asyncio.gather(*(client.node() for client in clients))
+        origin, *nodes = await together(client.node() for client in clients)
         if self._source is None:  # what is read from a source also spreads under other ids
             transfer.origin_sent_bytes = counter_sum("sent_bytes", [artifact], [origin])
             transfer.duplicate_bytes = counter_sum("duplicate_bytes", [artifact], nodes)

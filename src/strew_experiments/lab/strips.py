@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from xml.sax.saxutils import escape
 
+from strew.tasks import Tasks
 from strew_experiments.lab.network import Bench
 
 LOOK_EVERY_S = 0.02
@@ -71,11 +72,9 @@ async def sampled(bench: Bench, record: LinkSamples) -> AsyncIterator[None]:
     """Sample the bench's links."""
     record.ports = [host.port for host in bench.hosts]
     record.full_bytes = {host.port: host.rate_bytes_per_s for host in bench.hosts}
-    task = asyncio.create_task(_sample(bench, record))
-    try:
+    async with Tasks() as tasks:
+        tasks.start(_sample(bench, record))
         yield
-    finally:
-        task.cancel()
 
 
 async def _sample(bench: Bench, record: LinkSamples) -> None:

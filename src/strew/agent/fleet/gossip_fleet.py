@@ -27,6 +27,7 @@ from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.name_index import NameIndex
 from strew.security.trust import dsse
 from strew.store.store import ChunkStore
+from strew.tasks import in_thread
 from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.telemetry.recording import Recording
 from strew.tracker.fleet import unknown_artifact
@@ -122,7 +123,7 @@ class NodeGossip:
         return self._manifests.get(swarm_key_of(artifact))
 
     async def stored_times(self) -> dict[ArtifactId, float]:
-        in_store = await asyncio.to_thread(self._store.artifacts)
+        in_store = await in_thread(self._store.artifacts)
         return {stored.artifact: stored.added_unix_s for stored in in_store}
 
     def arriving(self, artifact: ArtifactId) -> Arriving | None:
@@ -176,12 +177,20 @@ class NodeGossip:
         }
         if artifact not in self._recordings:
             own = self._sampler.timeline(artifact)
-            collecting = asyncio.ensure_future(
-                recording_of(names, gossip.me, own, self._holders(artifact), self._clients)
-            )
-            # mark its exception as retrieved: the client may be gone before it ends
-            collecting.add_done_callback(lambda done: done.cancelled() or done.exception())
-            self._recordings[artifact] = (now, collecting)
+            holders = self._holders(artifact)
+            result: asyncio.Future[Recording] = asyncio.get_running_loop().create_future()
+
+            async def collect() -> None:
+                try:
+                    result.set_result(
+                        await recording_of(names, gossip.me, own, holders, self._clients)
+                    )
+                except StrewError as error:
+                    result.set_exception(error)
+                    result.exception()  # marks it as retrieved: the client may be gone
+
+            self._driver.spawn(collect()).add_done_callback(lambda _: result.cancel())
+            self._recordings[artifact] = (now, result)
         return await asyncio.shield(self._recordings[artifact][1])
 
     def telemetry(self, artifact: ArtifactId) -> Iterator[Telemetry]:

@@ -36,6 +36,7 @@ from strew.protocol.messages import Datagram, DatagramReceived, SendDatagram
 from strew.security.access.wire import in_datagram
 from strew.security.certificates.identity import require_certified
 from strew.store.system.saved import SavedFile
+from strew.tasks import in_thread
 from strew.transfer.datagram import DatagramPort, Kind, Label
 from strew.transfer.listening import ALL_V4, ALL_V6
 from strew.transfer.port import Port
@@ -239,7 +240,7 @@ async def _decode_exchange(body: bytes) -> protocol.ExchangeMessage:
     """Decode an exchange message; a large one in a thread. ProtocolError."""
     if len(body) <= DECODED_AT_ONCE_BYTES:
         return protocol.decode_exchange(body)
-    return await asyncio.to_thread(protocol.decode_exchange, body)
+    return await in_thread(protocol.decode_exchange, body)
 
 
 def own_host(listen: Address, seeds: Sequence[tuple[str, int]]) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Mapping
 
@@ -31,6 +30,7 @@ from strew.errors import DeniedError, UnavailableError
 from strew.node import PublishedHere
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
+from strew.tasks import in_thread
 from strew.tracker.fleet import FleetView
 
 
@@ -74,7 +74,7 @@ class GossipPublisher:
             return self._draft(reference, manifest, time.time())
         signatures = request.manifest_signatures
         # first: if the push fails, no machine must have heard of the name
-        await asyncio.to_thread(self._trusting.witness, manifest.id, manifest.raw, signatures)
+        await in_thread(self._trusting.witness, manifest.id, manifest.raw, signatures)
         if record is not None:
             published = self._spread_record(record, manifest)
         else:
@@ -82,7 +82,7 @@ class GossipPublisher:
         on_change(published)
         await self._retention.named_here(published)
         if self._saved_names is not None:
-            await asyncio.to_thread(self._saved_names.save)
+            await in_thread(self._saved_names.save)
         return published
 
     async def withdraw(
@@ -102,7 +102,7 @@ class GossipPublisher:
         if on_change is not None:
             on_change(withdrawn)
         if self._saved_names is not None:
-            await asyncio.to_thread(self._saved_names.save)
+            await in_thread(self._saved_names.save)
         return withdrawn
 
     def _complete_manifest(self, artifact: ArtifactId) -> Manifest:

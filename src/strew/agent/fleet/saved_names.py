@@ -17,6 +17,7 @@ from strew.discovery.gossip.names import NAMES_MAX
 from strew.discovery.gossip.protocol import Named
 from strew.node import Remembered
 from strew.store.system.saved import SavedFile
+from strew.tasks import in_thread
 
 NAMES_FILE = "names.json"
 
@@ -39,7 +40,7 @@ class SavedNames:
 
     async def load(self) -> None:
         """Tell the node the saved names."""
-        self._saved = (await asyncio.to_thread(self._file.load) or [])[:NAMES_MAX]
+        self._saved = (await in_thread(self._file.load) or [])[:NAMES_MAX]
         pace = LoopTurns()
         for named in self._saved:
             publication = self._trusting.adopt(named.publication)
@@ -51,7 +52,7 @@ class SavedNames:
         """Save new names every SAVE_EVERY_S, until cancelled."""
         while True:
             await asyncio.sleep(SAVE_EVERY_S)
-            await asyncio.to_thread(self.save)
+            await in_thread(self.save)
 
     def save(self) -> None:
         """Replace the file, if there is anything new. A disk error is only logged."""

@@ -12,6 +12,7 @@ from strew.agent.artifacts.fetches import Fetches
 from strew.agent.artifacts.retention import Retention
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.store.store import ChunkStore
+from strew.tasks import in_thread
 
 CHECK_EVERY_S: Final = 1.0
 """How often new names are looked for. Higher: what was just pushed is on one tracker for longer."""
@@ -49,7 +50,7 @@ class TrackerCopies:
             return
         self._seen = version
         named = {record.artifact for record in self._names.present()}
-        stored = await asyncio.to_thread(self._store.artifacts)
+        stored = await in_thread(self._store.artifacts)
         complete = {entry.artifact for entry in stored if entry.state == "complete"}
         wanted = named - complete - await self._retention.surplus()
         running = self._fetches.running

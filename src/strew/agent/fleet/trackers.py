@@ -44,6 +44,7 @@ from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_active_name, is_pointer
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
+from strew.tasks import in_thread
 from strew.transfer.listening import ALL_V4, ALL_V6
 from strew.transfer.port import Port
 
@@ -250,7 +251,7 @@ class Trackers:
             return
         else:
             return  # the key is right, and only this machine is denied
-        joined = await asyncio.to_thread(self._joined_before)
+        joined = await in_thread(self._joined_before)
         if self._denied_by.issuperset(self.names) and not (joined or self.refused.done()):
             self.refused.set_result(error)
 
@@ -274,7 +275,7 @@ class Trackers:
         if self._keeps_state:
             with contextlib.suppress(OSError):  # without it, a later denial may end the process
                 path = self._settings.data_folder / JOINED_FILE
-                await asyncio.to_thread(write_whole, path, b"", durable=False)
+                await in_thread(write_whole, path, b"", durable=False)
 
     async def _listen(self, name: str) -> None:
         """Follow the event stream of a tracker; runs until cancelled."""

@@ -34,6 +34,7 @@ from strew.protocol.releases import (
 from strew.store.store import ChunkStore
 from strew.store.system.folders import OPEN_FOLDER
 from strew.store.system.posix import disk_error, sync_folder
+from strew.tasks import in_thread
 
 _log = Logger(__name__)
 
@@ -103,7 +104,7 @@ class Activator:
                 del self._done[name]  # to report its new name
         due = [name for name, record in self._active.items() if self._done.get(name) != record]
         if with_links:
-            due += await asyncio.to_thread(self._moved, self._done.copy())
+            due += await in_thread(self._moved, self._done.copy())
         for name in due:
             await self._activate(name)
 
@@ -135,16 +136,16 @@ class Activator:
                 return
             artifact, now_s = record.artifact, time.time()
             try:
-                path, is_linked = await asyncio.to_thread(self._look, name, artifact)
+                path, is_linked = await in_thread(self._look, name, artifact)
                 if path is None:
                     return
                 if not is_linked:
                     refusal = self._trusting.trust.refusal(record)
                     if refusal is None and self._trusting.expiry(record, now_s) is None:
-                        await asyncio.to_thread(self._link, name, path)
+                        await in_thread(self._link, name, path)
                     if not await self._trusting.begin([record], now_s):
                         return  # this has logged why
-                    await asyncio.to_thread(self._flush, name)
+                    await in_thread(self._flush, name)
                     _log.info("activated", reference=record.reference, artifact=artifact)
                 self._linked[name] = artifact
                 self._refused.pop(name, None)

@@ -26,6 +26,7 @@ import random
 import signal
 import tempfile
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, NamedTuple
 
@@ -50,6 +51,7 @@ from strew.protocol.releases import (
 from strew.settings.command import SHELL, HookCommand, command_for
 from strew.settings.settings import Settings
 from strew.store.system.saved import SavedFile
+from strew.tasks import in_thread
 
 HOOKS_FILE = "hooks.json"
 
@@ -215,7 +217,7 @@ class Hooks:
                         break  # its name was withdrawn meanwhile
                     ended = await self._execute(place, due)
                 self._ended[place] = ended
-                await asyncio.to_thread(self._file.save, self._ended)
+                await in_thread(self._file.save, self._ended)
                 self._metrics.command_ended("failed" if ended.problem else "done")
                 now = self._due.get(place)
                 if now is not None and ended.is_over(now.pushed):
@@ -295,7 +297,7 @@ class Hooks:
         before = self._ended.get(place)
         if before is not None and before.artifact != installed.artifact:
             self._ended[place] = msgspec.structs.replace(before, is_outdated=True)
-            await asyncio.to_thread(self._file.save, self._ended)
+            await in_thread(self._file.save, self._ended)
         environ = os.environ | {
             "STREW_NAME": installed.name.name,
             "STREW_TAG": installed.name.tag,
@@ -318,7 +320,7 @@ class Hooks:
                     start_new_session=True,
                 )
                 problem = await self._wait(process)
-                lines = await asyncio.to_thread(_last_lines, output)
+                lines = await in_thread(_last_lines, output)
         except OSError as error:
             problem = f"cannot run: {error.strerror}"
         for line in lines:
@@ -332,23 +334,25 @@ class Hooks:
         return ended
 
     async def _wait(self, process: asyncio.subprocess.Process) -> str:
-        """Wait for a command. Returns its problem, if it has one."""
+        """Wait for a command, and return its problem, if it has one. After a timeout or a
+        cancellation, the command and all that it started are ended."""
+        code: int | None = None
         try:
             async with asyncio.timeout(self._timeout_s):
                 code = await process.wait()
         except TimeoutError:
             _signal(process, signal.SIGTERM)
-            try:
+            with suppress(TimeoutError):
                 async with asyncio.timeout(STOP_WITHIN_S):
                     await process.wait()
                     while _signal(process, 0):  # what the shell started may outlive it
                         await asyncio.sleep(STOP_CHECK_S)
-            except TimeoutError:
-                _signal(process, signal.SIGKILL)
             return f"took longer than {self._timeout_s:g} s"
         finally:
-            if process.returncode is None:
-                _signal(process, signal.SIGKILL)
+            if code is None and _signal(process, signal.SIGKILL):
+                with suppress(TimeoutError):  # a process of another user, as after sudo, survives
+                    async with asyncio.timeout(STOP_WITHIN_S):
+                        await process.wait()
         if code < 0:
             return f"was ended by {_signal_name(-code)}"
         return f"exited with code {code}" if code else ""

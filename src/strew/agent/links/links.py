@@ -3,7 +3,6 @@ on them."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -53,6 +52,7 @@ from strew.protocol.messages import (
 )
 from strew.protocol.pacing import PACING_MESSAGES, Priority
 from strew.store.store import ChunkStore
+from strew.tasks import in_thread
 from strew.transfer.limits import Buckets
 from strew.transfer.pacing import Pacer
 from strew.transfer.payload_loops import Threads
@@ -128,7 +128,7 @@ class Links:
         """End all links, and the threads that moved their payload."""
         self._pacer.stop()
         await self.port.close()
-        await asyncio.to_thread(self._arrivals.stop)
+        await in_thread(self._arrivals.stop)
 
     # --- actions ---------------------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from strew.errors import IntegrityError, NotFoundError, StrewError, UnavailableE
 from strew.logs import Logger
 from strew.protocol.hidden import PART_BYTES, ManifestPart, ManifestWanted
 from strew.protocol.messages import PeerId, swarm_key_of
+from strew.tasks import in_thread
 from strew.transfer.peer import PeerLink
 
 PART_WITHIN_S = 20.0
@@ -76,7 +77,7 @@ class LinkManifests:
             if len(raw) >= part.total or len(part.data) < PART_BYTES:  # only the last is short
                 break
         whole = bytes(raw)
-        if await asyncio.to_thread(artifact_id_of, whole) != artifact:
+        if await in_thread(artifact_id_of, whole) != artifact:
             raise IntegrityError(f"{link.host} sent a wrong manifest for {artifact}")
         return whole
 

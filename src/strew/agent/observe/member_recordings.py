@@ -15,6 +15,7 @@ from strew.content.reference import Address
 from strew.discovery.gossip.protocol import Member
 from strew.errors import NotFoundError, ProtocolError, StrewError
 from strew.protocol.publication import Publication
+from strew.tasks import in_thread, together
 from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.telemetry.recorder import MachineAddress, Recorder
 from strew.telemetry.recording import Recording
@@ -69,7 +70,7 @@ async def recording_of(
     if own is not None and own.timeline is not None:
         reports.append(_MemberReport(me, own, time.time()))
     others = [member for member in members if member.id != me.id]
-    await asyncio.gather(*map(ask, others[:MEMBERS_MAX]))
+    await together(map(ask, others[:MEMBERS_MAX]))
     recorder = Recorder(_begun_by(names, reports))
     for report in reports:
         address = MachineAddress(
@@ -83,7 +84,7 @@ async def recording_of(
             f"no known node has downloaded {names[0].artifact} since it started",
             hint="a node forgets its transfers when it restarts",
         )
-    return await asyncio.to_thread(recorder.snapshot(FROM_MEMBERS).recording)
+    return await in_thread(recorder.snapshot(FROM_MEMBERS).recording)
 
 
 def _begun_by(names: Sequence[Publication], reports: Sequence[_MemberReport]) -> Publication:

@@ -33,6 +33,7 @@ from strew.protocol.messages import Ban, Banned
 from strew.security.trust.policy import RefusalKind
 from strew.settings.settings import Settings
 from strew.store.store import ChunkStore
+from strew.tasks import in_detached_thread
 from strew.telemetry.protocol import ChunkSource
 from strew.tracker.service import Tracker
 from strew.transfer.datagram import DatagramPort
@@ -296,7 +297,7 @@ class Readings(Collector):
         """Read the disks before a scrape. One that does not answer in time costs no more than a
         thread: the last values are reported."""
         if self._reading is None or self._reading.done():
-            self._reading = asyncio.ensure_future(asyncio.to_thread(self._read_disks))
+            self._reading = in_detached_thread(self._read_disks)
         await asyncio.wait({self._reading}, timeout=DISK_MAX_S)
 
     def _read_disks(self) -> None:

@@ -13,6 +13,7 @@ import msgspec
 from strew import __version__
 from strew.discovery.announce.protocol import NAME_CHARS_MAX, MachineFacts
 from strew.settings.settings import Settings
+from strew.tasks import in_detached_thread
 
 _ODD: Final = re.compile(r"[^A-Za-z0-9._+-]", re.ASCII)
 
@@ -32,7 +33,7 @@ class ThisMachine:
     def facts(self) -> MachineFacts:
         """Host name, version, and the fullest of the disks in use."""
         if self._reading is None or self._reading.done():
-            self._reading = asyncio.get_running_loop().run_in_executor(None, self._read_disks)
+            self._reading = in_detached_thread(self._read_disks)
         return self._facts
 
     def _read_disks(self) -> None:

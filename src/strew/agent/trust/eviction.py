@@ -37,6 +37,7 @@ from strew.security.vault import Vault
 from strew.settings.config import FLEET_KEY_FILE
 from strew.settings.settings import Settings
 from strew.store.system.posix import disk_error, write_whole
+from strew.tasks import in_thread
 
 ANSWER_WITHIN_S = 0.5
 """Delay of the restart, to send the answer first."""
@@ -91,10 +92,10 @@ class CertificateEviction:
         authority = self._security.authority
         if authority is not None:
             evicted_at = datetime.datetime.fromtimestamp(now_s, datetime.UTC)
-            await asyncio.to_thread(authority.evict, request.peer, evicted_at, request.name)
+            await in_thread(authority.evict, request.peer, evicted_at, request.name)
         self._driver.tell(PublishedHere(signed))
         if self._saved_names is not None:
-            await asyncio.to_thread(self._saved_names.save)
+            await in_thread(self._saved_names.save)
         return EvictionReport(profile="strict", node=self._peer, renews=authority is not None)
 
 
@@ -120,7 +121,7 @@ class FleetKeyReplacement:
         self._is_tracker = is_tracker
 
     async def __call__(self, request: EvictionRequest) -> EvictionReport:
-        report = await asyncio.to_thread(self._replace, request)
+        report = await in_thread(self._replace, request)
         self._forget(request.peer)
         self._forget(request.name)
         asyncio.get_running_loop().call_later(ANSWER_WITHIN_S, restart)

@@ -15,6 +15,7 @@ from strew.agent.fleet.trackers import Trackers
 from strew.agent.trust.trusting import Trusting
 from strew.api.values import HELD
 from strew.errors import StrewError
+from strew.tasks import in_thread
 
 FIRST_WITHIN_S = 2.0
 """Longest delay after a transfer in a small fleet."""
@@ -39,9 +40,7 @@ async def fetch_signatures(trusting: Trusting, trackers: Trackers, transfer: Tra
         for client in trackers.holders(transfer):
             try:
                 opened = await client.envelope(manifest.id, f"?{HELD}=1")
-                await asyncio.to_thread(
-                    trusting.witness, manifest.id, manifest.raw, opened.signatures
-                )
+                await in_thread(trusting.witness, manifest.id, manifest.raw, opened.signatures)
             except StrewError:
                 continue  # not there, or by no trusted key
             return

@@ -37,6 +37,7 @@ from strew.security.certificates.eviction import EVICTED_BACK_S, Evictions
 from strew.security.certificates.files import write_public
 from strew.security.certificates.identity import UNREADABLE, Certified, certified_by
 from strew.settings.settings import Settings
+from strew.tasks import in_thread
 
 LOOK_EVERY_S = 1.0
 """How often the files are checked, by three `stat` calls. Higher: a replaced certificate is used
@@ -215,7 +216,7 @@ class Security:
             certificate = self.authority.renew(request, self._credentials.certificate, _utc())
         else:
             certificate = await issuer(request)
-        await asyncio.to_thread(self._save, certificate)
+        await in_thread(self._save, certificate)
         _log.info(
             "certificate renewed",
             file=str(self.files.certificate),

@@ -27,6 +27,7 @@ from strew.security.trust.policy import Anchor, Floor, Refusal, Trust
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.security.trust_file import Policy, TrustFile
 from strew.settings.settings import Settings
+from strew.tasks import in_thread
 
 LOOK_EVERY_S = 1.0
 """How often the trust file is checked; a change takes effect within 2 s. Lower: a stolen key is
@@ -97,7 +98,7 @@ class Trusting:
         """
         good, floors = self._select(publications, now_s)
         if floors and self.records is not None:
-            await asyncio.to_thread(self.records.keep_floors, floors)
+            await in_thread(self.records.keep_floors, floors)
         self.trust.recall(floors)
         return good
 

@@ -14,6 +14,7 @@ from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewEr
 from strew.protocol.prefetches import DELETED
 from strew.settings.quantity import MIB, format_duration, format_size
 from strew.settings.settings import Settings
+from strew.tasks import in_detached_thread
 
 CHECK = "sharing"
 
@@ -51,7 +52,7 @@ async def _check_transfer(settings: Settings, address: Address) -> Finding | Non
         async with asyncio.timeout(ASK_WITHIN_S), connected_to(settings, address, key) as client:
             return judge(address, await client.node())
     except ConfigurationError as error:
-        if not await asyncio.to_thread(answers, settings, address):
+        if not await in_detached_thread(answers, settings, address):
             return None
         return Finding(CHECK, "warning", f"{address} answers, but needs the fleet key", error.hint)
     except NotFoundError:

@@ -26,6 +26,7 @@ from strew.mirrors.runtimes.runtime import RUNTIMES, Coverage, Mirror, Runtime
 from strew.protocol.addresses import parse_ip
 from strew.settings.config import Configuration
 from strew.store.system.textfile import expanded
+from strew.tasks import in_thread
 
 WATCH_EVERY_S = 2.0
 """Higher: more pulls begin at a node that hangs."""
@@ -219,7 +220,7 @@ async def _watch(target: _Target, found: Configuration, out: Output) -> int:
     with stop_signal() as stopped:
         try:
             for number in itertools.count():
-                await asyncio.to_thread(look, number)
+                await in_thread(look, number)
                 if (await asyncio.wait([stopped], timeout=WATCH_EVERY_S))[0]:
                     break
         finally:

@@ -1,6 +1,5 @@
 """`strew node`: runs the agent of this machine."""
 
-import asyncio
 import time
 
 from strew.agent.data_folder import open_guard, peer_id_in
@@ -36,6 +35,7 @@ from strew.mirrors.service import Mirrors
 from strew.security.access.links import link_token
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
+from strew.tasks import in_thread
 
 app = command_app(
     "node",
@@ -67,9 +67,7 @@ async def node(
     configure_logs(found)
     require_valid_today(found.settings)
     settings = found.settings
-    disk = await asyncio.to_thread(
-        DiskStore, settings.data_folder, keeps_owners=settings.keep_owners
-    )
+    disk = await in_thread(DiskStore, settings.data_folder, keeps_owners=settings.keep_owners)
     try:
         _prepare(settings, disk, out)
         # after the folder is locked and writable, because a join token can be used only once
@@ -113,7 +111,7 @@ async def node(
                         number = await stop_or_failure(stopped, agent)
                 await hand_over(agent, out)
     finally:
-        await asyncio.to_thread(disk.close)
+        await in_thread(disk.close)
     if is_restarting():
         return 0
     out.note("stopped")

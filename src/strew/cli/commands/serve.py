@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shlex
 import signal
 import socket
@@ -53,6 +52,7 @@ from strew.security.access.links import LINK_S, link_token, session_token
 from strew.security.key_files import PUBLISHER_FILE, publisher_key
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
+from strew.tasks import in_detached_thread, in_thread
 
 if TYPE_CHECKING:  # its driver is an extra
     from strew.tracker.database import Database
@@ -84,18 +84,18 @@ async def serve(
     )
     configure_logs(found)
     require_valid_today(found.settings)
-    others = await asyncio.to_thread(others_to_join, found.settings)
+    others = await in_detached_thread(others_to_join, found.settings)
     settings = msgspec.structs.replace(found.settings, follow=(), join=others)
     folder = settings.data_folder
-    disk = await asyncio.to_thread(DiskStore, folder)
+    disk = await in_thread(DiskStore, folder)
     try:
         async with _database(settings) as database:
-            key = await asyncio.to_thread(_shared_key, settings, database)
+            key = await in_thread(_shared_key, settings, database)
             reports = TransferReports(out)
             with open_trusting(settings, key, folder, publishes=True) as trusting:
                 number, address = await _run(settings, disk, key, database, trusting, reports, out)
     finally:
-        await asyncio.to_thread(disk.close)
+        await in_thread(disk.close)
     if is_restarting():
         return 0
     out.note("stopped")
@@ -188,7 +188,7 @@ async def _database(settings: Settings) -> AsyncIterator[Database | None]:
     try:
         yield database
     finally:
-        await asyncio.to_thread(database.close)
+        await in_thread(database.close)
 
 
 def _warn_of_names_left(settings: Settings, out: Output) -> None:

@@ -1,6 +1,5 @@
 """`strew show`: shows the files of an artifact, their URLs, and the report of its transfer."""
 
-import asyncio
 import shlex
 import stat
 from pathlib import Path
@@ -42,6 +41,7 @@ from strew.fleet import FleetKey
 from strew.protocol.prefetches import image_size_in
 from strew.settings.quantity import format_size
 from strew.settings.settings import Settings
+from strew.tasks import in_thread
 from strew.telemetry.recording import encode_recording
 from strew.telemetry.report import report_of
 
@@ -110,7 +110,7 @@ async def _show_report(
         recording = await tracker.recording(found.artifact)
     if into is not None:
         try:
-            await asyncio.to_thread(Path(into).write_bytes, encode_recording(recording))
+            await in_thread(Path(into).write_bytes, encode_recording(recording))
         except OSError as error:
             raise DiskError(
                 f"--recording {into!r}: {error.strerror}", hint="choose a writable file"

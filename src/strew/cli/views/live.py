@@ -15,6 +15,7 @@ from strew.client.board_stream import fetch_board, follow_board
 from strew.client.text import one_line
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
+from strew.tasks import Tasks
 from strew.telemetry.board_copy import BoardCopy
 
 
@@ -41,13 +42,10 @@ class LiveView:
         self, client: NodeClient, artifact: ArtifactId, *, trackerless: bool = False
     ) -> None:
         """Draw until cancelled. Raises what `follow_board` raises."""
-        drawing = asyncio.create_task(self._draw_regularly(), name="screen")
-        try:
+        async with Tasks() as tasks:
+            tasks.submit(self._draw_regularly(), name="screen")
             async for board in follow_board(client, artifact, trackerless=trackerless):
                 self._latest, self._changed = board, True
-        finally:
-            drawing.cancel()
-            await asyncio.gather(drawing, return_exceptions=True)
 
     def draw_latest(self) -> None:
         """Draw the last state received, unless that was done."""
@@ -114,14 +112,13 @@ async def live_view(
         return
     if not screen.live:
         screen.wait_from_now()
-    task = asyncio.create_task(view.run(client, artifact), name="live view")
     is_complete = False
     try:
-        yield view
+        async with Tasks() as tasks:
+            tasks.submit(view.run(client, artifact), name="live view")
+            yield view
         is_complete = True
     finally:
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
         if not is_complete:
             view.draw_latest()
         elif screen.live:  # a log gets the caller's summary instead

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar
 
+from strew.tasks import in_thread
 from strew_experiments.lab.contender import FinishedTransfer
 from strew_experiments.lab.network import Bench, Host
 from strew_experiments.lab.programs.race import Client, Gate, line_with, missing_program, race
@@ -70,7 +71,7 @@ class Aria2:
         """The clock starts when the tracker knows the origin, and all clients wait for the name of
         the torrent."""
         announce = f"http://{bench.origin.address}:{TRACKER_PORT}{ANNOUNCE_PATH}"
-        torrent = await asyncio.to_thread(describe, source, self.piece_bytes, announce)
+        torrent = await in_thread(describe, source, self.piece_bytes, announce)
         metainfo = bench.folder / "input.torrent"
         metainfo.write_bytes(torrent.raw)
         await self._seed(bench, source, metainfo)

@@ -12,6 +12,7 @@ from typing import ClassVar
 
 import msgspec
 
+from strew.tasks import in_thread
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.contender import FinishedTransfer
 from strew_experiments.lab.network import Bench, Host
@@ -108,7 +109,7 @@ class Libtorrent:
     async def run(self, bench: Bench, source: Path, size_bytes: int) -> FinishedTransfer:
         """The clock starts when all peers listen; then they connect."""
         tuning = self.tuning or tuned(bench.config)
-        torrent = await asyncio.to_thread(describe, source, tuning.piece_bytes)
+        torrent = await in_thread(describe, source, tuning.piece_bytes)
         metainfo = bench.folder / "input.torrent"
         metainfo.write_bytes(torrent.raw)
         peers: list[_Peer] = []

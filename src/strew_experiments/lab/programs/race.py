@@ -11,13 +11,14 @@ import errno
 import importlib.util
 import os
 import shutil
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from strew.errors import PartialError
+from strew.tasks import together
 from strew_experiments.demo.child import WORDS_MAX_CHARS
-from strew_experiments.demo.fleet import concurrently
 from strew_experiments.lab.contender import FinishedTransfer
 from strew_experiments.lab.network import Bench, Host
 
@@ -84,7 +85,7 @@ class Client:
 async def race(
     bench: Bench,
     chunks: int,
-    ready: Callable[[Host], Awaitable[Client]],
+    ready: Callable[[Host], Coroutine[Any, Any, Client]],
     on_start: Callable[[], None] = lambda: None,
 ) -> FinishedTransfer:
     """Start a client on each machine with `ready`, then the clock, then all downloads at once. Late
@@ -92,7 +93,7 @@ async def race(
     """
     loop = asyncio.get_running_loop()
     early = [host for host in bench.machines if not host.late_s]
-    ready_clients = await concurrently(ready(host) for host in early)
+    ready_clients = await together(ready(host) for host in early)
     clients = {host.number: client for host, client in zip(early, ready_clients, strict=True)}
     bench.mark()
     transfer = FinishedTransfer(started_s=loop.time(), chunks=chunks)
@@ -110,7 +111,7 @@ async def race(
         transfer.done_s[host.number] = await client.done() - transfer.started_s
         transfer.outputs[host.number] = client.output
 
-    await concurrently(complete(host) for host in bench.machines)
+    await together(complete(host) for host in bench.machines)
     return transfer
 
 
