@@ -11,7 +11,7 @@ from msgspec import structs
 from strew.api.mirror_values import (
     FRESH_S,
     ContentState,
-    HeldContent,
+    CompleteContent,
     LeaseReport,
     LeaseRequest,
     ReadingReport,
@@ -29,7 +29,7 @@ PROVISIONAL, FINAL = (ArtifactId("blake3:" + digit * 64) for digit in "12")
 RECORD = SourceRecord("a", 20, part_of="org/model")
 COMPLETE = structs.replace(RECORD, complete=True)
 BEGUN, WHOLE = ContentState(RECORD, PROVISIONAL), ContentState(COMPLETE, final=FINAL)
-HELD = (HeldContent(KEY, COMPLETE, FINAL),)
+HELD = (CompleteContent(KEY, COMPLETE, FINAL),)
 
 
 def id_of(node: int) -> PeerId:
@@ -173,7 +173,7 @@ async def test_the_table_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         if number < 100:
             await table.ask(number, "follow")
         else:
-            await table.ask(1, "have", held=(HeldContent(f"{number:064x}", COMPLETE, FINAL),))
+            await table.ask(1, "have", held=(CompleteContent(f"{number:064x}", COMPLETE, FINAL),))
         assert sum(entry.node_count for entry in table.leases._entries.values()) <= 52
 
 

@@ -115,16 +115,16 @@ async def test_after_a_cut_it_is_one_version_or_an_error(
 async def test_another_reader_without_a_validator_compares(file: Location, server: Server) -> None:
     server.has_etag = False
     known = await file.first_answer()
-    held = Inline(OLD[:CUT]).read
+    before = Inline(OLD[:CUT]).read
     server.cuts = [CUT + 1000]
-    assert await joined(file.source(known).read(CUT, held=held)) == OLD[CUT:]
+    assert await joined(file.source(known).read(CUT, before=before)) == OLD[CUT:]
     with pytest.raises(InputChangedError, match="does not say"):
         await joined(file.source(known).read(CUT))
     with pytest.raises(NoRanges):
         await joined(file.source(known).read_range(CUT, CUT + 1))
     server.files["/file"] = b"x" + OLD[1:]
     with pytest.raises(InputChangedError, match="changed"):
-        await joined(file.source(known).read(CUT, held=held))
+        await joined(file.source(known).read(CUT, before=before))
 
 
 async def test_ranges_that_stop_working(file: Location, server: Server) -> None:

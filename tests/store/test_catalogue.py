@@ -24,7 +24,7 @@ def artifact(request: pytest.FixtureRequest, store: DiskStore, tmp_path: Path) -
     add = {
         "own": store.take,
         "external": store.ingest,
-        "cached": lambda p: store.cache.take(p, "f"),
+        "cached": lambda p: store.cache.add("f", p.read_bytes()),
     }
     added = add[request.param](path).id
     store._catalogue.close_copy(added)

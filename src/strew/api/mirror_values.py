@@ -43,7 +43,7 @@ ReadingAct = Literal["open", "follow", "claim", "read", "leave", "have"]
 
 READER_KEYS_MAX = 64
 LOST_MAX = 64
-HELD_MAX = 256
+REPORTED_MAX = 256
 ANSWER_CHARS_MAX = 16_384
 
 FRESH_S = 60.0
@@ -69,7 +69,7 @@ class ContentState(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.final is not None or bool(self.answer)
 
 
-class HeldContent(msgspec.Struct, frozen=True):
+class CompleteContent(msgspec.Struct, frozen=True):
     """A content from outside that a node has in its store."""
 
     key: _Key
@@ -87,7 +87,7 @@ class ReadingRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     its bytes were wrong or changed. `have` only reports what is `held`, as any request may.
 
     The caller is in the swarm of `provisional`, which its reader may have `left`, and has all bytes
-    if `is_whole`. It `verifies` them by digests that it knows itself. Holders that are `lost` did
+    if `is_whole`. It `verifies` them by digests that it knows itself. Seeds that are `lost` did
     not send to it. `read_bytes` came from the source since its last report. `of_tracker`: only a
     tracker is to answer. What the source said is up to date for `fresh_s`: the lower one of the
     reader and the asker counts."""
@@ -99,7 +99,7 @@ class ReadingRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     state: ContentState | None = None
     refusal: SourceRecord | None = None
     is_wrong: bool = False
-    held: Annotated[tuple[HeldContent, ...], msgspec.Meta(max_length=HELD_MAX)] = ()
+    held: Annotated[tuple[CompleteContent, ...], msgspec.Meta(max_length=REPORTED_MAX)] = ()
     provisional: ArtifactText | None = None
     is_whole: bool = False
     verifies: bool = False

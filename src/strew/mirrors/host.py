@@ -155,8 +155,8 @@ class Download(Hold):
         return download
 
     async def confirm(self) -> None:
-        """After the conversion, raise IntegrityError if programs have read bytes of this copy that
-        the final artifact does not have."""
+        """After the conversion, raise InputChangedError if programs have read bytes of this copy
+        that the final artifact does not have."""
         if self._transfer.is_begun:
             await in_thread(self._process.store.confirm, self.artifact)
 

@@ -12,7 +12,6 @@ from aiohttp import hdrs, web
 from yarl import URL
 
 from strew import tasks
-from strew.agent.process import Process
 from strew.api.gate import Handler, source_of
 from strew.api.mirror_values import SourceRecord
 from strew.api.problem import HttpRefusal
@@ -26,14 +25,18 @@ from strew.errors import (
     UnavailableError,
     UsageError,
 )
+from strew.mirrors.compat import imports as released_imports
+from strew.mirrors.compat.migration import Migration
 from strew.mirrors.compat.peers import ReleasedLeases, copy_request_in, send_copy
 from strew.mirrors.coordination.coordinator import answer_node
 from strew.mirrors.coordination.leases import Leases
 from strew.mirrors.engine.contents import Contents
-from strew.mirrors.engine.external import AtLocation
+from strew.mirrors.engine.originals import AtLocation
+from strew.mirrors.engine.reports import Reports
+from strew.mirrors.host import Host, Process
 from strew.mirrors.hub import Hub, reasons_for_clients
 from strew.mirrors.imports.imports import ImportHandlers, Imports
-from strew.mirrors.imports.stored_files import StoredFiles
+from strew.mirrors.imports.stored_files import find_file
 from strew.mirrors.oci.images import Images
 from strew.mirrors.oci.prefetch import Prefetcher
 from strew.mirrors.oci.registry import RegistryHandlers
@@ -46,6 +49,7 @@ from strew.mirrors.sources.web import Location
 from strew.protocol.messages import PeerId
 from strew.security.access.routes import OCI_WRITES
 from strew.settings.settings import Settings
+from strew.tasks import in_thread
 
 
 class Mirrors:
@@ -78,15 +82,15 @@ class Mirrors:
     @asynccontextmanager
     async def running(self, process: Process) -> AsyncIterator[None]:
         """Serve while the process runs."""
-        self._running = running = _Running(process, self._settings, self._leases)
+        host = Host(process)
+        self._running = running = _Running(host, self._settings, self._leases)
         try:
-            await asyncio.to_thread(running.open)
-            contents = running.contents
+            await in_thread(running.open)
             works: dict[str, tasks.Work] = {
-                "held contents": contents.report,
-                "migration": contents.migration.run,
+                "reports of contents": running.reports.run,
+                "migration": running.migration.run,
                 "resumes": running.resumes.run,
-                "images": partial(process.prefetches.run, running.prefetcher.fetch),
+                "images": partial(host.run_prefetches, running.prefetcher.fetch),
             }
             async with tasks.running(works):
                 yield
@@ -95,8 +99,7 @@ class Mirrors:
             await running.close()
 
     def _member(self, peer: PeerId) -> Member | None:
-        node = self._running.process.node if self._running is not None else None
-        return node.gossip.member(peer) if node is not None and node.gossip is not None else None
+        return self._running.host.member(peer) if self._running is not None else None
 
     async def _url(self, request: web.Request) -> web.StreamResponse:
         """The content of the URL that follows `/url/`."""
@@ -117,14 +120,13 @@ class Mirrors:
 
     async def _transfers(self, _request: web.Request) -> web.Response:
         """What comes from outside stands among the other transfers."""
-        progress = self._required().process.progress
-        others = await progress.listed() if progress is not None else []
+        others = await self._required().host.transfers()
         found = [*self._leases.downloads.summaries(), *others]
         return json_response(sorted(found, key=lambda summary: -summary.published_unix_s))
 
     async def _copy(self, request: web.Request) -> web.StreamResponse:
         wanted, running = await copy_request_in(request), self._required()
-        return await send_copy(request, wanted, running.process, running.contents)
+        return await send_copy(request, wanted, running.host, running.contents)
 
     def _admit(self, request: web.Request, mirror: str) -> _Running:
         """Refuse all but this machine and the networks of the setting `mirror-allow`, and everybody
@@ -160,7 +162,7 @@ class Mirrors:
 
 def url_in(text: str) -> URL:
     """The URL in a request's path, with its query. Some programs and proxies make one slash of
-    two. UsageError."""
+    two. Raises UsageError if it is not an http or https URL."""
     scheme, _, rest = text.partition(":")
     if scheme.lower() not in ("http", "https") or not rest.startswith("/"):
         raise UsageError(
@@ -176,35 +178,40 @@ def url_in(text: str) -> URL:
 class _Running:
     """What exists while the process runs."""
 
-    def __init__(self, process: Process, settings: Settings, leases: Leases) -> None:
-        self.process = process
+    def __init__(self, host: Host, settings: Settings, leases: Leases) -> None:
+        self.host = host
         # in profile strict no other node has a say in which digests a model has
         read_page = None if settings.profile == "strict" else self._page
         self.sources = Sources(
-            settings, process.metrics.source_bytes.inc, read_page, StoredFiles(process).find
+            settings, host.count_source_bytes, read_page, partial(find_file, host)
         )
         self.hub = Hub(self.sources.repositories, self.send)
-        self.contents = Contents(process, leases)
+        self.reports = Reports(host, leases)
+        self.migration = Migration(host, self.reports.add)
+        self.contents = Contents(host, self.reports, self.migration.take)
         self.resumes = Resumes(settings.data_folder)
         self._sender = Sender(self.resumes)
-        self.images = Images(settings, self.contents, process.metrics.source_bytes.inc)
+        self.images = Images(settings, self.contents, host.count_source_bytes)
         asks_login = settings.oci_private == "challenge"
         self.registry = RegistryHandlers(
             self.images, self.contents, self._sender, asks_login=asks_login
         )
-        self.prefetcher = Prefetcher(settings, self.images, self.contents, process.swarms)
-        self.imports = Imports(process, self.sources, self.prefetcher, self.contents)
+        self.prefetcher = Prefetcher(host, self.images, self.contents)
+        self.imports = Imports(
+            host, self.sources, self.prefetcher, self.contents, partial(released_imports.find, host)
+        )
 
     def open(self) -> None:
         """Read what an earlier process left."""
-        self.contents.migration.load()
-        self.imports.open()
+        self.migration.load()
+        released_imports.take_over(self.host.store, self.host.settings.data_folder)
         self.resumes.load()
 
     async def close(self) -> None:
         """End all downloads, and the leases of this node."""
         await self.imports.close()
         await self.contents.close()
+        await self.migration.close()
         await self.images.close()
         await self.sources.close()
         await self.resumes.save()
@@ -212,7 +219,7 @@ class _Running:
     async def send(
         self, request: web.Request, location: Location, record: SourceRecord | None = None
     ) -> web.StreamResponse:
-        """Answer a program with a content. Refusal, StrewError."""
+        """Answer a program with a content. Raises HttpRefusal or StrewError if it cannot be had."""
         self._sender.check(request, location)
         with self.contents.open(AtLocation(location)) as content:
             try:

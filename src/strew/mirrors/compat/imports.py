@@ -12,8 +12,10 @@ import msgspec
 from strew.content.digest import ArtifactId
 from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.errors import StrewError
+from strew.mirrors.engine.stored import look_up
+from strew.mirrors.host import Hold, Host
 from strew.mirrors.sources.remote import Remote
-from strew.store.store import ChunkStore
+from strew.store.store import CacheEntry, ChunkStore, StoredArtifact
 
 _JOB_FOLDERS = "[0-9a-f]" * 16 + "/"
 """Other names may be a user's."""
@@ -35,14 +37,18 @@ def take_over(store: ChunkStore, data_folder: Path) -> None:
         folder.rmdir()
 
 
-def find(store: ChunkStore, address: str, remote: Remote, *, hf_cache: bool) -> ArtifactId | None:
-    """The complete artifact that an earlier release made of this content. DiskError."""
+async def find(host: Host, address: str, remote: Remote, hf_cache: bool) -> Hold | None:
+    """Hold the complete artifact that an earlier release made of this content. The caller releases
+    it. Raises DiskError if the store cannot be read."""
     if not remote.released_mark:
         return None
+
+    def has_same_files(_: CacheEntry, stored: StoredArtifact) -> bool | None:
+        expected = Manifest.provisional(remote.root, remote.entries, bytes(READER_KEY_BYTES))
+        return host.store.manifest(stored.artifact).has_files_of(expected) or None
+
     marks = f"{address.rstrip('/')} {hf_cache} {remote.released_mark}"
-    entry = store.cache.look_up(_PREFIX + hashlib.sha256(marks.encode()).hexdigest())
-    stored = store.find(entry.artifact) if entry is not None else None
-    if stored is None or stored.state != "complete" or stored.have_chunks != stored.chunk_count:
-        return None
-    expected = Manifest.provisional(remote.root, remote.entries, bytes(READER_KEY_BYTES))
-    return stored.artifact if store.manifest(stored.artifact).has_files_of(expected) else None
+    found = await look_up(
+        host, _PREFIX + hashlib.sha256(marks.encode()).hexdigest(), has_same_files
+    )
+    return found[0] if found is not None else None

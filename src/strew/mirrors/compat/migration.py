@@ -13,12 +13,13 @@ from pathlib import Path
 
 import msgspec
 
-from strew.agent.process import Process
-from strew.api.mirror_values import HeldContent, SourceRecord
+from strew.api.mirror_values import CompleteContent, SourceRecord
 from strew.errors import StrewError
 from strew.logs import Logger
-from strew.mirrors.engine.external import FILE_NAME
-from strew.mirrors.engine.stored import StoredContent, StoredContents
+from strew.mirrors.engine.originals import FILE_NAME
+from strew.mirrors.engine.stored import StoredContents
+from strew.mirrors.host import Host
+from strew.tasks import Tasks, in_thread, uninterrupted
 
 FOLDER, LIST_NAME = "doors", "contents.json"
 
@@ -34,20 +35,19 @@ class _Listed(msgspec.Struct):
 
 
 class Migration:
-    """`on_moved` is called for each content."""
+    """Moves the contents of one data folder, and calls `on_moved` for each. The caller closes
+    it."""
 
-    def __init__(
-        self, process: Process, held: StoredContents, on_moved: Callable[[HeldContent], None]
-    ) -> None:
-        self._process = process
-        self._folder = process.settings.data_folder / FOLDER
-        self._held = held
+    def __init__(self, host: Host, on_moved: Callable[[CompleteContent], None]) -> None:
+        self._host = host
+        self._folder = host.settings.data_folder / FOLDER
+        self._tasks = Tasks()
         self._on_moved = on_moved
         self._waiting: dict[str, SourceRecord] = {}
         self._moving: dict[str, asyncio.Task[None]] = {}
 
     def load(self) -> None:
-        """Read the list, if there is one that can be read. To be called in a thread."""
+        """Read the list, if there is one that can be read. This blocks."""
         with contextlib.suppress(OSError, msgspec.DecodeError):
             raw = (self._folder / LIST_NAME).read_bytes()
             listed = msgspec.json.decode(raw, type=dict[str, _Listed])
@@ -55,17 +55,21 @@ class Migration:
             self._waiting = {key: entry.record for key, entry in oldest_first}
 
     async def run(self) -> None:
-        """Move all, and delete the folder."""
+        """Move all contents, and delete the folder."""
         for key in list(self._waiting):
             await self.take(key)
-        await asyncio.to_thread(self._delete)
-        await self._process.retention.keep_cache_limit()
+        await in_thread(self._delete)
+        await self._host.keep_cache_limit()
+
+    async def close(self) -> None:
+        """End the moves that are under way."""
+        await self._tasks.aclose()
 
     async def take(self, key: str) -> None:
         """Move one content, if it is in the folder."""
         record = self._waiting.pop(key, None)
         if record is not None and record.complete:
-            self._moving[key] = moving = self._process.spawn(self._move(key, record))
+            self._moving[key] = moving = self._tasks.start(self._move(key, record))
             moving.add_done_callback(lambda _: self._moving.pop(key))
         if key in self._moving:
             await asyncio.wait({self._moving[key]})
@@ -73,21 +77,25 @@ class Migration:
     async def _move(self, key: str, record: SourceRecord) -> None:
         path = self._folder / f"{key[:_KEY_CHARS]}-{record.version}"
         try:
-            held = await asyncio.to_thread(self._add, key, record, path)
+            content = await uninterrupted(self._add(key, record, path))  # or it has no key
         except FileNotFoundError:
             return  # an earlier process has moved it
         except (OSError, StrewError) as error:
             _log.warning("cannot move a content into the store", file=str(path), reason=str(error))
             return
-        if held is not None:
-            self._on_moved(held)
+        if content is not None:
+            self._on_moved(content)
 
-    def _add(self, key: str, record: SourceRecord, path: Path) -> HeldContent | None:
-        if path.stat().st_size != record.size_bytes:
+    async def _add(self, key: str, record: SourceRecord, path: Path) -> CompleteContent | None:
+        if (await in_thread(path.stat)).st_size != record.size_bytes:
             return None
-        manifest = self._process.store.cache.take(path, FILE_NAME)
-        content = HeldContent(key, record, manifest.id)
-        self._held.remember(StoredContent(content, checked=None))
+        spool = await in_thread(self._host.store.cache.take, path, FILE_NAME)
+        with contextlib.closing(spool):
+            manifest = await in_thread(spool.manifest)
+            with self._host.hold(manifest.id):
+                await in_thread(spool.commit)
+                content = CompleteContent(key, record, manifest.id)
+                await StoredContents(self._host).remember(content, checked=None)
         return content
 
     def _delete(self) -> None:

@@ -18,7 +18,6 @@ import msgspec
 from aiohttp import hdrs, web
 from msgspec import structs
 
-from strew.agent.process import Process
 from strew.api.bodies import body_of
 from strew.api.gate import source_of
 from strew.api.mirror_values import FRESH_S, CopyRequest, LeaseReport, LeaseRequest, SourceRecord
@@ -30,6 +29,8 @@ from strew.limits.bounded import BoundedMap
 from strew.mirrors.coordination.coordinator import caller_of
 from strew.mirrors.coordination.leases import POLL_S, REFUSED_S, Leases
 from strew.mirrors.engine.contents import Contents
+from strew.mirrors.engine.stored import StoredContents
+from strew.mirrors.host import Host
 from strew.mirrors.serving.sending import cut
 from strew.mirrors.sources.prefetch import Pieces
 
@@ -143,7 +144,7 @@ class ReleasedLeases:
         now, record, is_open = self._now(), entry.record, request.act == "open"
         is_read = now < entry.until_s and entry.reader != request.node
         others = [node for peer, node in entry.nodes.items() if peer != request.node]
-        holders = [node.at for node in others if node.is_whole]
+        seeds = [node.at for node in others if node.is_whole]
         if record is not None and record.status != 200:
             if now - entry.checked_s <= REFUSED_S:
                 return LeaseReport(record=record)
@@ -153,7 +154,7 @@ class ReleasedLeases:
             if is_read and place:
                 return _send_to([for_asker(entry.nodes[chain[place - 1]].at)], record, request)
         elif record is not None and not (is_open and now - entry.checked_s > FRESH_S):
-            report = _send_to(list(map(for_asker, holders)), record, request)
+            report = _send_to(list(map(for_asker, seeds)), record, request)
             if report is not None:
                 return report
         offer = self._leases.offer(request.key, is_current=is_open)
@@ -169,7 +170,7 @@ class ReleasedLeases:
         entry.reader, entry.until_s = request.node, now + LEASE_S
         if request.node in entry.nodes:
             entry.nodes.move_to_end(request.node, last=False)
-        return LeaseReport(reads=True, record=record or request.record, is_held=bool(holders))
+        return LeaseReport(reads=True, record=record or request.record, is_held=bool(seeds))
 
 
 def _send_to(
@@ -182,39 +183,37 @@ def _send_to(
 
 
 async def copy_request_in(request: web.Request) -> CopyRequest:
-    """The body of a request for a copy. StrewError."""
+    """The body of a request for a copy. Raises StrewError if it is not valid."""
     return decoded(await body_of(request, CONTROL_BODY_BYTES_MAX), _copy_decoder, "copy")
 
 
 async def send_copy(
-    request: web.Request, wanted: CopyRequest, process: Process, contents: Contents
+    request: web.Request, wanted: CopyRequest, host: Host, contents: Contents
 ) -> web.StreamResponse:
-    """Send a content as it arrives. The other node verifies it. NotFoundError."""
+    """Send a content as it arrives. The other node verifies it. Raises NotFoundError if this node
+    does not have that version."""
     content = contents.find(wanted.key)
     if content is not None:
         with content.used():
             if (await content.described()).version == wanted.version:
-                return await _send(request, process, content.read(wanted.offset))
-    held = await asyncio.to_thread(contents.held.find, wanted.key)
-    if held is None or held.content.record.version != wanted.version:
-        raise NotFoundError("this node does not have this content")
-    end = held.content.record.size_bytes or 0
-    return await _send(
-        request, process, process.streams.read(held.content.final, wanted.offset, end)
-    )
+                return await _send(request, host, content.read(wanted.offset))
+    found = await StoredContents(host).find(wanted.key)
+    if found is not None:
+        with found.hold as hold:
+            record = found.content.record
+            if record.version == wanted.version:
+                return await _send(request, host, hold.read(wanted.offset, record.size_bytes or 0))
+    raise NotFoundError("this node does not have this content")
 
 
-async def _send(request: web.Request, process: Process, pieces: Pieces) -> web.StreamResponse:
+async def _send(request: web.Request, host: Host, pieces: Pieces) -> web.StreamResponse:
     response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: "application/octet-stream"})
     await response.prepare(request)
-    uplink = process.buckets.up
     try:
         async with aclosing(pieces):
             async for piece in pieces:
                 await response.write(piece)
-                uplink.take(len(piece))
-                while (wait_s := uplink.wait_s()) > 0:
-                    await asyncio.sleep(wait_s)
+                await host.pace_upload(len(piece))
         await response.write_eof()
     except (StrewError, OSError) as error:
         raise cut(request, error) from None

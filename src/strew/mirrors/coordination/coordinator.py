@@ -15,7 +15,6 @@ import msgspec
 from aiohttp import web
 from msgspec import structs
 
-from strew.agent.process import Process
 from strew.api.bodies import body_of
 from strew.api.client import NodeClient
 from strew.api.gate import source_of
@@ -36,6 +35,7 @@ from strew.errors import NotFoundError, StrewError, UsageError
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.mirrors.coordination.leases import POLL_S, Leases
+from strew.mirrors.host import Host, age_of
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import PeerId
 from strew.security.certificates.identity import require_certified
@@ -79,41 +79,37 @@ class Coordinator:
     """The way from one node to the coordinator. `leases` is this process's own table; `on_table` is
     called when another table answers than before."""
 
-    def __init__(self, process: Process, leases: Leases, on_table: Callable[[], None]) -> None:
-        self._process = process
+    def __init__(self, host: Host, leases: Leases, on_table: Callable[[], None]) -> None:
+        self._host = host
         self._leases = leases
         self._on_table = on_table
         self._table = ""
         self._unable: BoundedMap[tuple[Address, bool], float] = BoundedMap(UNABLE_MAX)
         """Until when a process is not asked as a tracker (True), or as a member."""
         self._silent: BoundedMap[Address, None] = BoundedMap(UNABLE_MAX)
-        self._silent_holders: BoundedMap[PeerId, float] = BoundedMap(LOST_MAX)
+        self._silent_seeds: BoundedMap[PeerId, float] = BoundedMap(LOST_MAX)
         self._older: list[Member] = []
         self._sorted_s = -math.inf
 
     @property
     def me(self) -> Peer:
         """This node in requests."""
-        process, node = self._process, self._process.node
-        host = node.gossip.me.host if node is not None and node.gossip is not None else ""
-        host = host if is_dialable(host) else "127.0.0.1"
-        return Peer(process.identity.node, host, process.port.port, process.settings.zone)
+        return self._host.me
 
     def mark(self) -> object:
         """Changes when a tracker is back or, without trackers, another member is the oldest."""
-        trackers = self._process.trackers
-        if trackers.addresses or not self._process.settings.mirror:
-            return trackers.streams_opened
-        return list(map(_age, self._older_members()[:1]))
+        if self._host.trackers() or not self._host.settings.mirror:
+            return self._host.tracker_connections
+        return list(map(age_of, self._older_members()[:1]))
 
-    def on_silent(self, holder: PeerId) -> None:
-        """A node that has a content has not answered."""
-        self._silent_holders[holder] = self._process.now() + SILENT_S
+    def on_silent(self, seed: PeerId) -> None:
+        """Note that a node which has a content has not answered."""
+        self._silent_seeds[seed] = self._host.now() + SILENT_S
 
-    def silent_holders(self) -> list[PeerId]:
-        """Those that are not to be waited for again: an image has many contents."""
-        now = self._process.now()
-        return [holder for holder, until_s in self._silent_holders.items() if until_s > now]
+    def silent_seeds(self) -> list[PeerId]:
+        """The nodes that are not to be waited for again, as an image has many contents."""
+        now = self._host.now()
+        return [seed for seed, until_s in self._silent_seeds.items() if until_s > now]
 
     async def ask(self, request: ReadingRequest) -> CoordinatorAnswer:
         """The answer of the first that gives one; this process itself does."""
@@ -142,10 +138,10 @@ class Coordinator:
                 await self.ask(end)
 
     async def _first(self, request: ReadingRequest) -> CoordinatorAnswer:
-        trackers, me = self._process.trackers, request.node.id
+        me = request.node.id
         question = structs.replace(request, of_tracker=True)
-        for address in sorted(trackers.addresses, key=str):
-            report = await self._try(trackers.client(str(address)), question)
+        for tracker in self._host.trackers():
+            report = await self._try(tracker, question)
             if report is not None:
                 peers = (peer for peer in report.peers if is_dialable(peer.host) and peer.id != me)
                 return CoordinatorAnswer(report, tuple(peers))
@@ -154,7 +150,7 @@ class Coordinator:
             address = Address(member.host, member.port)
             if self._is_unable(address, as_tracker=False):
                 continue
-            report = await self._try(self._process.clients.at(address), request)
+            report = await self._try(self._host.client_at(address), request)
             if report is not None:
                 return CoordinatorAnswer(report, await self._members_among(report.peers, me))
             failures += not self._is_unable(address, as_tracker=False)
@@ -166,14 +162,12 @@ class Coordinator:
     async def _members_among(self, peers: tuple[Peer, ...], me: str) -> tuple[Peer, ...]:
         """The peers that gossip knows, at the addresses that it knows: a member is not to make
         others connect elsewhere. The first one is waited for, as it has the content."""
-        node = self._process.node
-        assert node is not None and node.gossip is not None
-        gossip, end_s = node.gossip, self._process.now() + KNOWN_WITHIN_S
-        while peers and peers[0].id != me and gossip.member(peers[0].id) is None:
-            if self._process.now() > end_s:
+        end_s = self._host.now() + KNOWN_WITHIN_S
+        while peers and peers[0].id != me and self._host.member(peers[0].id) is None:
+            if self._host.now() > end_s:
                 break
             await asyncio.sleep(0.05)
-        members = ((peer, gossip.member(peer.id)) for peer in peers if peer.id != me)
+        members = ((peer, self._host.member(peer.id)) for peer in peers if peer.id != me)
         return tuple(
             structs.replace(peer, host=member.host, port=member.port)
             for peer, member in members
@@ -181,7 +175,7 @@ class Coordinator:
         )
 
     def _is_unable(self, address: Address, *, as_tracker: bool) -> bool:
-        return self._unable.get((address, as_tracker), 0.0) > self._process.now()
+        return self._unable.get((address, as_tracker), 0.0) > self._host.now()
 
     async def _try(self, client: NodeClient, request: ReadingRequest) -> ReadingReport | None:
         address, waits = client.address, request.act in ("open", "follow")
@@ -195,28 +189,22 @@ class Coordinator:
             async with asyncio.timeout(ANSWER_WITHIN_S + POLL_S * waits):
                 return await client.reading(request)
         except NotFoundError:
-            self._unable[address, request.of_tracker] = self._process.now() + UNABLE_S
+            self._unable[address, request.of_tracker] = self._host.now() + UNABLE_S
         except TimeoutError:
             self._silent[address] = None
             for as_tracker in (True, False):
-                self._unable[address, as_tracker] = self._process.now() + SILENT_S
+                self._unable[address, as_tracker] = self._host.now() + SILENT_S
         except StrewError as error:
             _log.debug("the coordinator does not answer", address=str(address), reason=str(error))
         return None
 
     def _older_members(self) -> list[Member]:
         """The members whose turn comes before that of this process, in their order."""
-        node, now = self._process.node, self._process.now()
-        if node is not None and node.gossip is not None and now - self._sorted_s > SORTED_S:
-            own = _age(node.gossip.me)
-            older = (member for member in node.gossip.members() if _age(member) < own)
-            self._older = sorted(older, key=_age)
+        now = self._host.now()
+        if now - self._sorted_s > SORTED_S:
+            self._older = self._host.older_members()
             self._sorted_s = now if self._older else -math.inf  # it may be about to join
         return self._older
-
-
-def _age(member: Member) -> tuple[int, str]:
-    return member.incarnation, member.id
 
 
 async def answer_node(
@@ -238,7 +226,7 @@ async def answer_node(
 
 def caller_of(request: web.Request, node: str, hint: str) -> tuple[str, str]:
     """The address of the node that calls, which is that of its connection, and the one at which it
-    reached this process. DeniedError if its certificate is of another node."""
+    reached this process. Raises DeniedError if its certificate is of another node."""
     if request.transport is None:
         raise ConnectionResetError("the client has disconnected")
     require_certified(request.transport, node)

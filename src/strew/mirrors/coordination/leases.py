@@ -20,8 +20,8 @@ from msgspec import structs
 
 from strew.api.mirror_values import (
     FRESH_S,
+    CompleteContent,
     ContentState,
-    HeldContent,
     ReadingReport,
     ReadingRequest,
     SourceRecord,
@@ -48,7 +48,7 @@ POLL_S = 5.0
 REFUSED_S = 5.0
 """For so long the source's refusal is the answer to all nodes."""
 
-HOLDERS_MAX, HOLDERS_NAMED = 32, 8
+SEEDS_MAX, SEEDS_NAMED = 32, 8
 """Nodes with all of a content that are remembered, and that are named in one answer."""
 
 PLANNED_MAX = 4000
@@ -58,7 +58,7 @@ CONTENTS_MAX = 50_000
 """Contents remembered, about 100 MB; the one that was requested least recently goes first."""
 
 NODES_MAX = 200_000
-"""Participants and holders remembered, over all contents: 50 MB. Contents are forgotten for it."""
+"""Participants and seeds remembered, over all contents: 50 MB. Contents are forgotten for it."""
 
 
 @dataclass(slots=True, eq=False)
@@ -85,14 +85,15 @@ class _Entry:
     """The nodes that are getting it."""
     unplanned: dict[str, None] = field(default_factory=dict)
     """Those of them that the reader was not told of."""
-    holders: dict[str, Peer] = field(default_factory=dict)
+    seeds: dict[str, Peer] = field(default_factory=dict)
+    """The nodes that have all of it."""
     counted: dict[str, bool] = field(default_factory=dict)
-    """Participants and holders that are counted in the list of downloads; True if as done."""
+    """Participants and seeds that are counted in the list of downloads; True if as done."""
     changed: asyncio.Event | None = None
 
     @property
     def node_count(self) -> int:
-        return len(self.participants) + len(self.holders)
+        return len(self.participants) + len(self.seeds)
 
     def wake(self) -> None:
         """Have the waiting requests look again."""
@@ -105,8 +106,8 @@ class _Entry:
             return -math.inf
         return self.reported_s + (SUSPECT_S if self.reader.id == left else LEASE_S)
 
-    def holders_for(self, lost: Collection[str]) -> list[Peer]:
-        return [peer for peer in self.holders.values() if peer.id not in lost]
+    def seeds_for(self, lost: Collection[str]) -> list[Peer]:
+        return [peer for peer in self.seeds.values() if peer.id not in lost]
 
 
 class Leases:
@@ -136,7 +137,7 @@ class Leases:
             report = self._on_report(self._entry(request.key), request)
         else:
             return structs.replace(await self._on_question(request), table=self._name)
-        self._note_held(request)
+        self._note_stored(request)
         return structs.replace(report, table=self._name)
 
     def offer(self, key: str, *, is_current: bool) -> tuple[SourceRecord | None, list[Peer]] | None:
@@ -156,14 +157,14 @@ class Leases:
     # --- questions -------------------------------------------------------------------------------
 
     async def _on_question(self, request: ReadingRequest) -> ReadingReport:
-        self._note_held(request)
+        self._note_stored(request)
         entry, node = self._entry(request.key), request.node
-        if not any(held.key == request.key for held in request.held):
-            self._add_participant(entry, node)  # it is no holder, even if it was one
+        if not any(stored.key == request.key for stored in request.held):
+            self._add_participant(entry, node)  # it is no seed, even if it was one
         began_s = self._now()
         end_s = began_s + (0.0 if request.act == "claim" else POLL_S)
         while self._entries.get(request.key) is entry:
-            if node.id not in entry.holders and node.id not in entry.participants:
+            if node.id not in entry.seeds and node.id not in entry.participants:
                 self._add_participant(entry, node)  # it has an earlier version
             self._count(request.key, entry, node.id, is_done=request.is_whole)
             now = self._now()
@@ -223,14 +224,14 @@ class Leases:
         assert entry.state is not None
         if not entry.state.is_read:
             return now < entry.lease_ends_s(left)
-        return entry.checked_s >= since_s and bool(entry.state.answer or entry.holders_for(lost))
+        return entry.checked_s >= since_s and bool(entry.state.answer or entry.seeds_for(lost))
 
     def _peers(self, entry: _Entry, lost: Collection[str]) -> list[Peer]:
-        """The reader or some holders, then the latest participants."""
+        """The reader or some seeds, then the latest participants."""
         if entry.state is not None and entry.state.answer:
             return []
-        holders = entry.holders_for(lost)
-        peers = self._rng.sample(holders, min(HOLDERS_NAMED, len(holders)))
+        seeds = entry.seeds_for(lost)
+        peers = self._rng.sample(seeds, min(SEEDS_NAMED, len(seeds)))
         if not peers and entry.reader is not None:
             peers.append(entry.reader)
         named = {peer.id for peer in peers}.union(lost)
@@ -278,31 +279,31 @@ class Leases:
         if state == before:
             return
         if before is not None and (state is None or before.final != state.final):
-            self._node_count -= len(entry.holders)
-            for node in entry.holders:
+            self._node_count -= len(entry.seeds)
+            for node in entry.seeds:
                 entry.counted.pop(node, None)
-            entry.holders = {}
+            entry.seeds = {}
         entry.state, entry.revision = state, next(self._revisions)
         entry.wake()
 
-    def _note_held(self, request: ReadingRequest) -> None:
-        for held in request.held:
-            self._add_holder(self._entry(held.key), held, request.node)
+    def _note_stored(self, request: ReadingRequest) -> None:
+        for stored in request.held:
+            self._add_seed(self._entry(stored.key), stored, request.node)
 
-    def _add_holder(self, entry: _Entry, held: HeldContent, node: Peer) -> None:
+    def _add_seed(self, entry: _Entry, stored: CompleteContent, node: Peer) -> None:
         if entry.state is None and self._now() >= entry.lease_ends_s():
-            self._set_state(entry, ContentState(held.record, final=held.final))
+            self._set_state(entry, ContentState(stored.record, final=stored.final))
             entry.is_from_reader = False
-        if entry.state is None or entry.state.final != held.final:
+        if entry.state is None or entry.state.final != stored.final:
             return
-        self._count(held.key, entry, node.id, is_done=True)
+        self._count(stored.key, entry, node.id, is_done=True)
         before = entry.node_count
         entry.participants.pop(node.id, None)
-        entry.holders.pop(node.id, None)
-        entry.holders[node.id] = structs.replace(node, complete=True)
-        if len(entry.holders) > HOLDERS_MAX:
-            oldest = next(iter(entry.holders))
-            del entry.holders[oldest]
+        entry.seeds.pop(node.id, None)
+        entry.seeds[node.id] = structs.replace(node, complete=True)
+        if len(entry.seeds) > SEEDS_MAX:
+            oldest = next(iter(entry.seeds))
+            del entry.seeds[oldest]
             entry.counted.pop(oldest, None)
         self._node_count += entry.node_count - before
 
@@ -324,7 +325,7 @@ class Leases:
 
     def _add_participant(self, entry: _Entry, node: Peer) -> None:
         before = entry.node_count
-        entry.holders.pop(node.id, None)  # it has deleted the content
+        entry.seeds.pop(node.id, None)  # it has deleted the content
         if node.id not in entry.participants and entry.reader is not None:
             entry.unplanned[node.id] = None
         entry.participants.pop(node.id, None)

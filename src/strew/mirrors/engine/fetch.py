@@ -10,30 +10,29 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from strew.agent.artifacts.transfer import Transfer
 from strew.api.mirror_values import LOST_MAX, ContentState, ReadingAct, ReadingRequest
 from strew.content.digest import ArtifactId
 from strew.content.manifest import READER_KEY_BYTES, Manifest
-from strew.content.reference import Address
 from strew.discovery.announce.protocol import Peer
 from strew.errors import InputChangedError, IntegrityError, StrewError
 from strew.logs import Logger
 from strew.mirrors.coordination.coordinator import Coordinator, CoordinatorAnswer
-from strew.mirrors.engine.external import Outside
 from strew.mirrors.engine.intake import Intake
+from strew.mirrors.engine.originals import Original
 from strew.mirrors.engine.reading import DESCRIBED_WITHIN_S, Reading, refusal_in
-from strew.mirrors.engine.stored import StoredContent
+from strew.mirrors.host import Download
 from strew.mirrors.sources.retries import is_outage
 from strew.protocol.messages import PeerId
 from strew.store.index import manifests
+from strew.tasks import Tasks, in_thread
 
 STALL_S, LEFT_S = 1.0, 0.15
 """After so long without a chunk of a provisional artifact the coordinator is asked for news: while
 the reader is in the swarm, and when it has left. Nodes that are behind ask later, so one that has
 all chunks gets the lease."""
 
-UNHELD_S, UNSENT_S = 4.0, 20.0
-"""After so long without a chunk of a final artifact its holders count as lost: if none of them is
+UNLINKED_S, UNSENT_S = 4.0, 20.0
+"""After so long without a chunk of a final artifact its seeds count as lost: if none of them is
 connected, and even if one is."""
 
 MANIFEST_SILENCE_S = 3.0
@@ -51,21 +50,18 @@ _log = Logger(__name__)
 
 
 class Fetch:
-    """One content through the fleet. `held` is the version in the store, if there is one."""
+    """Follows the coordinator's answers for one content, until that is stored."""
 
-    def __init__(
-        self, intake: Intake, coordinator: Coordinator, held: StoredContent | None
-    ) -> None:
+    def __init__(self, intake: Intake, coordinator: Coordinator) -> None:
         self._intake = intake
-        self._content, self._process = intake.content, intake.process
+        self._content, self._host = intake.content, intake.host
         self._coordinator = coordinator
-        self._held = held
         self._seen = 0
         """The revision of the last answer; 0 if the next request is not to wait for another."""
-        self._lost: dict[PeerId, None] = dict.fromkeys(coordinator.silent_holders())
-        """Holders that did not send the content."""
+        self._lost: dict[PeerId, None] = dict.fromkeys(coordinator.silent_seeds())
+        """Seeds that did not send the content."""
         self._named: tuple[Peer, ...] = ()
-        """By the last answer."""
+        """The peers that the last answer named."""
         self._linked: set[PeerId] = set()
         """Readers that this node has had a link to."""
         self._left: PeerId | None = None
@@ -74,26 +70,27 @@ class Fetch:
         """Whether this node reads the source."""
 
     async def run(self) -> None:
-        """Until the content is stored. It is read alone if the node with the lease gives nothing.
-        StrewError."""
-        content, end_s = self._content, self._process.now() + DESCRIBED_BY_FLEET_S
-        act: ReadingAct = "follow" if content.outside.is_fixed else "open"
+        """Bring the content. It is read alone if the node with the lease gives nothing. Raises
+        StrewError if it cannot be had."""
+        intake, content = self._intake, self._content
+        end_s = self._host.now() + DESCRIBED_BY_FLEET_S
+        act: ReadingAct = "follow" if content.original.is_fixed else "open"
         while not content.is_stored:
-            if content.record is None and self._process.now() > end_s:
+            if content.record is None and self._host.now() > end_s:
                 self.is_reading = True
-                await Reading(self._intake, None).run(None, self._held)
+                await Reading(intake, None).run()
                 return
-            held = (self._held.content,) if self._held is not None else ()
+            found = (intake.found.content,) if intake.found is not None else ()
             lost = tuple(self._lost)[-LOST_MAX:]
-            answer = await self._ask(act, held=held, seen=self._seen, lost=lost, left=self._left)
+            answer = await self._ask(act, held=found, seen=self._seen, lost=lost, left=self._left)
             report = answer.report
             if report.refusal is not None:
                 if report.is_wrong:
                     raise InputChangedError(report.refusal.reason)
                 refusal = refusal_in(report.refusal)
-                if self._held is None or content.record is not None or not is_outage(refusal):
+                if intake.found is None or content.record is not None or not is_outage(refusal):
                     raise refusal
-                await self._intake.use(self._held)  # the node that asked the source had no copy
+                await intake.reuse()  # the node that asked the source had no copy
             elif report.reads:
                 self.is_reading = True
                 await self._read(answer)
@@ -108,11 +105,11 @@ class Fetch:
         request = ReadingRequest(
             self._coordinator.me,
             act,
-            content.outside.key,
-            provisional=content.provisional,
-            verifies=bool(content.outside.digest),
-            is_whole=self._intake.is_whole,
-            fresh_s=content.outside.fresh_s,
+            content.original.key,
+            provisional=content.provisional.artifact if content.provisional else None,
+            verifies=bool(content.original.digest),
+            is_whole=content.is_hashed,
+            fresh_s=content.original.fresh_s,
             **fields,
         )
         return await self._coordinator.ask(request)
@@ -123,43 +120,43 @@ class Fetch:
         intake, state = self._intake, answer.report.state
 
         async def resume() -> bool:
-            if state is not None and state.provisional is not None and intake.transfer is None:
+            if state is not None and state.provisional is not None and intake.download is None:
                 await self._join(state, answer)
-            if intake.transfer is None or intake.transfer is not intake.provisional:
+            if not intake.is_provisional:
                 return False
             if state is not None:
                 self._accept(state, answer)
             return True
 
         is_offered = any(peer.complete for peer in answer.report.peers)
-        offered = state if is_offered and intake.transfer is None else None
-        await Reading(intake, self._ask).run(offered, self._held, resume)
+        offered = state if is_offered and intake.download is None else None
+        await Reading(intake, self._ask).run(offered, resume)
 
     # --- from other nodes ------------------------------------------------------------------------
 
     async def _follow(self, state: ContentState, answer: CoordinatorAnswer) -> None:
         """Do what can be done by an answer. Returns when the coordinator is to be asked again."""
-        intake, held = self._intake, self._held
-        if intake.transfer is None:
-            if held is not None and held.content.record.version == state.record.version:
-                await intake.use(held)
+        intake = self._intake
+        if intake.download is None:
+            if intake.has_version(state.record.version):
+                await intake.reuse()
                 return
             await self._join(state, answer)
         else:
-            intake.describe(state.record)
+            self._content.describe(state.record)
             self._accept(state, answer)
-            if intake.transfer is intake.provisional and state.final is not None:
-                if intake.is_whole:
+            if intake.is_provisional and state.final is not None:
+                if self._content.is_hashed:
                     await intake.linger()
                 manifest = await self._manifest(state.final, state, answer)
                 if manifest is None:
                     return
                 await intake.convert(manifest, answer.peers)
-        if intake.transfer is not None:
-            await self._watch(intake.transfer)
+        if intake.download is not None:
+            await self._watch(intake.download)
 
     async def _join(self, state: ContentState, answer: CoordinatorAnswer) -> None:
-        """Begin the transfer, if the content has an artifact yet, and a peer its manifest."""
+        """Begin the download, if the content has an artifact yet, and a peer its manifest."""
         intake, artifact = self._intake, state.final or state.provisional
         manifest = None
         if artifact is not None:
@@ -167,54 +164,54 @@ class Fetch:
             if manifest is None:
                 return
         await intake.admit(state.record.size_bytes or 0)
-        intake.describe(state.record)
+        self._content.describe(state.record)
         if manifest is not None:
             intake.join(manifest, answer.peers)
             self._accept(state, answer)
 
     def _accept(self, state: ContentState, answer: CoordinatorAnswer) -> None:
-        """Take the peers and the readers' keys, if they are of the transfer's artifact."""
-        transfer, fetches = self._intake.transfer, self._process.fetches
-        assert transfer is not None
-        if transfer.artifact != (state.final or state.provisional):
+        """Take the peers and the readers' keys, if they are of the download's artifact."""
+        download = self._intake.download
+        assert download is not None
+        if download.artifact != (state.final or state.provisional):
             return
-        fetches.name_peers(transfer, answer.peers)
-        for key in set(state.keys) - transfer.reader_keys if state.final is None else ():
-            fetches.accept_reader(transfer, key)
+        download.name_peers(answer.peers)
+        for key in set(state.keys) - download.reader_keys if state.final is None else ():
+            download.accept_reader(key)
 
-    async def _watch(self, transfer: Transfer) -> None:
-        """Wait while a transfer makes progress, and store the content if it is the final one."""
-        intake, since_s = self._intake, self._process.now()
-        unknown_seals = transfer.unknown_seals
+    async def _watch(self, download: Download) -> None:
+        """Wait while a download makes progress, and store the content if it is the final one."""
+        intake, since_s = self._intake, self._host.now()
+        unknown_seals = download.unknown_seals
         while True:
-            transfer.raise_if_failed()
-            if intake.is_whole and transfer is intake.provisional:
+            download.raise_if_failed()
+            if self._content.is_hashed and intake.is_provisional:
                 return
-            if intake.is_whole and transfer.finished.done():
-                await intake.store(transfer.artifact)
+            if self._content.is_hashed and download.finished.done():
+                await intake.store(download.artifact)
                 return
-            working = (intake.checking, transfer.finished)
+            working = (intake.hashing, download.finished)
             await asyncio.wait(
                 [work for work in working if work is not None and not work.done()],
                 timeout=LEFT_S,
                 return_when=asyncio.FIRST_COMPLETED,
             )
-            if transfer.stage != "fetching" or transfer.completed.is_set():
-                since_s = self._process.now()
-            idle_s = self._process.now() - max(since_s, transfer.progress_s)
-            if transfer.unknown_seals != unknown_seals or self._is_stalled(transfer, idle_s):
+            now, waits_since_s = self._host.now(), download.waits_since_s
+            since_s = now if waits_since_s is None else max(since_s, waits_since_s)
+            idle_s = now - since_s
+            if download.unknown_seals != unknown_seals or self._is_stalled(download, idle_s):
                 return
 
-    def _is_stalled(self, transfer: Transfer, idle_s: float) -> bool:
-        """Also notes which peers are lost."""
-        neighbours = self._intake.neighbours()
-        if transfer is self._intake.provisional:
+    def _is_stalled(self, download: Download, idle_s: float) -> bool:
+        """Whether the coordinator is to be asked for news. It also notes which peers are lost."""
+        neighbours = download.neighbours()
+        if self._intake.is_provisional:
             reader = self._named[0].id if self._named else None
             if reader in neighbours:
                 self._linked.add(reader)
             self._left = reader if reader in self._linked and reader not in neighbours else None
             return idle_s >= (STALL_S if self._left is None else LEFT_S)
-        if idle_s < (UNSENT_S if any(neighbours.values()) else UNHELD_S):
+        if idle_s < (UNSENT_S if any(neighbours.values()) else UNLINKED_S):
             return False
         self._lose([peer for peer in self._named if peer.complete])
         return True
@@ -227,8 +224,8 @@ class Fetch:
     async def _manifest(
         self, artifact: ArtifactId, state: ContentState, answer: CoordinatorAnswer
     ) -> Manifest | None:
-        """From the first peer that has it; None if they are lost. IntegrityError if it is not of
-        this content."""
+        """The manifest, from the first peer that has it; None if they are lost. Raises
+        IntegrityError if it is not of this content."""
         named = [peer for peer in answer.report.peers if peer.complete or state.final is None]
         tried = {peer.id for peer in named[:MANIFEST_PEERS_MAX]}
         raw = await self._first_manifest(artifact, [p for p in answer.peers if p.id in tried])
@@ -236,33 +233,28 @@ class Fetch:
             self._lose([peer for peer in named if peer.complete])
             self._left = named[0].id if named and state.final is None else None
             return None
-        manifest, outside = await manifests.parse(raw), self._content.outside
+        manifest, original = await manifests.parse(raw), self._content.original
         is_kind = manifest.is_provisional == (state.final is None)
-        if not (is_kind and await asyncio.to_thread(_fits, manifest, outside, state)):
+        if not (is_kind and await in_thread(_fits, manifest, original, state)):
             raise IntegrityError("another node named an artifact that is not this content")
         return manifest
 
     async def _first_manifest(self, artifact: ArtifactId, peers: list[Peer]) -> bytes | None:
-        link_manifests = self._process.link_manifests
-
         async def request(peer: Peer) -> bytes | None:
-            client = self._process.clients.at(Address(peer.host, peer.port))
-            began_s = self._process.now()
+            began_s = self._host.now()
             try:
-                for link in link_manifests.hidden((peer.id,)):
-                    return await link_manifests.manifest(link, artifact)
-                return await client.held_manifest(artifact, MANIFEST_SILENCE_S)
+                return await self._host.manifest_from(peer, artifact, MANIFEST_SILENCE_S)
             except StrewError as error:
                 _log.debug("a peer did not return a manifest", peer=peer.id, reason=error.message)
-                if peer.complete and self._process.now() - began_s >= MANIFEST_SILENCE_S:
+                if peer.complete and self._host.now() - began_s >= MANIFEST_SILENCE_S:
                     self._coordinator.on_silent(peer.id)
                 return None
 
         waiting, running = peers[::-1], set[asyncio.Task[bytes | None]]()
-        try:
+        async with Tasks() as tasks:
             while waiting or running:
                 if waiting:
-                    running.add(asyncio.create_task(request(waiting.pop())))
+                    running.add(tasks.start(request(waiting.pop())))
                 done, running = await asyncio.wait(
                     running,
                     timeout=NEXT_PEER_S if waiting else None,
@@ -272,15 +264,12 @@ class Fetch:
                     if task.result() is not None:
                         return task.result()
             return None
-        finally:
-            for task in running:
-                task.cancel()
 
 
-def _fits(manifest: Manifest, outside: Outside, state: ContentState) -> bool:
+def _fits(manifest: Manifest, original: Original, state: ContentState) -> bool:
     """Whether a manifest has the files of a content. Digests cover only their bytes."""
     if manifest.size_bytes != state.record.size_bytes:
         return False
-    root, entries = outside.layout(manifest.size_bytes)
+    root, entries = original.layout(manifest.size_bytes)
     model = Manifest.provisional(root, entries, bytes(READER_KEY_BYTES))
     return manifest.root == model.root and list(manifest.entries) == list(model.entries)

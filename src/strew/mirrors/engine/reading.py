@@ -15,11 +15,10 @@ from typing import Any
 
 from msgspec import structs
 
-from strew.agent.artifacts.feeding import Feed
 from strew.api.mirror_values import (
     READER_KEYS_MAX,
+    CompleteContent,
     ContentState,
-    HeldContent,
     ReadingAct,
     SourceRecord,
 )
@@ -35,11 +34,13 @@ from strew.errors import (
 from strew.logs import Logger
 from strew.mirrors.coordination.coordinator import CoordinatorAnswer
 from strew.mirrors.coordination.leases import RENEW_S
+from strew.mirrors.engine.content import first_error
 from strew.mirrors.engine.intake import Intake, TooLargeError
-from strew.mirrors.engine.stored import StoredContent
+from strew.mirrors.host import Feeding
 from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.retries import BRIEF, ONCE, SourceRefused, is_outage
 from strew.mirrors.sources.upstream import status_of
+from strew.tasks import in_thread
 
 SPOOLED_BYTES_MAX = 1 << 20
 """Larger files spread while they are read. Lower: more files cost two swarms; higher: other nodes
@@ -60,7 +61,7 @@ Ask = Callable[..., Awaitable[CoordinatorAnswer]]
 """Sends a request with this act and these fields to the coordinator."""
 
 _LOCAL_ERRORS = (OperatorError, TooLargeError, NotFoundError)
-"""After these another node goes on. NotFoundError: the transfer was stopped here."""
+"""After these another node goes on. NotFoundError: the download was stopped here."""
 
 _log = Logger(__name__)
 
@@ -71,7 +72,7 @@ class Reading:
 
     def __init__(self, intake: Intake, ask: Ask | None, earlier: Manifest | None = None) -> None:
         self._intake = intake
-        self._content, self._process = intake.content, intake.process
+        self._content, self._host = intake.content, intake.host
         self._ask = ask
         self._earlier = earlier
         self._state: ContentState | None = None
@@ -81,25 +82,25 @@ class Reading:
 
     async def run(
         self,
-        offered: ContentState | None,
-        held: StoredContent | None,
+        offered: ContentState | None = None,
         resume: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         """Bring the content, or find that the version is current which other nodes have
-        (`offered`) or this one (`held`). `resume` says whether there is a provisional transfer to
-        go on with. It also returns when another node has taken over. StrewError."""
+        (`offered`) or which the store has. `resume` says whether there is a provisional download to
+        go on with. It also returns when another node has taken over. Raises StrewError if the
+        content cannot be had."""
         failure: StrewError | None = None
         try:
             async with asyncio.TaskGroup() as group:
                 renewing = group.create_task(self._renew())
                 if resume is not None and await resume():
-                    assert self._intake.transfer is not None
-                    await self._feed(self._process.feeds.take_over(self._intake.transfer))
+                    assert self._intake.download is not None
+                    await self._feed(self._intake.download.taken_over())
                 else:
-                    await self._begin(offered, held)
+                    await self._begin(offered)
                 renewing.cancel()
         except* _LeaseLost:
-            self._intake.start_checking()
+            self._intake.start_hashing()
         except* StrewError as errors:
             failure = first_error(errors)
         finally:
@@ -110,14 +111,14 @@ class Reading:
             raise refusal_in(refusal)  # so that all nodes answer the same
         raise failure
 
-    async def _begin(self, offered: ContentState | None, held: StoredContent | None) -> None:
-        intake, outside = self._intake, self._content.outside
-        record = self._content.record if intake.has_begun else None
+    async def _begin(self, offered: ContentState | None) -> None:
+        intake, original = self._intake, self._content.original
+        record = self._content.record if self._content.has_begun else None
         if record is None:
-            earlier = offered or (held.content if held is not None else None)
+            earlier = offered or (intake.found.content if intake.found is not None else None)
             record = await self._current(earlier.record if earlier is not None else None)
-            if held is not None and held.content.record.version == record.version:
-                await intake.use(held)
+            if intake.has_version(record.version):
+                await intake.reuse()
                 await self._report_final()
                 return
             if offered is not None and offered.record.version == record.version:
@@ -126,25 +127,25 @@ class Reading:
         record = structs.replace(record, complete=False)
         size_bytes = record.size_bytes
         intake.give_up_final()
-        if not intake.publishes:
+        if intake.publishes:
+            intake.release_found()
+        else:
             await intake.admit(size_bytes or 0)
-        intake.describe(record)
-        if outside.is_folder or (size_bytes or 0) > SPOOLED_BYTES_MAX:
-            root, entries = outside.layout(size_bytes or 0)
+        self._content.describe(record)
+        if original.is_folder or (size_bytes or 0) > SPOOLED_BYTES_MAX:
+            root, entries = original.layout(size_bytes or 0)
             cached = not intake.publishes
-            await self._feed(
-                self._process.feeds.begin(root, entries, cached=cached, earlier=self._earlier)
-            )
+            await self._feed(self._host.feed(root, entries, cached=cached, earlier=self._earlier))
         else:
             await self._spool(record)
 
     async def _current(self, earlier: SourceRecord | None) -> SourceRecord:
         """What the source has now. An earlier content stays while the source does not answer."""
-        outside = self._content.outside
+        original = self._content.original
         if earlier is None:
             try:
                 async with asyncio.timeout(DESCRIBED_WITHIN_S):
-                    return await outside.describe(None, BRIEF)
+                    return await original.describe(None, BRIEF)
             except TimeoutError:
                 raise UnavailableError(
                     f"the source has not answered within {DESCRIBED_WITHIN_S:.0f} s",
@@ -152,7 +153,7 @@ class Reading:
                 ) from None
         try:
             async with asyncio.timeout(CHECKED_WITHIN_S):
-                return await outside.describe(earlier, ONCE)
+                return await original.describe(earlier, ONCE)
         except (UnavailableError, TimeoutError) as error:
             if not is_outage(error):
                 raise
@@ -164,7 +165,7 @@ class Reading:
     async def _read(self, offset: int) -> Pieces:
         content = self._content
         assert content.record is not None
-        source = content.outside.read(content.record, offset, lambda: content.read(0, offset))
+        source = content.original.read(content.record, offset, lambda: content.read(0, offset))
         async with aclosing(source) as pieces:
             async for piece in pieces:
                 offset += len(piece)
@@ -172,36 +173,28 @@ class Reading:
                 self._unreported_bytes += len(piece)
                 yield piece
 
-    async def _feed(self, opening: contextlib.AbstractAsyncContextManager[Feed]) -> None:
-        """The feed stays open when the lease is lost: its chunks are still of use."""
+    async def _feed(self, opening: contextlib.AbstractAsyncContextManager[Feeding]) -> None:
+        """Read the source into a provisional artifact, which spreads meanwhile."""
         intake, content = self._intake, self._content
-        feed = await intake.stack.enter_async_context(opening)
-        intake.hold_provisional(feed.transfer)
-        check = intake.new_check()
+        feeding, check = await intake.open_feed(opening)
         assert content.record is not None
-        keys = (*sorted(feed.transfer.reader_keys)[1 - READER_KEYS_MAX :], feed.key)
-        feed.transfer.reader_keys.add(feed.key)
-        state = ContentState(content.record, feed.manifest.id, keys)
+        others = sorted(feeding.download.reader_keys - {feeding.key})
+        keys = (*others[1 - READER_KEYS_MAX :], feeding.key)
+        state = ContentState(content.record, feeding.download.artifact, keys)
         await self._report(state)
-        await feed.fill(self._read, check.update)
-        intake.checked(check)
-        intake.describe(intake.complete_record())
+        await feeding.fill(self._read, check.update)
+        content.hashed(check)
+        content.describe(content.complete_record())
         await self._report(structs.replace(state, record=content.record))
         await intake.linger()
-        intake.transfer = final = await feed.finish()
-        content.final = final.artifact
-        content.wake()
-        await asyncio.shield(final.finished)
-        await intake.store(final.artifact)
+        await intake.store_feed(feeding)
         await self._report_final()
 
     async def _spool(self, record: SourceRecord) -> None:
+        """Read the source into a spool, which spreads when it is complete."""
         intake, content = self._intake, self._content
-        name = content.outside.layout(0)[0].path
-        spool = await asyncio.to_thread(self._process.store.cache.spool, name)
-        intake.stack.callback(spool.close)
-        intake.hold(spool)
-        self._state, check = ContentState(record), intake.new_check()
+        spool, check = await intake.open_spool()
+        self._state = ContentState(record)
 
         def write(piece: bytes) -> None:
             check.update(piece)
@@ -214,15 +207,15 @@ class Reading:
                     step_bytes = len(piece) + min(spool.size_bytes, ADMITTED_BYTES_MAX)
                     admitted_bytes = spool.size_bytes + step_bytes
                     intake.require_kept(spool.size_bytes + len(piece))
-                    await self._process.retention.admit_cached(step_bytes)
-                await asyncio.to_thread(write, piece)
+                    await self._host.admit(step_bytes)
+                await in_thread(write, piece)
                 content.wake()
         intake.require_kept(spool.size_bytes)
-        intake.checked(check)
-        intake.describe(intake.complete_record())
-        await intake.store((await asyncio.to_thread(spool.commit)).id)
+        content.hashed(check)
+        content.describe(content.complete_record())
+        await intake.store_spool(spool)
         await self._report_final()
-        await self._process.retention.keep_cache_limit()
+        await self._host.keep_cache_limit()
 
     # --- the lease -------------------------------------------------------------------------------
 
@@ -232,13 +225,12 @@ class Reading:
             await self._report(None)
 
     async def _report_final(self) -> None:
-        record, final = self._content.record, self._content.final
-        assert record is not None and final is not None
+        record, final = await self._content.described(), await self._content.stored()
         await self._report(ContentState(record, final=final))
 
     async def _report(self, state: ContentState | None) -> None:
         """Tell the coordinator a new state, or that this node still reads. One with a final
-        artifact ends the lease. _LeaseLost."""
+        artifact ends the lease. Raises _LeaseLost if another node goes on with this artifact."""
         async with self._reporting:
             self._state = state or self._state
             if self._ask is None:
@@ -253,15 +245,16 @@ class Reading:
                     self._on_replaced(answer.report.state)
                     return
                 answer = await self._tell("read")
-            if self._intake.transfer is not None:
-                self._process.fetches.name_peers(self._intake.transfer, answer.peers)
+            if self._intake.download is not None:
+                self._intake.download.name_peers(answer.peers)
 
     def _on_replaced(self, state: ContentState | None) -> None:
         """Another node has the lease. This one stops only if that one brings the same artifact:
         else programs here, and on nodes that follow this one, would have to wait for its end."""
         self._ask, provisional = None, self._content.provisional
-        is_continued = state is not None and (state.final or state.provisional == provisional)
-        if provisional is not None and is_continued and not self._intake.is_whole:
+        if state is None or provisional is None or self._content.is_hashed:
+            return
+        if state.final or state.provisional == provisional.artifact:
             raise _LeaseLost
 
     async def _tell(self, act: ReadingAct, **fields: Any) -> CoordinatorAnswer:
@@ -272,7 +265,7 @@ class Reading:
         if act == "read":
             fields["state"] = state
         if act == "read" and content.is_stored and state is not None and state.final is not None:
-            fields["held"] = (HeldContent(content.outside.key, state.record, state.final),)
+            fields["held"] = (CompleteContent(content.original.key, state.record, state.final),)
         return await self._ask(act, **fields)
 
     async def _leave(self, failure: StrewError | None) -> SourceRecord | None:
@@ -293,7 +286,7 @@ class Reading:
 
 
 class _LeaseLost(Exception):
-    pass
+    """Another node has the lease, and brings the same artifact."""
 
 
 def _refusal(status: int, reason: str, headers: dict[str, str]) -> SourceRecord:
@@ -303,9 +296,3 @@ def _refusal(status: int, reason: str, headers: dict[str, str]) -> SourceRecord:
 def refusal_in(record: SourceRecord) -> SourceRefused:
     """The error for a record without content."""
     return SourceRefused(max(400, record.status), record.reason, record.headers)
-
-
-def first_error(errors: BaseExceptionGroup[StrewError]) -> StrewError:
-    """The first error of a task group."""
-    first = errors.exceptions[0]
-    return first_error(first) if isinstance(first, BaseExceptionGroup) else first

@@ -1,20 +1,53 @@
-"""The contents that the store has, by their keys (strew.store.cache.cache)."""
+"""Finds contents in the store by their keys (strew.store.cache.cache), and holds them."""
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Callable
+from contextlib import ExitStack
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from strew.api.mirror_values import HeldContent, SourceRecord
-from strew.store.store import CacheEntry, ChunkStore
+from strew.api.mirror_values import CompleteContent, SourceRecord
+from strew.mirrors.host import Hold, Host
+from strew.store.store import CacheEntry, StoredArtifact
+from strew.tasks import in_thread
+
+_T = TypeVar("_T")
+
+
+async def look_up(
+    host: Host, key: str, accept: Callable[[CacheEntry, StoredArtifact], _T | None]
+) -> tuple[Hold, _T] | None:
+    """Hold the artifact that a key names, and then check that the store has all of it.
+
+    `accept` is called in a thread, and returns what the caller needs, or None to refuse the
+    artifact. The caller releases the hold. Raises DiskError if the index cannot be read."""
+    entry = await in_thread(host.store.cache.look_up, key)
+    if entry is None:
+        return None
+
+    def check() -> _T | None:
+        stored = host.store.find(entry.artifact)
+        if stored is None or stored.state != "complete" or stored.have_chunks != stored.chunk_count:
+            return None
+        return accept(entry, stored)
+
+    with ExitStack() as unless_found:
+        hold = unless_found.enter_context(host.hold(entry.artifact))
+        found = await in_thread(check)
+        if found is None:
+            return None
+        unless_found.pop_all()
+        return hold, found
 
 
 class StoredContent(NamedTuple):
-    """A complete content. `checked` is the `Outside.digest` that this node has verified it with;
-    None if it has not verified it."""
+    """A content that stays in the store until `hold` is released. `checked` is the
+    `Original.digest` that this node has verified it with; None if it has not verified it."""
 
-    content: HeldContent
+    hold: Hold
+    content: CompleteContent
     checked: str | None
 
 
@@ -24,37 +57,48 @@ class _Saved(msgspec.Struct, frozen=True):
 
 
 class StoredContents:
-    """Its methods block, and are to be called in a thread."""
+    """The keys of contents. All methods raise DiskError if the index cannot be used."""
 
-    def __init__(self, store: ChunkStore) -> None:
-        self._store = store
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._cache = host.store.cache
 
-    def find(self, key: str) -> StoredContent | None:
-        """The content under a key, which counts as used."""
-        entry = self._store.cache.look_up(key)
-        stored = self._store.find(entry.artifact) if entry is not None else None
-        if entry is None or stored is None or stored.state != "complete":
+    async def find(self, key: str) -> StoredContent | None:
+        """The content under a key, which counts as used. The caller releases its hold."""
+        found = await look_up(self._host, key, lambda entry, _: _saved_in(entry))
+        if found is None:
             return None
-        return _held_in(entry) if stored.have_chunks == stored.chunk_count else None
+        hold, saved = found
+        return StoredContent(hold, CompleteContent(key, saved.record, hold.artifact), saved.checked)
 
-    def recent(self, count: int) -> list[HeldContent]:
+    async def recent(self, count: int) -> list[CompleteContent]:
         """The cached contents that were used last, the latest first."""
-        found = map(_held_in, self._store.cache.recent(count))
-        return [held.content for held in found if held is not None]
 
-    def remember(self, held: StoredContent) -> None:
-        """Save a content under its key. StrewError."""
-        saved = msgspec.json.encode(_Saved(held.content.record, held.checked))
-        self._store.cache.remember(held.content.key, held.content.final, saved)
+        def read() -> list[CompleteContent]:
+            return [
+                CompleteContent(entry.key, saved.record, entry.artifact)
+                for entry in self._cache.recent(count)
+                if (saved := _saved_in(entry)) is not None
+            ]
+
+        return await in_thread(read)
+
+    async def remember(self, content: CompleteContent, checked: str | None) -> None:
+        """Save a content under its key. Raises NotFoundError if the store lacks its artifact."""
+        saved = msgspec.json.encode(_Saved(content.record, checked))
+        await in_thread(self._cache.remember, content.key, content.final, saved)
+
+    async def forget(self, key: str) -> None:
+        """Delete a key. Its artifact stays."""
+        await in_thread(self._cache.forget, key)
 
 
-def _held_in(entry: CacheEntry) -> StoredContent | None:
+def _saved_in(entry: CacheEntry) -> _Saved | None:
     """None for the key of a file, and for a record that this version cannot read."""
     try:
-        saved = _decoder.decode(entry.record)
+        return _decoder.decode(entry.record)
     except msgspec.DecodeError:
         return None
-    return StoredContent(HeldContent(entry.key, saved.record, entry.artifact), saved.checked)
 
 
 _decoder = msgspec.json.Decoder(_Saved)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -18,17 +18,12 @@ import msgspec
 from aiohttp import web
 from msgspec import structs
 
-from strew.agent.artifacts.transfer import Transfer
-from strew.agent.process import Process
 from strew.api.bodies import body_of
 from strew.api.gate import Handler, named_in
 from strew.api.mirror_values import PART_OF_MAX, ImportReport, ImportRequest
 from strew.api.responses import json_response
 from strew.api.values import DIRECT
-from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
-from strew.content.manifest import Manifest
-from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import (
     DeniedError,
@@ -40,17 +35,17 @@ from strew.errors import (
 )
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
-from strew.mirrors.compat import imports as released_imports
-from strew.mirrors.engine.content import Content
+from strew.mirrors.engine.content import Content, ContentStage
 from strew.mirrors.engine.contents import Contents
-from strew.mirrors.engine.external import AtRemote
+from strew.mirrors.engine.originals import AtRemote
+from strew.mirrors.host import Hold, Host
 from strew.mirrors.imports.stored_files import remember_files
 from strew.mirrors.oci.prefetch import Prefetcher
 from strew.mirrors.sources.addresses import Sources
 from strew.mirrors.sources.remote import Remote
 from strew.mirrors.sources.retries import SourceRefused
 from strew.protocol.prefetches import is_image_address
-from strew.protocol.publication import is_withdrawn
+from strew.tasks import Tasks, in_thread
 
 WAIT_S, PUBLISHER_WAIT_S = 1.0, 0.25
 """A request waits so long for news. Thousands of machines may ask for a model; one publishes."""
@@ -63,6 +58,10 @@ JOBS_MAX = 256
 """Jobs that read at one time."""
 
 CALLERS_MAX = 10_000
+
+FindImported = Callable[[str, Remote, bool], Awaitable[Hold | None]]
+"""Holds the artifact that an address has given before, with or without the layout of a hub's cache,
+if the engine does not know of it."""
 
 _log = Logger(__name__)
 
@@ -111,44 +110,48 @@ class _Caller:
 
 
 class Imports:
-    """The jobs of one process."""
+    """Runs the jobs of one process. The caller closes it."""
 
     def __init__(
-        self, process: Process, sources: Sources, prefetcher: Prefetcher, contents: Contents
+        self,
+        host: Host,
+        sources: Sources,
+        prefetcher: Prefetcher,
+        contents: Contents,
+        find_imported: FindImported,
     ) -> None:
-        self._process = process
+        self._host = host
+        self._find_imported = find_imported
         self._sources = sources
         self._prefetcher = prefetcher
         self._contents = contents
         self._callers: BoundedMap[str, _Caller] = BoundedMap(CALLERS_MAX)
         self._reading: dict[_What, _Job] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    def open(self) -> None:
-        """Take over what an earlier release left. To be called in a thread."""
-        released_imports.take_over(self._process.store, self._process.settings.data_folder)
+        self._tasks = Tasks()
 
     async def close(self) -> None:
         """End all jobs."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._tasks.aclose()
 
     async def ask(
         self, request: ImportRequest, *, reference: str = "", is_direct: bool = False
     ) -> ImportReport:
         """Begin a job, or tell how far it is. With `reference` the caller may publish under that
-        name. UnavailableError."""
+        name. Raises UnavailableError if too many jobs run."""
         what = _What(
-            *(request.address, request.sha256, request.hf_cache, request.file_name),
-            *(reference, is_direct),
+            request.address,
+            request.sha256,
+            request.hf_cache,
+            request.file_name,
+            reference,
+            is_direct,
         )
         caller = self._callers.get(request.job)
         if caller is None or caller.job.what != what:
             job = self._reading.get(what) or self._begin(what)
             caller = self._callers[request.job] = _Caller(job, ImportReport())
         job = caller.job
-        job.wanted_s = self._process.now()
+        job.wanted_s = self._host.now()
         if not job.has_result and job.report == caller.report:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(PUBLISHER_WAIT_S if reference else WAIT_S):
@@ -156,39 +159,37 @@ class Imports:
         caller.report = job.report
         if job.content is None:
             return job.report
-        readers = tuple(job.content.reader_keys)
+        provisional = job.content.provisional
+        readers = tuple(provisional.reader_keys) if provisional is not None else ()
         return structs.replace(job.report, have_bytes=job.content.have_bytes, readers=readers)
 
     def _begin(self, what: _What) -> _Job:
         if len(self._reading) >= JOBS_MAX:
             raise UnavailableError("too many addresses are being read", hint="try again later")
-        job = self._reading[what] = _Job(what, self._process.now())
-        task = asyncio.create_task(self._run(job))
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        job = self._reading[what] = _Job(what, self._host.now())
+        self._tasks.start(self._run(job))
         return job
 
     async def _run(self, job: _Job) -> None:
         """Do a job for as long as somebody wants it."""
-        working = asyncio.create_task(self._work(job))
-        try:
-            while not working.done():
-                left_s = job.wanted_s + UNWANTED_S - self._process.now()
-                if left_s <= 0:
-                    break
-                await asyncio.wait({working}, timeout=left_s)
-        finally:
-            if not job.has_result:
-                self._fail(job, UnavailableError("the reading was given up", hint="try again"))
-            working.cancel()
-            await asyncio.wait({working})
+        async with Tasks() as tasks:
+            working = tasks.start(self._work(job))
+            try:
+                while not working.done():
+                    left_s = job.wanted_s + UNWANTED_S - self._host.now()
+                    if left_s <= 0:
+                        break
+                    await asyncio.wait({working}, timeout=left_s)
+            finally:
+                if not job.has_result:
+                    self._fail(job, UnavailableError("the reading was given up", hint="try again"))
 
     async def _work(self, job: _Job) -> None:
         try:
             remote = await self._remote(job)
-            with contextlib.ExitStack() as protected:
+            with contextlib.ExitStack() as holds:
                 async with contextlib.aclosing(remote):
-                    artifact, is_new = await self._store(job, remote, protected)
+                    artifact, is_new = await self._store(job, remote, holds)
                 del remote  # it may list 500,000 files
                 await self._offer(job, artifact, is_new=is_new)
         except StrewError as error:
@@ -212,74 +213,53 @@ class Imports:
         return await _named(remote, what.file_name)
 
     async def _store(
-        self, job: _Job, remote: Remote, protected: contextlib.ExitStack
+        self, job: _Job, remote: Remote, holds: contextlib.ExitStack
     ) -> tuple[ArtifactId, bool]:
-        """The complete artifact, and whether it had to be read. It is not deleted for space until
-        `protected` ends."""
-        what, store = job.what, self._process.store
-        artifact = await asyncio.to_thread(
-            released_imports.find, store, what.address, remote, hf_cache=what.hf_cache
-        )
-        is_new = False
-        if artifact is None:
-            artifact, is_new = await self._read(job, remote)
-        protected.enter_context(self._process.swarms.use(artifact))
+        """The complete artifact, and whether it had to be read. It is held until `holds` ends."""
+        hold, is_new = await self._find_imported(job.what.address, remote, job.what.hf_cache), False
+        if hold is None:
+            hold, is_new = await self._read(job, remote)
+        artifact, store = holds.enter_context(hold).artifact, self._host.store
         with contextlib.suppress(StrewError):  # then the next version reads these files again
-            await asyncio.to_thread(remember_files, store, artifact, remote)
+            await in_thread(remember_files, store, artifact, remote)
         return artifact, is_new
 
-    async def _read(self, job: _Job, remote: Remote) -> tuple[ArtifactId, bool]:
+    async def _read(self, job: _Job, remote: Remote) -> tuple[Hold, bool]:
         reference = job.what.reference
         key = hashlib.sha256(f"{remote.name}/{remote.mark}".encode()).hexdigest()
         part_of = "" if reference else job.what.address[:PART_OF_MAX]
-        outside = await asyncio.to_thread(AtRemote, remote, key, part_of)
+        original = await in_thread(AtRemote, remote, key, part_of)
         try:
-            return await self._bring(job, outside)
+            return await self._bring(job, original)
         except StrewError:
             if reference or not self._contents.has_failed_in_fleet(key):
                 raise
-        return await self._bring(job, outside)  # other nodes have failed: this one reads it itself
+        return await self._bring(job, original)  # other nodes have failed: this one reads it itself
 
-    async def _bring(self, job: _Job, outside: AtRemote) -> tuple[ArtifactId, bool]:
+    async def _bring(self, job: _Job, original: AtRemote) -> tuple[Hold, bool]:
         reference = job.what.reference
-        earlier = await self._earlier(reference) if reference else None
-        with self._contents.open(outside, publishes=bool(reference), earlier=earlier) as content:
+        earlier = await self._host.latest_version(reference) if reference else None
+        with self._contents.open(original, publishes=bool(reference), earlier=earlier) as content:
             job.content = content
-            job.update(stage="reading", size_bytes=outside.size_bytes or 0, provisional=None)
+            job.update(stage="reading", size_bytes=original.size_bytes or 0, provisional=None)
             try:
                 await content.until(lambda: content.provisional or content.is_stored)
-                if isinstance(content.holder, Transfer) and not content.is_stored:
+                if content.provisional is not None and not content.is_stored:
                     with contextlib.suppress(StrewError):  # the content says what that means
-                        await content.holder.joined()
-                        job.update(provisional=content.provisional)
-                return await content.stored(), content.is_new
+                        await content.provisional.joined()
+                        job.update(provisional=content.provisional.artifact)
+                return self._host.hold(await content.stored()), content.stage is ContentStage.STORED
             finally:
                 job.content = None
 
-    async def _earlier(self, reference: str) -> Manifest | None:
-        """The version that machines have if they follow this name, as far as it is held here."""
-        records = self._process.names.index().of_name(name_of(reference))
-        latest = max(
-            (record for record in records if not is_withdrawn(record)),
-            key=lambda record: (record.reference == reference, record.version),
-            default=None,
-        )
-        if latest is not None:
-            with contextlib.suppress(StrewError):
-                return await asyncio.to_thread(self._process.store.manifest, latest.artifact)
-        return None
-
     async def _offer(self, job: _Job, artifact: ArtifactId, *, is_new: bool) -> None:
         """Be the origin of the result. For direct callers it stays in the cache, and this lasts
-        until it is cancelled: a swarm that is not listed is closed when nobody uses it."""
-        swarms = self._process.swarms
-        manifest = await asyncio.to_thread(self._process.store.manifest, artifact)
-        if not job.what.is_direct:
-            await self._process.retention.pushed(artifact)
-            if not swarms.serves_all(artifact):
-                swarms.seed(manifest, origin=True)
-        elif artifact not in swarms:
-            swarms.open(manifest, Bitfield.full(manifest.chunk_count), origin=True, listed=False)
+        until it is cancelled: a swarm that is not listed is closed when nobody holds it."""
+        manifest = await in_thread(self._host.store.manifest, artifact)
+        if job.what.is_direct:
+            self._host.serve_from_cache(manifest)
+        else:
+            await self._host.serve_as_origin(manifest)
         self._end(
             job,
             stage="done",
@@ -332,7 +312,7 @@ class ImportHandlers:
 async def _named(remote: Remote, name: str) -> Remote:
     """The same content under a name, if one is given. It is closed after an error."""
     try:
-        return await asyncio.to_thread(remote.named, name or remote.name)
+        return await in_thread(remote.named, name or remote.name)
     except BaseException:
         await remote.aclose()
         raise

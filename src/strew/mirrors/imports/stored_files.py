@@ -2,51 +2,43 @@
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 from collections.abc import Iterator, Sequence
+from functools import partial
 
-from strew.agent.process import Process
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
-from strew.mirrors.sources.held import ReadHeld
+from strew.mirrors.engine.stored import look_up
+from strew.mirrors.host import Host
 from strew.mirrors.sources.remote import Remote
-from strew.store.store import ChunkStore
+from strew.mirrors.sources.stored_first import StoredFile
+from strew.store.store import CacheEntry, ChunkStore, StoredArtifact
 
 _OFFSET_BYTES = 8
 """The record of a file's key is its offset in the artifact."""
 
 
-class StoredFiles:
-    """`find` is a strew.mirrors.sources.held.FindHeld."""
+async def find_file(host: Host, keys: Sequence[str], size_bytes: int) -> StoredFile | None:
+    """Hold a file of this size that the store has under one of these keys. None also if the store
+    cannot be read."""
+    with contextlib.suppress(StrewError):
+        for key in keys:
+            found = await look_up(host, key, partial(_offset_of, size_bytes))
+            if found is not None:
+                hold, offset = found
+                return StoredFile(hold.read, offset, hold.release)
+    return None
 
-    def __init__(self, process: Process) -> None:
-        self._process = process
 
-    async def find(self, keys: Sequence[str], size_bytes: int) -> ReadHeld | None:
-        try:
-            found = await asyncio.to_thread(self._place, keys, size_bytes)
-        except StrewError:
-            return None
-        if found is None:
-            return None
-        artifact, offset = found
-        return lambda first, end: self._process.streams.read(artifact, offset + first, offset + end)
-
-    def _place(self, keys: Sequence[str], size_bytes: int) -> tuple[ArtifactId, int] | None:
-        store = self._process.store
-        for entry in filter(None, map(store.cache.look_up, keys)):
-            stored = store.find(entry.artifact)
-            if stored is None or stored.state != "complete":
-                continue
-            if not stored.is_tree and stored.size_bytes == size_bytes:
-                return entry.artifact, 0
-            if stored.is_tree and len(entry.record) == _OFFSET_BYTES:
-                return entry.artifact, int.from_bytes(entry.record)
-        return None
+def _offset_of(size_bytes: int, entry: CacheEntry, stored: StoredArtifact) -> int | None:
+    if stored.is_tree:
+        return int.from_bytes(entry.record) if len(entry.record) == _OFFSET_BYTES else None
+    return 0 if stored.size_bytes == size_bytes else None
 
 
 def remember_files(store: ChunkStore, artifact: ArtifactId, remote: Remote) -> None:
-    """An artifact has the verified content of `remote`. To be called in a thread. DiskError."""
+    """Save the keys of the files in an artifact that has the verified content of `remote`. It
+    blocks, and raises DiskError if the index cannot be written."""
 
     def records() -> Iterator[tuple[str, bytes]]:
         offset = 0

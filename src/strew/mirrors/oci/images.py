@@ -1,12 +1,12 @@
 """Container images through the fleet: what a name stands for, who may read it, and its contents.
 
 A caller gets a manifest or a blob only after the registry has said that the caller's rights may
-read it, also if the fleet holds it. That answer, which for a tag has its digest, is a small content
+read it, also if the fleet has it. That answer, which for a tag has its digest, is a small content
 of its own: one node asks for all, and the last answer is used while the registry is away.
 
 Contents are shared by digest, across repositories, but only among callers with the same kind of
 rights. So a manifest can admit its caller to the layers that it names: if it lies, that leads only
-to what the same rights have read elsewhere. That does not hold for the logins of programs, which
+to what the same rights have read elsewhere. That is not true of the logins of programs, which
 differ. For these this node asks the registry about each layer.
 """
 
@@ -40,7 +40,7 @@ from strew.errors import (
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.mirrors.engine.contents import Contents
-from strew.mirrors.engine.external import AtLocation
+from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.oci.lookups import look_up
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources.description import Expected
@@ -50,6 +50,7 @@ from strew.mirrors.sources.registries import ANY_MANIFEST, Kind, Registries, Ses
 from strew.mirrors.sources.retries import HIDDEN, ONCE, Patience, SourceRefused, is_outage, retried
 from strew.mirrors.sources.web import Location
 from strew.settings.settings import Settings
+from strew.tasks import in_thread
 
 ADMITTED_S = 300.0
 """How long a permission to read a manifest or a blob is remembered."""
@@ -151,8 +152,10 @@ class _Admission(NamedTuple):
 
 
 class Images:
-    """One for each process; to be closed. Methods raise SourceRefused with the registry's answer,
-    DeniedError for a registry that may not be read, or another StrewError."""
+    """Finds the parts of images, and decides who may read them. The caller closes it.
+
+    Methods raise SourceRefused with the registry's answer, DeniedError for a registry that may not
+    be read, or another StrewError."""
 
     def __init__(
         self, settings: Settings, contents: Contents, on_bytes: Callable[[int], None]
@@ -208,7 +211,7 @@ class Images:
     async def _login(self, repository: Repository) -> Login | None:
         async def read() -> Login | None:
             try:
-                return await asyncio.to_thread(login_of_machine, repository)
+                return await in_thread(login_of_machine, repository)
             except ConfigurationError as error:
                 _log.warning("no login for a registry", reason=str(error))
                 return None
@@ -294,7 +297,7 @@ class Images:
         login of this machine. Its manifests can be read with `manifest`."""
         repository = image.repository
         self.registries.url_of(repository.registry)
-        login = await asyncio.to_thread(login_of_machine, repository)
+        login = await in_thread(login_of_machine, repository)
 
         async def describe(rights: Rights) -> ImagePart:
             session = self.registries.session(repository, rights.login)

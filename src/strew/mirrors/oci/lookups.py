@@ -13,7 +13,7 @@ from strew.content.image import Descriptor, is_digest
 from strew.content.listing import Entry
 from strew.errors import ProtocolError
 from strew.mirrors.engine.contents import Contents
-from strew.mirrors.engine.external import layout_of_file
+from strew.mirrors.engine.originals import layout_of_file
 from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS
 from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.retries import HIDDEN, Patience, SourceRefused
@@ -31,7 +31,7 @@ class _Answer(msgspec.Struct, omit_defaults=True):
 
 
 class _Lookup:
-    """See strew.mirrors.engine.external.Outside."""
+    """A question to a registry, as an `Original` whose bytes are the answer."""
 
     is_fixed = is_folder = False
     is_streamed = True
@@ -64,7 +64,7 @@ class _Lookup:
             return earlier
         return SourceRecord(version, len(body), {_ANSWER: body.decode()})
 
-    async def read(self, record: SourceRecord, offset: int, held: Callable[[], Pieces]) -> Pieces:
+    async def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
         yield record.headers[_ANSWER].encode()[offset:]
 
     async def aclose(self) -> None:
@@ -75,7 +75,8 @@ async def look_up(
     contents: Contents, name: str, request: Callable[[], Awaitable[Descriptor]], fresh_s: float
 ) -> Descriptor:
     """The result of `request` at this node or at another one, at most `fresh_s` old unless the
-    registry is away. `name` stands for the question. SourceRefused, StrewError."""
+    registry is away. `name` stands for the question. Raises SourceRefused if the registry refuses,
+    or another StrewError if nobody can answer."""
     key = hashlib.sha256(name.encode()).hexdigest()
     with contents.open(_Lookup(key, request, fresh_s)) as content:
         answer = _answer_in(await content.described())

@@ -12,8 +12,6 @@ from dataclasses import replace
 
 import msgspec
 
-from strew.agent.artifacts.swarms import Swarms
-from strew.agent.install.images import ImageAttempt
 from strew.content.digest import ArtifactId
 from strew.content.image import (
     NO_PLATFORM,
@@ -36,17 +34,16 @@ from strew.errors import (
     StrewError,
     UnavailableError,
 )
-from strew.mirrors.engine.content import Content
+from strew.mirrors.engine.content import Content, first_error
 from strew.mirrors.engine.contents import Contents
-from strew.mirrors.engine.external import AtLocation
-from strew.mirrors.engine.reading import first_error
+from strew.mirrors.engine.originals import AtLocation
+from strew.mirrors.host import Host, ImageAttempt
 from strew.mirrors.oci.images import ImagePart, Images, Rights
 from strew.mirrors.sources.description import Expected
 from strew.mirrors.sources.remote import Inline, Remote, RemoteFile
 from strew.mirrors.sources.retries import HIDDEN, SourceRefused
 from strew.protocol.prefetches import Prefetch, file_name_for, require_name_of
 from strew.settings.quantity import format_size
-from strew.settings.settings import Settings
 
 PARTS_AT_ONCE = 6
 """Layers of one image that a node fetches at the same time."""
@@ -61,15 +58,14 @@ _CONFIGURATIONS = (
 
 
 class Prefetcher:
-    """One for each process. Methods raise StrewError."""
+    """Describes images for `strew push`, and brings their parts into the cache of a mirror. Methods
+    raise StrewError if an image cannot be had."""
 
-    def __init__(
-        self, settings: Settings, images: Images, contents: Contents, swarms: Swarms
-    ) -> None:
-        self._settings = settings
+    def __init__(self, host: Host, images: Images, contents: Contents) -> None:
+        self._host = host
+        self._settings = host.settings
         self._images = images
         self._contents = contents
-        self._swarms = swarms
         self._platforms = platforms_of(platform.machine())
 
     async def remote(self, address: str, reference: str, push: str) -> tuple[Remote, Prefetch]:
@@ -87,7 +83,7 @@ class Prefetcher:
         return Remote.file(expected.sha256, RemoteFile(name, expected, Inline(body))), prefetch
 
     async def fetch(self, fetching: ImageAttempt) -> list[ArtifactId]:
-        """See strew.agent.install.images.FetchImage."""
+        """Bring all parts of an image that this machine needs, and return their artifacts."""
         image, digest = parse_image(fetching.prefetch.image), fetching.prefetch.digest
         require_name_of(image, fetching.reference)
         if not is_digest(digest):
@@ -169,7 +165,7 @@ class Prefetcher:
             with self._contents.open(AtLocation(part.location())) as content:
                 contents[part.descriptor.digest] = content
                 artifact = await content.stored()
-                protected.enter_context(self._swarms.use(artifact))
+                holds.enter_context(self._host.hold(artifact))
                 return artifact
 
         async def store(part: ImagePart) -> ArtifactId:
@@ -180,7 +176,7 @@ class Prefetcher:
                     return await bring(part)  # from the registry, if another node had it wrong
 
         try:
-            with ExitStack() as protected:
+            with ExitStack() as holds:
                 async with asyncio.TaskGroup() as group:
                     tasks = [group.create_task(store(part)) for part in parts]
         except* StrewError as errors:
@@ -193,7 +189,7 @@ def _size_bytes(parts: Sequence[ImagePart]) -> int:
 
 
 def _have_bytes(content: Content) -> int:
-    return (content.outside.size_bytes or 0) if content.is_stored else content.have_bytes
+    return (content.original.size_bytes or 0) if content.is_stored else content.have_bytes
 
 
 @contextmanager

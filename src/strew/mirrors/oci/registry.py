@@ -38,7 +38,7 @@ from strew.content.image import (
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError, UsageError
 from strew.logs import Logger
 from strew.mirrors.engine.contents import Contents
-from strew.mirrors.engine.external import AtLocation
+from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.oci.evidence import Evidence
 from strew.mirrors.oci.images import ImagePart, Images, Rights
 from strew.mirrors.serving.sending import INERT, Sender, cut, response_to

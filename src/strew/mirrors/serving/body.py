@@ -1,6 +1,6 @@
 """Writes the body of one response while its content is still arriving.
 
-Clients give up after some seconds without a byte. So a little is always held back, and sent in
+Clients give up after some seconds without a byte. So a little is always withheld, and sent in
 small pieces while nothing comes. If nothing comes at the start, the first bytes are relayed from
 the source for that, and compared with the content later.
 
@@ -21,17 +21,18 @@ from aiohttp import hdrs, web
 from strew.api.files import ByteRange
 from strew.api.mirror_values import SourceRecord
 from strew.errors import InputChangedError, IntegrityError, StrewError
-from strew.mirrors.engine.content import Content, Verdict
-from strew.mirrors.engine.external import description_of
+from strew.mirrors.engine.content import Content, Verdict, first_error
+from strew.mirrors.engine.originals import description_of
 from strew.mirrors.serving.resumes import Sent
 from strew.mirrors.sources.retries import ONCE
 from strew.mirrors.sources.web import Location
+from strew.tasks import Tasks
 
-HELD_BACK_BYTES = 64 << 10
+WITHHELD_BYTES = 64 << 10
 """Lower: shorter pauses of the source are bridged; higher: small clients wait longer for it."""
 
 KEEP_ALIVE_S, KEEP_ALIVE_PARTS = 1.0, 1024
-"""After each such time without data, one of so many parts of what is held back is sent, at least a
+"""After each such time without data, one of so many parts of what is withheld is sent, at least a
 byte: that lasts for about an hour. huggingface_hub gives up after 10 s."""
 
 FIRST_BYTES = 8 << 10
@@ -53,8 +54,8 @@ RELAYED_WITHIN_S = 6.0
 
 
 class Body:
-    """The `part` of a content; its end is -1 if the size is unknown. `record` is what the headers
-    said. It keeps `sent` up to date."""
+    """Sends the `part` of a content, whose end is -1 if the size is unknown. `record` is what the
+    headers said. It keeps `sent` up to date."""
 
     def __init__(
         self,
@@ -72,13 +73,14 @@ class Body:
         self._has_digest = bool(location.expected.digest or description_of(record).sha256)
         self._first, self._end = part.first, None if part.end < 0 else part.end
         self._offset = part.first
-        """Of the first byte that is held back."""
-        self._held = b""
+        """Of the first byte that is withheld."""
+        self._withheld = b""
         self._relayed = b""
         """What came from the source, and was not compared with the content yet."""
 
     async def send(self) -> None:
-        """Write all of it. StrewError, OSError."""
+        """Write the whole body. Raises StrewError if the content is wrong or cannot be had, and
+        OSError if the client is gone."""
         try:
             await self._send_content()
         except StrewError as error:
@@ -94,30 +96,32 @@ class Body:
             aclosing(source.read_range(self._offset, end, ONCE)) as pieces,
         ):
             async for piece in pieces:
-                self._held = piece
+                self._withheld = piece
                 await self._write(len(piece))
 
     async def _send_content(self) -> None:
-        filling = asyncio.ensure_future(self._fill())
         try:
-            offset = self._offset
-            while not (await asyncio.wait({filling}, timeout=KEEP_ALIVE_S / 2))[0]:
-                self._content.raise_if_failed()
-                transport = self._request.transport
-                if transport is None or transport.is_closing():
-                    raise ConnectionResetError("the client has disconnected")
-                before, offset = offset, self._offset
-                if offset == before and not transport.get_write_buffer_size():
-                    count = len(self._held) // KEEP_ALIVE_PARTS or 1
-                    await self._write(min(len(self._held) - 1, count))
-            filling.result()
-        finally:
-            filling.cancel()
-            await asyncio.gather(filling, return_exceptions=True)
-        await self._write(len(self._held))
+            async with asyncio.TaskGroup() as group:
+                await self._keep_alive(group.create_task(self._fill()))
+        except* (StrewError, OSError) as errors:
+            raise first_error(errors) from None
+        await self._write(len(self._withheld))
+
+    async def _keep_alive(self, filling: asyncio.Task[None]) -> None:
+        """Send a little of what is withheld while nothing else is sent, until `filling` ends."""
+        offset = self._offset
+        while not (await asyncio.wait({filling}, timeout=KEEP_ALIVE_S / 2))[0]:
+            self._content.raise_if_failed()
+            transport = self._request.transport
+            if transport is None or transport.is_closing():
+                raise ConnectionResetError("the client has disconnected")
+            before, offset = offset, self._offset
+            if offset == before and not transport.get_write_buffer_size():
+                count = len(self._withheld) // KEEP_ALIVE_PARTS or 1
+                await self._write(min(len(self._withheld) - 1, count))
 
     async def _fill(self) -> None:
-        """Send all but what is held back, and return when that may follow."""
+        """Send all but what is withheld, and return when that may follow."""
         content, is_last = self._content, self._end in (None, self._size_bytes)
         if self._end is not None and await self._needs_whole_relay(self._end):
             content.relayed_bytes += self._end - self._first
@@ -160,21 +164,19 @@ class Body:
         return False
 
     async def _first_piece(self, coming: Awaitable[bytes]) -> bytes:
-        """Wait for it, and relay the first bytes if that takes long."""
+        """Wait for the first piece, and relay the first bytes if that takes long."""
         if self._relayed or self._content.is_stored or self._location.is_for_runtimes:
             return await coming
 
         async def relay_later() -> None:
             await asyncio.sleep(RESUMED_AFTER_S if self._first else FIRST_AFTER_S)
             end = self._first + FIRST_BYTES
-            await self._relay(end if self._end is None else min(end, self._end))
+            with contextlib.suppress(OSError):  # `_keep_alive` notices that the client is gone
+                await self._relay(end if self._end is None else min(end, self._end))
 
-        relaying = asyncio.create_task(relay_later())
-        try:
+        async with Tasks() as tasks:
+            tasks.start(relay_later())
             return await coming
-        finally:
-            relaying.cancel()
-            await asyncio.gather(relaying, return_exceptions=True)
 
     async def _relay(self, end: int) -> None:
         """Pass on bytes from the source itself, as many as it gives in time."""
@@ -191,7 +193,8 @@ class Body:
                     await self._add(piece)
 
     def _compared(self, piece: bytes) -> bytes:
-        """What a piece has beyond the relayed bytes. IntegrityError."""
+        """What a piece has beyond the relayed bytes. Raises IntegrityError if it differs from
+        them."""
         count = min(len(self._relayed), len(piece))
         if self._relayed[:count] != piece[:count]:
             raise self._mismatch()
@@ -203,12 +206,12 @@ class Body:
         return IntegrityError("the source sent other bytes than the fleet has")
 
     async def _add(self, piece: bytes) -> None:
-        self._held += piece
-        await self._write(len(self._held) - HELD_BACK_BYTES)
+        self._withheld += piece
+        await self._write(len(self._withheld) - WITHHELD_BYTES)
 
     async def _write(self, count: int) -> None:
         if count > 0:
-            piece, self._held = memoryview(self._held)[:count], self._held[count:]
+            piece, self._withheld = memoryview(self._withheld)[:count], self._withheld[count:]
             self._offset += count
             self._sent.end_bytes = max(self._sent.end_bytes, self._offset)
             await self._response.write(piece)

@@ -25,6 +25,7 @@ from strew.api.files import POSITION_MAX, ByteRange
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.engine.content import Verdict
 from strew.store.system.saved import SavedFile
+from strew.tasks import in_thread
 
 FILE_NAME = "resumes.json"
 
@@ -60,8 +61,8 @@ class Sent(msgspec.Struct, eq=False):
 
 
 class Resumes:
-    """One for each process; `run` saves it in `folder`. `name` stands for a client and the file
-    that it requests."""
+    """Remembers what each client got of each file; `run` saves that in `folder`. A `name` stands
+    for a client and the file that it requests."""
 
     def __init__(self, folder: Path, now: Callable[[], float] = time.time) -> None:
         self._now = now
@@ -78,7 +79,7 @@ class Resumes:
             self._sent[digest] = known
 
     async def run(self) -> Never:
-        """Until cancelled."""
+        """Save the changes until cancelled."""
         while True:
             await self._changed.wait()
             await self.save()
@@ -89,7 +90,7 @@ class Resumes:
         self._changed.clear()
         latest = list(itertools.islice(reversed(self._sent.items()), SAVED_MAX))
         if latest:
-            await asyncio.to_thread(self._file.save, latest[::-1])
+            await in_thread(self._file.save, latest[::-1])
 
     def conflict(self, name: str, version: str | None, first: int, *, to_end: bool) -> Sent | None:
         """What a range of this version, from byte `first` on, must not be joined with. While the

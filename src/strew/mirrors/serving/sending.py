@@ -47,13 +47,13 @@ INERT = {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosnif
 
 
 class Sender:
-    """One for each process."""
+    """Answers requests with contents, and refuses ranges that would continue other bytes."""
 
     def __init__(self, resumes: Resumes) -> None:
         self._resumes = resumes
 
     def check(self, request: web.Request, location: Location) -> None:
-        """Refuse a range that continues wrong bytes, before the source is read for it. Refusal."""
+        """Raise HttpRefusal for a range that continues wrong bytes, before the source is read."""
         if request.method == hdrs.METH_GET and hdrs.IF_RANGE not in request.headers:
             self._may_resume(request, _name_of(request, location), None, None)
 
@@ -65,7 +65,8 @@ class Sender:
         record: SourceRecord | None = None,
     ) -> web.StreamResponse:
         """Serve a whole content or the one range that was requested. A `record` has size and
-        headers where these are known already. Refusal; StrewError if it cannot be had."""
+        headers where these are known already. Raises HttpRefusal if the range must not be served,
+        and StrewError if the content cannot be had."""
         if record is None:
             record = await _record_for(request, content)
         else:
@@ -96,7 +97,8 @@ class Sender:
         self, request: web.Request, name: str, version: str | None, size_bytes: int | None
     ) -> bool:
         """False if the client is to get the whole file instead, as it has allowed by If-Range.
-        Refusal if it has not. That goes by the request: clients also resume after 200 and 416."""
+        Raises HttpRefusal if it has not allowed that. The request decides, not the status: clients
+        also resume after 200 and 416."""
         header = request.headers.get(hdrs.RANGE, "")
         wanted = part_asked_for(header, POSITION_MAX)
         if wanted is None or header.partition("=")[2].strip().startswith("-"):
@@ -138,7 +140,8 @@ def _only(headers: dict[str, str], names: tuple[str, ...]) -> dict[str, str]:
 
 
 async def read_all(content: Content, bytes_max: int) -> bytes:
-    """All of a small content. StrewError."""
+    """All bytes of a small content, verified. Raises StrewError if it cannot be had, or has more
+    than `bytes_max`."""
     body = bytearray()
     async with aclosing(content.read()) as pieces:
         async for piece in pieces:

@@ -7,11 +7,11 @@ from functools import partial
 
 from strew.errors import UsageError
 from strew.mirrors.sources import buckets
-from strew.mirrors.sources.held import FindHeld
 from strew.mirrors.sources.models import at_hub
 from strew.mirrors.sources.remote import Remote
 from strew.mirrors.sources.repositories import HubCaller, ReadPage, Repositories, token_of_machine
 from strew.mirrors.sources.retries import LONG, Patience, retried
+from strew.mirrors.sources.stored_first import FindStored
 from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
 from strew.mirrors.sources.urls import Urls
 from strew.settings.settings import Settings
@@ -23,23 +23,23 @@ _RATE_LIMITS_ONLY = Patience(1, LONG.limited_s)
 class Sources:
     """To be created inside the event loop, and closed. `on_bytes` is told what sources send;
     `read_page` reads the public answers of the hub's API, if this node is not to do that itself.
-    Files of hubs and buckets that `find_held` finds are not read from there."""
+    Files of hubs and buckets that `find_stored` finds are not read from there."""
 
     def __init__(
         self,
         settings: Settings,
         on_bytes: Callable[[int], None],
         read_page: ReadPage | None = None,
-        find_held: FindHeld | None = None,
+        find_stored: FindStored | None = None,
     ) -> None:
-        self._find_held = find_held
+        self._find_stored = find_stored
         hosts = settings.mirror_upstream
         self.upstream = Upstream(Allowed(hosts), on_bytes)
         self.urls = Urls(self.upstream)
         self.repositories = Repositories(
-            settings.hf_upstream, hosts, on_bytes, read_page, find_held
+            settings.hf_upstream, hosts, on_bytes, read_page, find_stored
         )
-        self._published = Repositories(settings.hf_upstream, hosts, on_bytes, None, find_held)
+        self._published = Repositories(settings.hf_upstream, hosts, on_bytes, None, find_stored)
         """For what is to be published: no other member has a say in its commit and digests."""
 
     async def close(self) -> None:
@@ -63,7 +63,7 @@ class Sources:
             finding = partial(at_hub, repositories, address, caller, as_cache=hf_cache)
             return await retried(finding, _RATE_LIMITS_ONLY)
         if scheme == "s3":
-            return await buckets.at_bucket(self.upstream, address, self._find_held)
+            return await buckets.at_bucket(self.upstream, address, self._find_stored)
         if scheme not in ("http", "https"):
             raise UsageError(f"cannot read {scheme[:20]!a} addresses")
         try:

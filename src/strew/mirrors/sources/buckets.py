@@ -26,7 +26,6 @@ from strew.errors import (
 )
 from strew.mirrors.sources.aws import Profile, profile_in
 from strew.mirrors.sources.description import Description, Expected
-from strew.mirrors.sources.held import FindHeld, HeldFirst
 from strew.mirrors.sources.remote import (
     FILES_AT_ONCE,
     Remote,
@@ -35,7 +34,9 @@ from strew.mirrors.sources.remote import (
     folders_above,
 )
 from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
+from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import READ_BYTES, Upstream
+from strew.tasks import in_thread
 
 if TYPE_CHECKING:
     from obstore.store import S3Store
@@ -60,10 +61,12 @@ def split(address: str) -> tuple[str, str]:
     return bucket, key
 
 
-async def at_bucket(upstream: Upstream, address: str, find_held: FindHeld | None = None) -> Remote:
+async def at_bucket(
+    upstream: Upstream, address: str, find_stored: FindStored | None = None
+) -> Remote:
     """An object, or all below a prefix as a folder, if `upstream` allows its host. StrewError."""
     bucket, key = split(address)
-    profile = await asyncio.to_thread(profile_in, os.environ)
+    profile = await in_thread(profile_in, os.environ)
     # Whoever started this process said where the store is, so its address is not checked.
     host = URL(profile.config.get("endpoint", "")).host or "s3.amazonaws.com"
     try:
@@ -76,8 +79,8 @@ async def at_bucket(upstream: Upstream, address: str, find_held: FindHeld | None
             hint="pip install 'strew[cloud]' there, and restart it",
         )
     try:
-        store = await asyncio.to_thread(_store, bucket, profile)
-        return await _Bucket(store, bucket, host, upstream, find_held).remote(key)
+        store = await in_thread(_store, bucket, profile)
+        return await _Bucket(store, bucket, host, upstream, find_stored).remote(key)
     except Exception as error:
         raise _explained(error, bucket) from None
 
@@ -102,7 +105,7 @@ class _Bucket:
     name: str
     host: str
     upstream: Upstream
-    find_held: FindHeld | None
+    find_stored: FindStored | None
 
     async def remote(self, key: str) -> Remote:
         """What is at a key. An empty object with others below it stands for their folder."""
@@ -122,7 +125,7 @@ class _Bucket:
             where = f"s3://{self.name}/{key[:200]}"
             raise NotFoundError(f"nothing is at {where}", hint="check the address")
         markers = await self._folder_markers(objects)
-        return await asyncio.to_thread(self._folder, prefix, name, objects, markers)
+        return await in_thread(self._folder, prefix, name, objects, markers)
 
     def _folder(
         self, prefix: str, name: str, objects: Mapping[str, Listed], markers: set[str]
@@ -160,7 +163,7 @@ class _Bucket:
     async def _folder_markers(self, objects: Mapping[str, Listed]) -> set[str]:
         """The empty objects that stand for folders: those that the S3 console, s3fs and Hadoop
         make. The library lists `logs/` as `logs`, under which name the store has no object."""
-        above = await asyncio.to_thread(folders_above, objects)
+        above = await in_thread(folders_above, objects)
         empty = [path for path, found in objects.items() if not found["size"]]
         markers = {path for path in empty if path in above or path.endswith(_HADOOP_FOLDER)}
         doubtful = (path for path in empty if path not in markers)
@@ -179,9 +182,9 @@ class _Bucket:
     def _file(self, path: str, found: Listed) -> RemoteFile:
         endpoint: Endpoint = _Object(self.store, found["path"])
         description, key = _described(found), ""
-        if self.find_held is not None and description.has_validator:
+        if self.find_stored is not None and description.has_validator:
             key = f"object {self._mark([found])}"
-            endpoint = HeldFirst(endpoint, self.find_held, (key,), description)
+            endpoint = StoredFirst(endpoint, self.find_stored, (key,), description)
         source = Source(endpoint, self.upstream.on_bytes, known=description)
         return RemoteFile(path, Expected(found["size"]), source, key)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from contextlib import aclosing
 from dataclasses import replace
@@ -24,6 +23,7 @@ from strew.mirrors.sources.repositories import (
     checked_path,
 )
 from strew.mirrors.sources.retries import SourceRefused
+from strew.tasks import in_thread
 
 _ADDRESS = re.compile(
     rf"(?:(?P<kind>{'|'.join(KINDS)})/)?(?P<id>[^/@]+(?:/[^/@]+)?)"
@@ -69,12 +69,12 @@ async def at_hub(
     name = (path or repository.id).rpartition("/")[2]
     if as_cache:
         mark = f"cache {address.revision} {mark}"
-        remote = await asyncio.to_thread(_as_cache, mark, snapshot, address.revision, files)
+        remote = await in_thread(_as_cache, mark, snapshot, address.revision, files)
     elif single is not None:
         remote = Remote.file(mark, _remote_file(snapshot, single, name))
     else:
         below = (_remote_file(snapshot, file, file.path[len(path) :].lstrip("/")) for file in files)
-        remote = await asyncio.to_thread(Remote.folder, mark, name, below)
+        remote = await in_thread(Remote.folder, mark, name, below)
     return replace(remote, released_mark="" if rights else snapshot.commit)
 
 

@@ -9,6 +9,9 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, aclosing
 from typing import NamedTuple
 
+from strew.errors import UnavailableError
+from strew.tasks import Tasks
+
 WINDOW_PARTS_MAX = 64
 """Parts that are begun and not yet given, however small they are."""
 
@@ -73,14 +76,14 @@ class RangeTurns:
 class _Prefetch:
     """Reads one part in a task, up to `ahead_bytes` before its consumer."""
 
-    def __init__(self, part: Segment, turns: Turns, ahead_bytes: int) -> None:
+    def __init__(self, tasks: Tasks, part: Segment, turns: Turns, ahead_bytes: int) -> None:
         self.left_bytes = part.size_bytes
         """Not yet taken."""
         self._ahead_bytes = ahead_bytes
-        self._pieces: asyncio.Queue[bytes | None] = asyncio.Queue()
+        self._pieces: asyncio.Queue[bytes | Exception | None] = asyncio.Queue()
         self._queued_bytes = 0
         self._taken = asyncio.Event()
-        self.task = asyncio.create_task(self._read(part, turns))
+        tasks.start(self._read(part, turns))
 
     async def _read(self, part: Segment, turns: Turns) -> None:
         try:
@@ -91,14 +94,20 @@ class _Prefetch:
                     while self._queued_bytes > self._ahead_bytes:
                         self._taken.clear()
                         await self._taken.wait()
-        finally:
+        except Exception as error:
+            self._pieces.put_nowait(error)
+        except asyncio.CancelledError:
+            self._pieces.put_nowait(UnavailableError("the reading was stopped", hint="try again"))
+            raise
+        else:
             self._pieces.put_nowait(None)
 
     async def take(self) -> bytes | None:
         """The next piece; None at the end. Raises what reading raised."""
         piece = await self._pieces.get()
+        if isinstance(piece, Exception):
+            raise piece
         if piece is None:
-            await self.task
             return None
         self._queued_bytes -= len(piece)
         self.left_bytes -= len(piece)
@@ -115,12 +124,12 @@ async def in_order(
     window: deque[_Prefetch] = deque()
     remaining = iter(parts)
     upcoming, begun_bytes = next(remaining, None), 0
-    try:
+    async with Tasks() as tasks:
         while upcoming is not None or window:
             while upcoming is not None and len(window) < WINDOW_PARTS_MAX:
                 if window and begun_bytes >= window_bytes:
                     break
-                window.append(_Prefetch(upcoming, turns, ahead_bytes))
+                window.append(_Prefetch(tasks, upcoming, turns, ahead_bytes))
                 begun_bytes += upcoming.size_bytes
                 upcoming = next(remaining, None)
             if (piece := await window[0].take()) is None:
@@ -128,7 +137,3 @@ async def in_order(
             else:
                 begun_bytes -= len(piece)
                 yield piece
-    finally:
-        for begun in window:
-            begun.task.cancel()
-        await asyncio.gather(*(begun.task for begun in window), return_exceptions=True)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Hashable
-from functools import partial
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from strew.errors import UnavailableError
 from strew.mirrors.sources.retries import is_outage
+from strew.tasks import Tasks
 
 RENEWED_WITHIN_S = 3.0
 """An outdated answer that outlasts outages is used if no new one has come by then."""
@@ -24,13 +24,14 @@ class _Kept(NamedTuple, Generic[V]):
 
 class Recent(Generic[V]):
     """Answers by key, up to a total weight; the oldest go first. Callers that want the same one
-    wait for one request. To be closed."""
+    wait for one request. The caller closes it."""
 
     def __init__(self, weight_max: int, weight: Callable[[V], int] = lambda _: 1) -> None:
         self._free = weight_max
         self._weight = weight
         self._kept: dict[Hashable, _Kept[V]] = {}
-        self._requests: dict[Hashable, asyncio.Task[V]] = {}
+        self._tasks = Tasks()
+        self._requests: dict[Hashable, asyncio.Task[V | Exception]] = {}
 
     async def get(
         self,
@@ -46,13 +47,12 @@ class Recent(Generic[V]):
             return kept.value
         task = self._requests.get(key)
         if task is None:
-            task = self._requests[key] = asyncio.create_task(request())
-            task.add_done_callback(partial(self._ended, key, fresh_s))
+            task = self._requests[key] = self._tasks.start(self._renew(key, request, fresh_s))
         if kept is None or not outlasts_outage:
-            return await asyncio.shield(task)
+            return await _result_of(task)
         try:
             async with asyncio.timeout(RENEWED_WITHIN_S):
-                return await asyncio.shield(task)
+                return await _result_of(task)
         except (UnavailableError, TimeoutError) as error:
             if not is_outage(error):
                 raise
@@ -62,22 +62,25 @@ class Recent(Generic[V]):
 
     async def close(self) -> None:
         """End the requests that are under way."""
-        tasks = list(self._requests.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self._tasks.aclose()
 
-    def _ended(
-        self, key: Hashable, fresh_s: float | Callable[[V], float], task: asyncio.Task[V]
-    ) -> None:
-        del self._requests[key]
-        if task.cancelled():
-            return
-        error = task.exception()
-        if error is None:
-            self._keep(key, task.result(), fresh_s)
-        elif not is_outage(error):
-            self.forget(key)
+    async def _renew(
+        self,
+        key: Hashable,
+        request: Callable[[], Coroutine[Any, Any, V]],
+        fresh_s: float | Callable[[V], float],
+    ) -> V | Exception:
+        """Make the request and keep its answer. An error is returned, for the callers to raise."""
+        try:
+            value = await request()
+        except Exception as error:
+            if not is_outage(error):
+                self.forget(key)
+            return error
+        finally:
+            del self._requests[key]
+        self._keep(key, value, fresh_s)
+        return value
 
     def _keep(self, key: Hashable, value: V, fresh_s: float | Callable[[V], float]) -> None:
         fresh_s = fresh_s(value) if callable(fresh_s) else fresh_s
@@ -96,6 +99,13 @@ class Recent(Generic[V]):
         """Do not use an answer again."""
         if (kept := self._kept.pop(key, None)) is not None:
             self._free += kept.weight
+
+
+async def _result_of(task: asyncio.Task[V | Exception]) -> V:
+    result = await asyncio.shield(task)
+    if isinstance(result, Exception):
+        raise result
+    return result
 
 
 def _now() -> float:

@@ -37,7 +37,7 @@ class Readable(Protocol):
 
 class RemoteFile(NamedTuple):
     """A file with its path in the folder; a single file has its name instead. Once it was read, it
-    can be found under `key`, if it has one (see `held`)."""
+    can be found under `key`, if it has one (see `stored_first`)."""
 
     path: str
     expected: Expected

@@ -32,9 +32,9 @@ from strew.api.mirror_values import PART_OF_MAX
 from strew.content.paths import hides_something
 from strew.errors import DeniedError, ProtocolError, UsageError, quoted
 from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.held import FindHeld
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.retries import BRIEF, HIDDEN, SourceRefused, retried
+from strew.mirrors.sources.stored_first import FindStored
 from strew.mirrors.sources.upstream import Allowed, Upstream, read_body, url_from
 from strew.mirrors.sources.web import ERROR_CODE, Location, bearer, next_query_in, refusal_in
 
@@ -201,10 +201,10 @@ class Repositories:
         hosts: Sequence[str] = (),
         on_bytes: Callable[[int], None] = lambda _: None,
         read_page: ReadPage | None = None,
-        find_held: FindHeld | None = None,
+        find_stored: FindStored | None = None,
     ) -> None:
         self.base = base
-        self.find_held = find_held
+        self.find_stored = find_stored
         host = URL(base).host or ""
         self.upstream = Upstream(Allowed((host, *HUB_HOSTS, *hosts), (host,)), on_bytes)
         self._read_page = read_page or self._own_page
@@ -377,7 +377,7 @@ class CommitView:
             *(self._hub.upstream, url, part_of, True, file.expected, token),
             identity=identity,
             file_keys=self._file_keys(file),
-            find_held=self._hub.find_held,
+            find_stored=self._hub.find_stored,
         )
 
     def _file_keys(self, file: HubFile) -> tuple[str, ...]:

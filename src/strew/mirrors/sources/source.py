@@ -48,14 +48,14 @@ class SourceAnswer:
     """An answer with content. `span` is its first and end offset, None if it has all of it.
 
     `body` raises UnavailableError if it breaks off. Without `has_framing` it cannot notice that,
-    as the body ends with its connection. One that `is_held` comes from this machine's disk."""
+    as the body ends with its connection. One that `is_stored` comes from this machine's store."""
 
     description: Description
     span: tuple[int, int] | None
     body: AsyncIterator[bytes]
     aclose: Callable[[], Awaitable[object]]
     has_framing: bool = True
-    is_held: bool = False
+    is_stored: bool = False
 
 
 class Endpoint(Protocol):
@@ -80,19 +80,19 @@ class NoRanges(SourceRefused):
 
 
 class _Given:
-    """The bytes that one reading has passed on, to be compared with a later answer. `held` gives
-    those before `start`, where it began."""
+    """The bytes that one reading has passed on, to be compared with a later answer. `before` gives
+    those up to `start`, where it began."""
 
-    def __init__(self, start: int, held: Callable[[], Pieces] | None) -> None:
+    def __init__(self, start: int, before: Callable[[], Pieces] | None) -> None:
         self._start = start
-        self._held = held
+        self._before = before
         self._since_start = blake3()
         self.add = self._since_start.update
         self.repeat()
 
     @property
     def is_complete(self) -> bool:
-        return not self._start or self._held is not None
+        return not self._start or self._before is not None
 
     def repeat(self) -> None:
         """Another answer begins at the first byte."""
@@ -107,8 +107,8 @@ class _Given:
     async def was_repeated(self) -> bool:
         """Whether these were all the bytes given before."""
         before = blake3()
-        if self._start and self._held is not None:
-            async with aclosing(self._held()) as pieces:
+        if self._start and self._before is not None:
+            async with aclosing(self._before()) as pieces:
                 async for piece in pieces:
                     before.update(piece)
                     await asyncio.sleep(0)
@@ -178,10 +178,10 @@ class Source:
         *,
         range_bytes: int = 0,
         turns: RangeTurns | None = None,
-        held: Callable[[], Pieces] | None = None,
+        before: Callable[[], Pieces] | None = None,
     ) -> Pieces:
         """All bytes from `offset` on: with one request, or in ranges of `range_bytes`, several at
-        once in `turns`. `held` gives the bytes before `offset`, for a source without a
+        once in `turns`. `before` gives the bytes up to `offset`, for a source without a
         validator."""
         try:
             if range_bytes and await self._has_ranges(offset, range_bytes):
@@ -193,8 +193,8 @@ class Source:
                             yield piece
                     return
                 except NoRanges:
-                    held = None  # it ends before this offset
-            given = None if self._expected.digest else _Given(offset, held)
+                    before = None  # it ends before this offset
+            given = None if self._expected.digest else _Given(offset, before)
             async with aclosing(self._span(offset, None, given, LONG)) as pieces:
                 async for piece in pieces:
                     yield piece
@@ -297,7 +297,7 @@ class Source:
         if compared is not None:
             compared.repeat()
         async for piece in answer.body:
-            if not answer.is_held:
+            if not answer.is_stored:
                 self._on_bytes(len(piece))
             first, position = position, position + len(piece)
             if self.size_bytes is not None and position > self.size_bytes:

@@ -16,9 +16,9 @@ from aiohttp import hdrs
 from yarl import URL
 
 from strew.mirrors.sources.description import NOTHING_KNOWN, Description, Expected
-from strew.mirrors.sources.held import FindHeld, HeldFirst
 from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, Patience, SourceRefused
 from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
+from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import unreadable
 from strew.transfer.window import SourceWindows
 
@@ -68,7 +68,7 @@ class Location:
 
     A `fixed` content never changes. `part_of` names the repository or the address for people.
     `known` is the only version that may be read. `identity` replaces the URL in `key`. A content
-    with a digest is not read from the source if `find_held` finds it under `file_keys`.
+    with a digest is not read from the source if `find_stored` finds it under `file_keys`.
 
     `patience` is for the first answer of the source, if programs have another way to it. A
     content that `is_for_runtimes` goes to programs that wait for minutes without a byte, and that
@@ -83,23 +83,23 @@ class Location:
     known: Description | None = None
     identity: str = field(default="", repr=False)
     file_keys: tuple[str, ...] = ()
-    find_held: FindHeld | None = field(default=None, repr=False)
+    find_stored: FindStored | None = field(default=None, repr=False)
     patience: Patience | None = None
     is_for_runtimes: bool = False
 
     @property
     def key(self) -> str:
-        """Names the content in the fleet. Whoever was given this location may read what is held
+        """Names the content in the fleet. Whoever was given this location may read what is stored
         under its key."""
         return hashlib.sha256((self.identity or str(self.url)).encode()).hexdigest()
 
     def source(self, known: Description | None = None) -> Source:
         """A reader of the content; with `known`, of that version."""
         endpoint: Endpoint = _Web(self)
-        if self.find_held is not None and self.expected.digest:
+        if self.find_stored is not None and self.expected.digest:
             description = Description("", self.expected.size_bytes, {})
             keys = (*self.file_keys, self.key)
-            endpoint = HeldFirst(endpoint, self.find_held, keys, description)
+            endpoint = StoredFirst(endpoint, self.find_stored, keys, description)
         on_bytes = self.upstream.on_bytes
         return Source(endpoint, on_bytes, expected=self.expected, known=known or self.known)
 

@@ -38,6 +38,7 @@ class Spool:
         self._path = f"{catalogue.cache_folder}/{_OWN_PREFIX}{next(_numbers)}"
         self.size_bytes = 0
         """What was written so far."""
+        self._manifest: Manifest | None = None
         flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
         with as_disk_errors("write", self._path):
             collection.make_own_folder(self._path)
@@ -48,7 +49,8 @@ class Spool:
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Append data."""
-        with as_disk_errors("write", self._path):
+        room, folder = self._catalogue.room, self._catalogue.cache_folder
+        with as_disk_errors("write", self._path), room.taking(folder, len(data)):
             write_all(self._file.fileno(), memoryview(data), self.size_bytes)
         self.size_bytes += len(data)
 
@@ -58,17 +60,22 @@ class Spool:
         with as_disk_errors("read", self._path):
             return os.pread(self._file.fileno(), length_bytes, offset_bytes)
 
+    def manifest(self) -> Manifest:
+        """The manifest that `commit` will store. Nothing may be written afterwards."""
+        if self._manifest is None:
+            with as_disk_errors("write", self._path):
+                self._manifest = self._read_manifest()
+        return self._manifest
+
     def commit(self) -> Manifest:
         """Make it a complete artifact, with the id that a push of this file has. It is cached.
         If the store has that artifact at another place, even a partial one, that stays as it is.
         UsageError for a name that no file can have."""
-        catalogue = self._catalogue
-        with as_disk_errors("write", self._path):
-            manifest = self._read_manifest()
-            with catalogue.lock_for(manifest.id):
-                known = catalogue.known(manifest.id)
-                if known is None or known.is_cached or not kind_at(known.root):
-                    self._record(manifest)
+        catalogue, manifest = self._catalogue, self.manifest()
+        with as_disk_errors("write", self._path), catalogue.lock_for(manifest.id):
+            known = catalogue.known(manifest.id)
+            if known is None or known.is_cached or not kind_at(known.root):
+                self._record(manifest)
         return manifest
 
     def close(self) -> None:

@@ -1,8 +1,7 @@
-"""Contents outside the fleet as the engine sees them, whatever their source."""
+"""Originals: the files and folders at sources outside the fleet, as the engine sees them."""
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable
 from contextlib import aclosing
 from typing import Protocol
@@ -11,7 +10,6 @@ from aiohttp import hdrs
 
 from strew.api.mirror_values import FRESH_S, SourceRecord
 from strew.content.listing import Entry
-from strew.errors import IntegrityError
 from strew.mirrors.sources.description import VERSION_CHARS, Description
 from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.remote import FILE_MODE, Remote
@@ -21,15 +19,15 @@ from strew.mirrors.sources.verifier import Verifier
 from strew.mirrors.sources.web import Location
 
 FILE_NAME = "content"
-"""Of every artifact of a mirror: equal bytes at two addresses are stored once."""
+"""The name of every file of a mirror, so that equal bytes at two addresses are stored once."""
 
 
-class Outside(Protocol):
-    """A file or a folder. To be closed."""
+class Original(Protocol):
+    """A file or a folder at its source. `Contents` closes it."""
 
     @property
     def key(self) -> str:
-        """Names it in the fleet and in the store."""
+        """The name of its content in the fleet and in the store."""
 
     @property
     def is_fixed(self) -> bool:
@@ -45,7 +43,7 @@ class Outside(Protocol):
 
     @property
     def size_bytes(self) -> int | None:
-        """As far as this node knows it without another one."""
+        """Its size, if this node knows that without asking another one."""
 
     @property
     def is_folder(self) -> bool: ...
@@ -55,15 +53,17 @@ class Outside(Protocol):
         """Whether its users read bytes as they arrive. Else they wait for the final artifact."""
 
     def layout(self, size_bytes: int) -> tuple[Entry, list[Entry]]:
-        """Root and entries of its manifest."""
+        """The root and the entries of its manifest."""
 
     def verifier(self) -> Verifier: ...
 
     async def describe(self, earlier: SourceRecord | None, patience: Patience) -> SourceRecord:
-        """What the source has now; `earlier` itself if that is current. StrewError."""
+        """What the source has now; `earlier` itself if that is current. Raises StrewError if the
+        source refuses or does not answer."""
 
-    def read(self, record: SourceRecord, offset: int, held: Callable[[], Pieces]) -> Pieces:
-        """This version from an offset on; `held` gives the bytes before it. StrewError."""
+    def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
+        """The bytes of this version from an offset on; `before` gives those up to there. Raises
+        StrewError if the source does not send them, or has another version."""
 
     async def aclose(self) -> None: ...
 
@@ -106,13 +106,13 @@ class AtLocation:
         }
         return SourceRecord(found.version, found.size_bytes, headers, found.sha256, part_of=part_of)
 
-    async def read(self, record: SourceRecord, offset: int, held: Callable[[], Pieces]) -> Pieces:
+    async def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
         if self._described is not None and self._described[0] == record.version:
             source, self._described = self._described[1], None
         else:
             await self.aclose()
             source = self.location.source(description_of(record))
-        async with aclosing(source), aclosing(source.read(offset, held=held)) as pieces:
+        async with aclosing(source), aclosing(source.read(offset, before=before)) as pieces:
             async for piece in pieces:
                 yield piece
 
@@ -150,54 +150,15 @@ class AtRemote:
     async def describe(self, earlier: SourceRecord | None, patience: Patience) -> SourceRecord:
         return self._record
 
-    def read(self, record: SourceRecord, offset: int, held: Callable[[], Pieces]) -> Pieces:
+    def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
         return self._remote.read(offset)
 
     async def aclose(self) -> None:
         pass
 
 
-class Check:
-    """Hashes a content from its first byte, in the caller's thread. Raises IntegrityError.
-
-    It compares the digests that this node knows itself. Without these it computes the SHA-256 of a
-    file, and compares that with the record, as soon as that has one."""
-
-    def __init__(self, outside: Outside, record: SourceRecord) -> None:
-        self._verifier = outside.verifier()
-        self._record = record
-        self._sha256 = None if outside.digest or outside.is_folder else hashlib.sha256()
-        self.offset_bytes = 0
-
-    def update(self, data: bytes) -> None:
-        """The next bytes. The last ones raise if they can: a reader must not pass them on."""
-        self._verifier.update(data)
-        if self._sha256 is not None:
-            self._sha256.update(data)
-        self.offset_bytes += len(data)
-        if self.offset_bytes == self._record.size_bytes:
-            self.finish()
-
-    def finish(self) -> None:
-        """That was all."""
-        self._verifier.finish()
-        self.agrees(self._record)
-
-    @property
-    def sha256(self) -> str:
-        """Empty if it is not computed."""
-        return self._sha256.hexdigest() if self._sha256 is not None else ""
-
-    def agrees(self, record: SourceRecord) -> bool:
-        """After `finish`: whether the content is right; False if the record does not tell yet."""
-        is_other = bool(self.sha256 and record.sha256) and record.sha256 != self.sha256
-        if is_other or record.size_bytes not in (None, self.offset_bytes):
-            raise IntegrityError("the content does not have the digest that it should have")
-        return not self.sha256 or bool(record.sha256)
-
-
 def layout_of_file(size_bytes: int) -> tuple[Entry, list[Entry]]:
-    """See Outside.layout."""
+    """The root and the entries of the manifest of a single file."""
     return Entry(FILE_NAME, "file", FILE_MODE, size_bytes), []
 
 
