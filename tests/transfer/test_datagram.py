@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import struct
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from hypothesis import given
@@ -18,6 +20,7 @@ from strew.protocol.messages import Datagram, DatagramReceived
 from strew.transfer import datagram as datagram_module
 from strew.transfer.datagram import (
     AT_ONCE_MAX,
+    IP_PKTINFO,
     SILENCE_S,
     STRANGER_PER_S,
     DatagramPort,
@@ -234,7 +237,6 @@ async def test_sending_to_a_closed_port_is_no_error() -> None:
     for _ in range(3):
         low.send(high, Note("hello"))
         await loop_turns()
-    low.port.error_received(ConnectionRefusedError())
     other = await Endpoint().listen()
     low.send(other, Note("still here"))
     await until(lambda: other.events)
@@ -442,11 +444,35 @@ def test_every_reason_has_its_counter() -> None:
     assert set(low.port.dropped) == set(DatagramFault), "those at 0 are there as well"
 
 
+@pytest.mark.parametrize("everywhere", ["0.0.0.0", "::"])
+async def test_an_answer_comes_from_the_address_that_was_asked(everywhere: str) -> None:
+    asking, asked = await Endpoint().listen(), Endpoint()
+    await asked.port.listen(everywhere, 0)
+    asked.after_message = lambda: asked.send(asking, Note("answer"))
+    for host in ("127.0.0.2", "127.0.0.3", LOOPBACK):
+        asking.port.send(host, asked.port.port, Note("question"))
+        await until(lambda: asking.events)
+        assert asking.events.pop().host == host
+    await close(asking, asked)
+
+
+async def test_a_message_is_sent_after_the_address_that_was_asked_is_gone() -> None:
+    asking, asked = await Endpoint().listen(), Endpoint()
+    await asked.port.listen("0.0.0.0", 0)
+    gone = struct.pack("I4s4s", 1, *[socket.inet_aton("192.0.2.7")] * 2)
+    question = Seal(KEY).seal(TEXTS.label, TEXTS.encode(Note("question")))
+    arrival = [(socket.IPPROTO_IP, IP_PKTINFO, gone)]
+    asked.port.datagram_received(question, (LOOPBACK, asking.port.port), arrival)
+    assert asked.messages == [Note("question")]
+    asked.send(asking, Note("answer"))
+    await until(lambda: asking.events)
+    await close(asking, asked)
+
+
 async def test_what_the_kernel_does_not_take_is_dropped_and_counted() -> None:
     low, high = await two()
-    low.port.pause_writing()
-    low.send(high, Note("lost"))
-    low.port.resume_writing()
+    with patch.object(socket.socket, "sendmsg", side_effect=BlockingIOError):
+        low.send(high, Note("lost"))
     low.send(high, Note("sent"))
     await until(lambda: high.events)
     assert high.messages == [Note("sent")] and low.dropped == {"queue": 1}

@@ -16,16 +16,22 @@ cheapest check comes first:
 
 Nothing is answered here. Dropped datagrams are counted by reason in `dropped`. No datagram can
 cause an exception.
+
+On a machine with several addresses, the kernel would send from the address of the outgoing
+interface. Those who asked at another address drop such an answer, and so do firewalls. So the port
+sends from the address at which the receiver last reached it (RFC 1122, section 4.1.3.5).
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import socket
+import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar
 
 from strew.errors import ProtocolError
 from strew.fleet import FleetKey
@@ -33,7 +39,7 @@ from strew.limits.bounded import BoundedMap
 from strew.limits.token_bucket import TokenBucket
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import Datagram, DatagramReceived
-from strew.transfer.listening import V4_MAPPED, datagram_socket, is_mapped
+from strew.transfer.listening import ALL_V4, ALL_V6, V4_MAPPED, datagram_socket, is_mapped
 from strew.transfer.sealing import DATAGRAM_BYTES_MAX, DatagramFault, Seal
 
 STRANGER_PER_S = 50
@@ -54,6 +60,14 @@ AT_ONCE_MAX = 64
 
 READ_BYTES = 1 << 16
 """Maximum size of a UDP datagram."""
+
+IP_PKTINFO = getattr(socket, "IP_PKTINFO", 8)
+"""Python 3.11 lacks this name; 8 is its value in Linux."""
+
+_IN_PKTINFO, _IN6_PKTINFO = struct.Struct("I4s4s"), struct.Struct("16sI")
+"""An interface and two addresses, see ip(7); an address and an interface, see RFC 3542."""
+
+Ancillary = list[tuple[int, int, bytes]]
 
 
 class Label(IntEnum):
@@ -123,7 +137,7 @@ class UnprovenHosts:
         return False
 
 
-class DatagramPort(asyncio.DatagramProtocol):
+class DatagramPort:
     """The UDP socket. `received` is called with each message, and must not raise."""
 
     def __init__(
@@ -139,11 +153,11 @@ class DatagramPort(asyncio.DatagramProtocol):
         self._clock = clock
         self._seal = Seal(key)
         self._sources = UnprovenHosts()
-        self._transport: asyncio.DatagramTransport | None = None
         self._socket: socket.socket | None = None
         self._is_mapped = False
         """Whether IPv4 addresses are written as IPv6."""
-        self._full = False
+        self._reached_at: BoundedMap[tuple[str, int], Ancillary] = BoundedMap(SOURCES_MAX)
+        """For each sender, the control message that sends from the address that it used."""
         self.port = 0
         self.dropped: dict[DatagramFault, int] = dict.fromkeys(DatagramFault, 0)
 
@@ -155,11 +169,16 @@ class DatagramPort(asyncio.DatagramProtocol):
         try:
             self._is_mapped = is_mapped(sock)
             self.port = sock.getsockname()[1]
-            self._socket = sock
-            await asyncio.get_running_loop().create_datagram_endpoint(lambda: self, sock=sock)
+            if sock.getsockname()[0] == ALL_V4:
+                sock.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, True)
+            elif sock.getsockname()[0] == ALL_V6:
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, True)
+            self._loop = asyncio.get_running_loop()
+            self._loop.add_reader(sock, self._read)
         except BaseException:
             sock.close()
             raise
+        self._socket = sock
 
     def send(self, host: str, port: int, message: Datagram) -> None:
         """Send a message, which may get lost. `host` must be an IP address: names are not looked
@@ -167,68 +186,61 @@ class DatagramPort(asyncio.DatagramProtocol):
 
         Does nothing before `listen` and after `close`.
         """
-        if self._transport is None:
+        if self._socket is None:
             return
         if not (0 < port < 65536 and is_dialable(host)):
             self.dropped[DatagramFault.ADDRESS] += 1
-            return
-        if self._full:
-            self.dropped[DatagramFault.QUEUE] += 1
             return
         kind = self._kind_of[type(message)]
         data = kind.encode(message)
         if kind.label != Label.PLAIN:
             data = self._seal.seal(kind.label, data)
         assert len(data) <= DATAGRAM_BYTES_MAX, f"{len(data)} bytes of {type(message).__name__}"
-        if self._is_mapped and ":" not in host:
-            host = V4_MAPPED + host
-        self._transport.sendto(data, (host, port))
+        address = (V4_MAPPED + host if self._is_mapped and ":" not in host else host, port)
+        source = self._reached_at.get((host, port), [])
+        try:
+            self._socket.sendmsg([data], source, 0, address)
+        except BlockingIOError:  # the kernel's buffer is full: the datagram would be late
+            self.dropped[DatagramFault.QUEUE] += 1
+        except OSError:  # the datagram counts as lost, unless this machine has lost that address
+            if source:
+                del self._reached_at[host, port]
+                with contextlib.suppress(OSError):
+                    self._socket.sendto(data, address)
 
     def close(self) -> None:
-        """Send what is queued, and receive nothing more."""
-        transport, self._transport = self._transport, None
-        if transport is not None:
-            transport.close()
+        """Receive nothing more. The kernel still sends what it has taken."""
+        sock, self._socket = self._socket, None
+        if sock is not None:
+            self._loop.remove_reader(sock)
+            sock.close()
 
-    # --- events of the transport -----------------------------------------------------------------
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.DatagramTransport, transport)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self._transport = None
-
-    def pause_writing(self) -> None:
-        """The kernel's buffer is full and 64 KiB wait: further datagrams would be late."""
-        self._full = True
-
-    def resume_writing(self) -> None:
-        self._full = False
-
-    def error_received(self, exc: Exception) -> None:
-        """An ICMP error, or a failed send. The datagram counts as lost."""
-
-    def datagram_received(self, data: bytes, address: tuple[Any, ...]) -> None:
-        """Process this datagram and others that wait. The event loop reads one in each iteration.
-        On a busy machine these are long, and members would seem dead while their answers wait in
-        the socket."""
-        self._receive(data, address)
-        for _ in range(AT_ONCE_MAX - 1):
-            if self._socket is None or self._transport is None:
+    def _read(self) -> None:
+        """Process several datagrams that wait. On a busy machine the iterations of the event loop
+        are long, and members would seem dead while their answers wait in the socket."""
+        for _ in range(AT_ONCE_MAX):
+            if self._socket is None:
                 return
             try:
-                data, address = self._socket.recvfrom(READ_BYTES)
-            except OSError:  # none waits, or an error as in `error_received`
+                data, ancillary, _, address = self._socket.recvmsg(
+                    READ_BYTES, socket.CMSG_SPACE(_IN6_PKTINFO.size)
+                )
+            except OSError:  # none waits, or an ICMP error says that one was lost
                 return
-            self._receive(data, address)
+            self.datagram_received(data, address, ancillary)
 
-    def _receive(self, data: bytes, address: tuple[Any, ...]) -> None:
+    def datagram_received(
+        self, data: bytes, address: tuple[Any, ...], ancillary: Ancillary | None = None
+    ) -> None:
+        """Process one datagram, as recvmsg(2) gave it."""
         host, port = address[0].removeprefix(V4_MAPPED), address[1]
         message = self._decode(data, host, self._clock())
         if isinstance(message, DatagramFault):
             self.dropped[message] += 1
-        else:
-            self._received(DatagramReceived(host, port, message))
+            return
+        if ancillary:
+            self._reached_at[host, port] = [_as_source(*ancillary[0])]
+        self._received(DatagramReceived(host, port, message))
 
     def _decode(self, data: bytes, host: str, now: float) -> Datagram | DatagramFault:
         """Apply the limits, decrypt and decode."""
@@ -252,3 +264,13 @@ class DatagramPort(asyncio.DatagramProtocol):
         except ProtocolError:
             return DatagramFault.MALFORMED
         return decoded
+
+
+def _as_source(level: int, kind: int, arrival: bytes) -> tuple[int, int, bytes]:
+    """Turn the packet information of a datagram into that of its answer. The interface is left to
+    the routing table: the way back may be another one."""
+    if level == socket.IPPROTO_IP:
+        _, local, _ = _IN_PKTINFO.unpack(arrival)
+        return level, kind, _IN_PKTINFO.pack(0, local, bytes(4))
+    local, _ = _IN6_PKTINFO.unpack(arrival)
+    return level, kind, _IN6_PKTINFO.pack(local, 0)
