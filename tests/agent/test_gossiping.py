@@ -12,6 +12,7 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import aiohttp
+import msgspec
 import pytest
 from prometheus_client import generate_latest
 
@@ -27,6 +28,7 @@ from strew.discovery.gossip import exchange
 from strew.discovery.gossip.exchange import Exchange
 from strew.discovery.gossip.protocol import EXCHANGES_MAX, Differences, Entries, Ping, encode
 from strew.errors import NotFoundError, ProtocolError, UnavailableError
+from strew.limits.backoff import Backoff
 from strew.protocol.messages import swarm_key_of
 from strew.store.disk import DiskStore
 from strew.transfer.datagram import DatagramPort, Label
@@ -363,10 +365,11 @@ async def test_a_machine_that_gets_another_address_tells_its_members(
         assert moved.call_count == 1, "loopback is no address for others"
 
 
-async def test_a_seed_whose_name_resolves_late_is_joined(
+async def test_a_seed_is_joined_whose_name_resolves_late_or_gets_a_new_address(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A machine may boot before DNS answers."""
+    """A machine may boot before DNS answers, and a pod that is replaced gets another address."""
+    monkeypatch.setattr("strew.agent.fleet.gossiping.RESOLVE_PAUSES", Backoff(0.02, 0.02))
     hosts: dict[str, str] = {}
     resolve = socket.getaddrinfo
 
@@ -383,3 +386,9 @@ async def test_a_seed_whose_name_resolves_late_is_joined(
             async with open_process(settings_in(folder), store, KEY, seeds=seeds) as late:
                 hosts["first.test"] = first.address[0]
                 await until(lambda: living(first) == living(late) == 1, within_s=20.0)
+                moved = Address("127.0.0.2", first.address[1])
+                settings = msgspec.structs.replace(settings_in(tmp_path / "moved"), listen=moved)
+                with closing(DiskStore(tmp_path / "moved")) as other:
+                    async with open_process(settings, other, KEY, seeds=()) as second:
+                        hosts["first.test"] = moved.host
+                        await until(lambda: living(second) == 2, within_s=20.0)

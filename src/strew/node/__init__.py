@@ -1,6 +1,6 @@
 """One machine's swarms and sources of peers, without I/O. Agents and the simulator run it."""
 
-from strew.discovery.gossip.gossip import Moved, SeedResolved, TrustChanged
+from strew.discovery.gossip.gossip import Moved, SeedsResolved, TrustChanged
 from strew.node.node import Node
 from strew.node.peers import PeerBook
 from strew.node.pending import (
@@ -22,7 +22,7 @@ __all__ = [
     "Published",
     "PublishedHere",
     "Remembered",
-    "SeedResolved",
+    "SeedsResolved",
     "SourceNamed",
     "TrustChanged",
     "Withdrawn",

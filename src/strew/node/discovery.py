@@ -17,7 +17,7 @@ from strew.discovery.announce.protocol import Handout, Holding, Peer
 from strew.discovery.dht.contact import swarm_of
 from strew.discovery.dht.dht import ProvidersFound
 from strew.discovery.gossip.exchange import ExchangeAnswered, ExchangeFailed, ExchangeRequested
-from strew.discovery.gossip.gossip import Evicted, Moved, SeedResolved, TrustChanged
+from strew.discovery.gossip.gossip import Evicted, Moved, SeedsResolved, TrustChanged
 from strew.discovery.gossip.membership import MemberGone, MemberUpdated
 from strew.discovery.gossip.names import NameUpdated
 from strew.discovery.gossip.protocol import Holder, Member
@@ -75,7 +75,7 @@ DISCOVERY_EVENTS = (
     Declined,
     TrustChanged,
     Moved,
-    SeedResolved,
+    SeedsResolved,
     Evicted,
     DeploymentChanged,
     DialDone,

@@ -30,8 +30,8 @@ from strew.errors import ProtocolError, StrewError, UnavailableError
 from strew.fleet import FleetKey
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
-from strew.node import Moved, SeedResolved
-from strew.protocol.addresses import is_loopback
+from strew.node import Moved, SeedsResolved
+from strew.protocol.addresses import is_dialable, is_loopback
 from strew.protocol.messages import Datagram, DatagramReceived, SendDatagram
 from strew.security.access.wire import in_datagram
 from strew.security.certificates.identity import require_certified
@@ -54,9 +54,9 @@ _LOCAL = re.compile(r"([\d.]+)\n\s+/32 host LOCAL")
 ADDRESS_EVERY_S = 2.0
 """How often the address of this machine is checked, by the routing table only."""
 
-RESOLVE_RETRY = Backoff(1.0, 30.0)
-"""Pauses while the name of a seed cannot be resolved. Lower: more queries to the name server;
-higher: a node without a tracker joins later."""
+RESOLVE_PAUSES = Backoff(1.0, 30.0)
+"""Pauses between lookups of the seeds' names. Lower: more queries to the name server; higher: a
+node finds a seed later whose name is new or has a new address."""
 
 ANSWER_WITHIN_S = 5.0
 """Timeout of the node for answering an exchange; it answers at once unless it is leaving."""
@@ -108,6 +108,8 @@ class Gossiping:
         self._clients = clients
         self._metrics = metrics
         self._seeds = seeds
+        self._hosts: dict[Address, str] = {}
+        """The IP address that each seed last resolved to."""
         self.port = DatagramPort(key, kinds(dht_open=dht_open), self._on_datagram, driver.now)
         self._udp_check = UdpCheck()
         self._tokens = itertools.count()
@@ -115,37 +117,40 @@ class Gossiping:
         """For the exchanges that the node is to answer, by token."""
 
     async def addresses(self) -> tuple[tuple[str, int], ...]:
-        """The seeds as IP literals; names that cannot be resolved now are left out."""
+        """Resolve the seeds. A name keeps its address while that is among the answers, or while it
+        cannot be resolved; a name that never could be resolved is left out."""
         loop = asyncio.get_running_loop()
-        found: list[tuple[str, int]] = []
-        for host, port in self._seeds:
+        for seed in self._seeds:
             with contextlib.suppress(OSError):
-                for *_, address in await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM):
-                    found.append((str(address[0]), port))
-                    break
-        return tuple(found)
+                found = await loop.getaddrinfo(*seed, type=socket.SOCK_STREAM)
+                hosts = [str(address[0]) for *_, address in found]
+                if self._hosts.get(seed) not in hosts:
+                    self._hosts[seed] = hosts[0]
+        return self._resolved()
+
+    def _resolved(self) -> tuple[tuple[str, int], ...]:
+        return tuple((host, seed.port) for seed, host in self._hosts.items())
 
     async def resolve_late(self, known: Sequence[tuple[str, int]]) -> None:
-        """Tell the node of the seeds that `addresses` left out at the start, when it gave `known`.
-        Returns once all are resolved."""
-        attempts = 0
-        while len(known) < len(self._seeds):
-            attempts += 1
-            await asyncio.sleep(RESOLVE_RETRY.pause_s(attempts))
-            known = await self.addresses()
-            for host, port in known:
-                self._driver.tell(SeedResolved(host, port))
+        """Resolve the seeds again and again, and tell the node when their addresses change. It was
+        started with the addresses `known`. Returns at once if no seed is given by its name."""
+        if all(is_dialable(seed.host) for seed in self._seeds):
+            return
+        for attempt in itertools.count(1):
+            await asyncio.sleep(RESOLVE_PAUSES.pause_s(attempt))
+            if (found := await self.addresses()) != tuple(known):
+                known = found
+                self._driver.tell(SeedsResolved(found))
 
     async def watch_address(self, listen: Address, port: Port) -> None:
         """Tell the node and its port when the address of this machine changes; runs until
         cancelled."""
         if listen.host not in ALL_INTERFACES:
             return
-        seeds = await self.addresses()
-        known = own_host(listen, seeds)
+        known = own_host(listen, self._resolved())
         while True:
             await asyncio.sleep(ADDRESS_EVERY_S)
-            host = own_host(listen, seeds)
+            host = own_host(listen, self._resolved())
             if host != known and not is_loopback(host):  # else the network is down
                 _log.info("the address of this machine has changed", before=known, now=host)
                 known = host

@@ -160,12 +160,12 @@ class Schedule:
         self._returned = (member.host, member.port)
         self._due_s = now
 
-    def add_seed(self, seed: Address, now: float) -> None:
-        """Contact one more seed, like those that were known at the start."""
-        me = self._membership.me
-        if seed != (me.host, me.port) and seed not in self._seeds:
-            self._seeds.append(seed)
-            self._untried.append(seed)
+    def set_seeds(self, seeds: Sequence[Address], now: float) -> None:
+        """Replace the seeds. New ones are contacted like those that were known at the start."""
+        me, before = self._membership.me, self._seeds
+        self._seeds = [seed for seed in dict.fromkeys(seeds) if seed != (me.host, me.port)]
+        self._untried = [s for s in self._seeds if s in self._untried or s not in before]
+        if self._untried:
             self._due_s = min(self._due_s, now)
 
     def start_now(self, now: float) -> None:

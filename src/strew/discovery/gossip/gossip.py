@@ -106,11 +106,10 @@ class Moved(Event, frozen=True):
     host: str
 
 
-class SeedResolved(Event, frozen=True):
-    """The address of a seed whose name could not be resolved at the start."""
+class SeedsResolved(Event, frozen=True):
+    """The addresses of all seeds, after a lookup of their names has changed them."""
 
-    host: str
-    port: int
+    seeds: tuple[Address, ...]
 
 
 class Evicted(Event, frozen=True):
@@ -129,7 +128,7 @@ GossipEvent = (
     | HoldingsUpdated
     | TrustChanged
     | Moved
-    | SeedResolved
+    | SeedsResolved
     | Evicted
     | Leaving
     | Tick
@@ -232,8 +231,8 @@ class Gossip:
                 self._schedule.start_now(now)
             case Moved(host=host):
                 self._on_moved(host, now)
-            case SeedResolved(host=host, port=port):
-                self._schedule.add_seed((host, port), now)
+            case SeedsResolved(seeds=seeds):
+                self._schedule.set_seeds(seeds, now)
             case Evicted(peer=peer, since_ms=since_ms):
                 self._rumour_handler.evict(peer, since_ms)
             case Leaving():
