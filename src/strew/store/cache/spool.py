@@ -49,8 +49,7 @@ class Spool:
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Append data."""
-        room, folder = self._catalogue.room, self._catalogue.cache_folder
-        with as_disk_errors("write", self._path), room.taking(folder, len(data)):
+        with as_disk_errors("write", self._path):
             write_all(self._file.fileno(), memoryview(data), self.size_bytes)
         self.size_bytes += len(data)
 
