@@ -10,8 +10,8 @@ from msgspec import structs
 
 from strew.api.mirror_values import (
     FRESH_S,
-    ContentState,
     CompleteContent,
+    ContentState,
     LeaseReport,
     LeaseRequest,
     ReadingReport,

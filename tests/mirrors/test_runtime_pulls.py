@@ -17,7 +17,7 @@ import pytest
 
 from strew.api.mirror_values import IMAGE_MIRROR_PATH
 from strew.cli.checks.mirror import check_images
-from strew.cli.inputs import local_node as mirror_node
+from strew.cli.inputs import local_node
 from strew.content.image import is_registry_url, registry_urls
 from strew.settings.config import load
 from strew.settings.setting import parse_upstream
@@ -340,7 +340,7 @@ def test_another_program_at_the_port_is_not_made_the_mirror(
         if answer:
             threading.Thread(target=reply).start()
         else:
-            monkeypatch.setattr(mirror_node, "ASK_WITHIN_S", 0.05)
+            monkeypatch.setattr(local_node, "ASK_WITHIN_S", 0.05)
         at = f"127.0.0.1:{server.getsockname()[1]}"
         done = fleet.call(
             "mirror", "install", "docker", "--root", str(fleet.folder), "--listen", at
@@ -351,7 +351,7 @@ def test_another_program_at_the_port_is_not_made_the_mirror(
 def test_a_skipped_repository_is_left_to_its_registry(fleet: Members, front: Front) -> None:
     skipped = ("--oci-skip", f"{front.at}/app:0.2")
     node = fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url, *skipped)
-    mirror = mirror_node.LocalMirror(load(environ={}).settings, ("127.0.0.1", node.port))
+    mirror = local_node.LocalMirror(load(environ={}).settings, ("127.0.0.1", node.port))
     answer = mirror.request(f"app/manifests/1?ns={front.at}", PATIENCE_S)
     assert answer.status == 404 and b"--oci-skip" in answer.body and not front.requests
 

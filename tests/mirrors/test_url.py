@@ -24,6 +24,7 @@ from aiohttp import test_utils
 from strew.api.problem import HttpRefusal
 from strew.errors import UnavailableError
 from strew.mirrors.service import Mirrors
+from strew.mirrors.serving.body import WITHHELD_BYTES
 from strew.settings.config import load
 from tests.cli.processes import until
 from tests.members import Members, Process
@@ -290,13 +291,15 @@ def test_only_small_ranges_are_relayed_and_never_the_end_of_a_file_with_a_digest
     """Parallel downloaders would read the source twice, and end well with wrong bytes."""
     with Source({"/parts": content(23)}) as source, ExitStack() as stack:
         source.headers["Repr-Digest"] = f"sha-256=:{'A' * 43}=:"
-        source.pauses[500_000] = threading.Event()
+        source.pauses = {500_000: threading.Event(), 2_500_000: threading.Event()}
         spans = ("bytes=1000000-1999999", f"bytes={SIZE_BYTES - 1000}-{SIZE_BYTES - 1}")
         url = source.url("/parts")
         answers = [stack.enter_context(opened(nodes[0], url, Range=span)) for span in spans]
         assert all(answer.read(1) for answer in answers)
         assert source.sent_bytes < 600_000
         source.pauses[500_000].set()
+        answers[0].read(1_000_000 - WITHHELD_BYTES)  # so the node has all of this range
+        source.pauses[2_500_000].set()
         for answer in answers:
             with pytest.raises(CUT):
                 answer.read()
@@ -321,7 +324,7 @@ def test_no_resume_joins_versions_after_a_restart(tmp_path: Path) -> None:
             assert status(node, source.url(path), Range="bytes=500000-") == 412
 
 
-def test_a_holder_that_has_lost_a_content_holds_nobody_up(nodes: list[Process]) -> None:
+def test_a_node_that_has_lost_a_content_delays_nobody(nodes: list[Process]) -> None:
     with Source({"/lost": content(22, 1234)}) as source:
         url = source.url("/lost")
         assert read(nodes[0], url) == content(22, 1234)
