@@ -1,11 +1,19 @@
 """A map that cannot grow without limit, for what peers or clients can make a process remember."""
 
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 K = TypeVar("K")
 V = TypeVar("V")
+
+
+def evicted(items: dict[K, V], is_too_large: Callable[[], bool]) -> Iterator[tuple[K, V]]:
+    """Remove and yield the oldest items while a map is too large. This is for a limit by weight,
+    and for a caller that has to know what was removed."""
+    while items and is_too_large():
+        key = next(iter(items))
+        yield key, items.pop(key)
 
 
 class BoundedMap(OrderedDict[K, V]):

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from strew.api.mirror_values import SourceRecord
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
+from strew.limits.bounded import BoundedMap
 from strew.telemetry.view import TransferSummary
 
 DOWNLOADS_MAX = 100
@@ -42,22 +43,22 @@ class _Download:
 
 
 class Downloads:
-    """Those that this process coordinates."""
+    """Counts the downloads that this process coordinates."""
 
     def __init__(self) -> None:
-        self._downloads: dict[str, _Download] = {}
+        self._downloads: BoundedMap[str, _Download] = BoundedMap(DOWNLOADS_MAX)
 
     def _find(self, record: SourceRecord | None) -> _Download | None:
         if record is None or not record.part_of:
             return None
         now = time.time()
-        found = self._downloads.pop(record.part_of, None) or _Download(now, now)
+        found = self._downloads.get(record.part_of) or _Download(now, now)
         self._downloads[record.part_of] = found
-        while len(self._downloads) > DOWNLOADS_MAX or (
+        while (
             len(self._downloads) > 1
             and sum(len(other.nodes) for other in self._downloads.values()) > NODES_MAX
         ):
-            del self._downloads[next(iter(self._downloads))]
+            self._downloads.popitem(last=False)
         return found
 
     def wanted(self, key: str, record: SourceRecord | None, node: str) -> bool:

@@ -29,6 +29,7 @@ from strew.api.mirror_values import (
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import NEIGHBOURS, Peer
 from strew.errors import NotFoundError
+from strew.limits.bounded import evicted
 from strew.mirrors.coordination.downloads import Downloads
 
 RENEW_S = 1.0
@@ -128,7 +129,8 @@ class Leases:
         self.downloads = Downloads()
 
     async def ask(self, request: ReadingRequest) -> ReadingReport:
-        """Answer a node, whose address in the request was checked. NotFoundError."""
+        """Answer a node, whose address in the request was checked. Raises NotFoundError if it
+        asks for a tracker, and this process is none."""
         if request.of_tracker and not self._is_tracker:
             raise NotFoundError("this process is no tracker")
         if request.act == "have":
@@ -301,9 +303,7 @@ class Leases:
         entry.participants.pop(node.id, None)
         entry.seeds.pop(node.id, None)
         entry.seeds[node.id] = structs.replace(node, complete=True)
-        if len(entry.seeds) > SEEDS_MAX:
-            oldest = next(iter(entry.seeds))
-            del entry.seeds[oldest]
+        for oldest, _ in evicted(entry.seeds, lambda: len(entry.seeds) > SEEDS_MAX):
             entry.counted.pop(oldest, None)
         self._node_count += entry.node_count - before
 
@@ -313,15 +313,16 @@ class Leases:
         """Find or make an entry, which is now the last to be forgotten."""
         entry = self._entries.pop(key, None) or _Entry(self._now(), next(self._revisions))
         self._entries[key] = entry
-        while len(self._entries) > CONTENTS_MAX or (
-            self._node_count > NODES_MAX and len(self._entries) > 1
-        ):
-            oldest = self._entries.pop(next(iter(self._entries)))
+        for _, oldest in evicted(self._entries, self._is_too_large):
             self._node_count -= oldest.node_count
             for node in list(oldest.counted):
                 self._uncount(oldest, node)
             oldest.wake()
         return entry
+
+    def _is_too_large(self) -> bool:
+        count = len(self._entries)
+        return count > CONTENTS_MAX or (self._node_count > NODES_MAX and count > 1)
 
     def _add_participant(self, entry: _Entry, node: Peer) -> None:
         before = entry.node_count
@@ -330,9 +331,7 @@ class Leases:
             entry.unplanned[node.id] = None
         entry.participants.pop(node.id, None)
         entry.participants[node.id] = structs.replace(node, complete=False)
-        if len(entry.participants) > NODES_MAX:
-            oldest = next(iter(entry.participants))
-            del entry.participants[oldest]
+        for oldest, _ in evicted(entry.participants, lambda: len(entry.participants) > NODES_MAX):
             entry.unplanned.pop(oldest, None)
             self._uncount(entry, oldest)
         self._node_count += entry.node_count - before

@@ -26,7 +26,7 @@ _OCI = "application/vnd.oci.image"
 
 
 class Evidence:
-    """One for each process that serves images."""
+    """Counts the answers for each repository, and has the parts of the image for checks."""
 
     def __init__(self, registries: dict[str, str]) -> None:
         self._registries = registries

@@ -53,7 +53,7 @@ class Sources:
         self, address: str, *, publishes: bool, sha256: str = "", hf_cache: bool = False
     ) -> Remote:
         """What is at an address. Private repositories are read only for a caller that `publishes`.
-        SourceRefused, StrewError."""
+        Raises SourceRefused if the source refuses, or another StrewError if it cannot be read."""
         scheme = address.partition("://")[0].lower()
         if hf_cache and scheme != "hf":
             raise UsageError("--hf-cache is for hf:// addresses")

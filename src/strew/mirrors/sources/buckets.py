@@ -54,7 +54,7 @@ Listed = Mapping[str, Any]
 
 
 def split(address: str) -> tuple[str, str]:
-    """Bucket and key or prefix of s3://BUCKET/KEY. UsageError."""
+    """Bucket and key or prefix of s3://BUCKET/KEY. Raises UsageError if it is not valid."""
     bucket, _, key = address.partition("://")[2].partition("/")
     if not BUCKET.fullmatch(bucket):
         raise UsageError(f"{address[:200]!a} names no bucket", hint="write s3://BUCKET/KEY")
@@ -64,7 +64,8 @@ def split(address: str) -> tuple[str, str]:
 async def at_bucket(
     upstream: Upstream, address: str, find_stored: FindStored | None = None
 ) -> Remote:
-    """An object, or all below a prefix as a folder, if `upstream` allows its host. StrewError."""
+    """An object, or all below a prefix as a folder, if `upstream` allows its host. Raises
+    StrewError if it is missing or cannot be read."""
     bucket, key = split(address)
     profile = await in_thread(profile_in, os.environ)
     # Whoever started this process said where the store is, so its address is not checked.

@@ -40,7 +40,7 @@ class HubAddress(NamedTuple):
 
 
 def parse_address(text: str) -> HubAddress:
-    """The parts of an hf:// address. UsageError."""
+    """The parts of an hf:// address. Raises UsageError if it is not valid."""
     rest = text.partition("://")[2].strip("/")
     found = _ADDRESS.fullmatch(rest)
     if found is None or rest.startswith("buckets/"):

@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from strew.errors import UnavailableError
+from strew.limits.bounded import evicted
 from strew.mirrors.sources.retries import is_outage
 from strew.tasks import Tasks
 
@@ -87,8 +88,8 @@ class Recent(Generic[V]):
         self.forget(key)
         kept = self._kept[key] = _Kept(value, _now() + fresh_s, self._weight(value))
         self._free -= kept.weight
-        while self._free < 0:
-            self.forget(next(iter(self._kept)))
+        for _, oldest in evicted(self._kept, lambda: self._free < 0):
+            self._free += oldest.weight
 
     def expire(self, key: Hashable) -> None:
         """Use an answer again only during an outage."""

@@ -61,7 +61,7 @@ class Inline(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Remote:
-    """What is at an address. To be closed.
+    """The file or folder at an address. The caller closes it.
 
     `root` and `entries` are those of the manifest of a `push` of these files, and `files` are in
     its order. Two Remotes with the same `mark` have the same content, and may be read by the same
@@ -77,7 +77,7 @@ class Remote:
 
     @classmethod
     def file(cls, mark: str, file: RemoteFile) -> Self:
-        """A single file. UsageError."""
+        """A single file. Raises UsageError if its name is not valid."""
         size_bytes = file.expected.size_bytes
         root = Entry(checked_name(file.path), "file", FILE_MODE, size_bytes or 0)
         return cls(mark, root, [root], [file], size_bytes)
@@ -93,7 +93,7 @@ class Remote:
         folders: Iterable[str] = (),
     ) -> Self:
         """A folder. `links` has targets by path; `folders` needs only the empty ones. This takes
-        seconds for the largest. UsageError."""
+        seconds for the largest. Raises UsageError if a path is not valid, or there are too many."""
         by_path = {file.path: file for file in files}
         check_count(len(by_path))
         entries = [
@@ -126,7 +126,7 @@ class Remote:
         return self.root.path
 
     def named(self, name: str) -> Remote:
-        """The same content under another name. UsageError."""
+        """The same content under another name. Raises UsageError if that is not valid."""
         if name == self.name:
             return self
         if self.root.kind == "file":
@@ -176,13 +176,13 @@ def folders_above(paths: Iterable[str]) -> set[str]:
 
 
 def check_count(count: int) -> None:
-    """UsageError if a folder cannot have so many files."""
+    """Raise UsageError if a folder cannot have so many files."""
     if count > FILES_MAX:
         raise UsageError(f"it has more than {FILES_MAX} files", hint="publish parts of it")
 
 
 def checked_name(name: str) -> str:
-    """A name of a file or folder. UsageError."""
+    """Check the name of a file or folder. Raises UsageError if it is not valid."""
     if "/" in name:
         raise UsageError(f"cannot publish {name[:200]!a}: a name may not contain '/'")
     _check_path(name)

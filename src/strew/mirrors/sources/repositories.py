@@ -88,7 +88,7 @@ class Page(NamedTuple):
         return next_query_in(self.link)
 
     def decoded(self, kind: type[T]) -> T:
-        """The body. ProtocolError."""
+        """The decoded body. Raises ProtocolError if it does not have this form."""
         try:
             return msgspec.json.decode(self.body, type=kind)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -96,12 +96,13 @@ class Page(NamedTuple):
 
 
 ReadPage = Callable[[Location], Awaitable[Page]]
-"""Reads what everybody may read, up to PAGE_BYTES_MAX. SourceRefused, StrewError."""
+"""Reads what everybody may read, up to PAGE_BYTES_MAX. Raises SourceRefused if the hub refuses,
+or another StrewError if it cannot be read."""
 
 
 @dataclass(frozen=True, slots=True)
 class HubRepository:
-    """`kind` is one of KINDS. UsageError for an id that the hub would not have."""
+    """`kind` is one of KINDS. Raises UsageError for an id that the hub would not have."""
 
     kind: str
     id: str
@@ -146,7 +147,7 @@ class TreeEntry(msgspec.Struct, omit_defaults=True, gc=False):
     lfs: _Large | None = None
 
     def file(self) -> HubFile | None:
-        """None for a folder. ProtocolError."""
+        """The file; None for a folder. Raises ProtocolError if the entry is not valid."""
         if self.type != "file":
             return None
         expected = Expected(self.size, git_blob=self.oid)
@@ -181,7 +182,7 @@ class _Tree:
 
 
 def checked_path(path: str) -> str:
-    """A revision or a path in a repository. UsageError if a server could resolve it to another."""
+    """Check a revision or a path. Raises UsageError if a server could resolve it to another."""
     if hides_something(path):
         raise UsageError(f"{quoted(path)}: a path must be UTF-8, without control characters")
     if _DOTS.search(path):
@@ -191,7 +192,7 @@ def checked_path(path: str) -> str:
 
 class Repositories:
     """The hub at `base`, and the `hosts` that it may redirect to besides HUB_HOSTS. Without
-    `read_page` this node reads all pages itself. To be closed.
+    `read_page` this node reads all pages itself. The caller closes it.
 
     Methods raise SourceRefused with the hub's answer, or another StrewError."""
 
@@ -255,7 +256,7 @@ class Repositories:
         raise ProtocolError(f"the hub's list has more than {PAGES_MAX} pages")
 
     def api_url(self, repository: HubRepository, parts: Sequence[str], query: str = "") -> URL:
-        """The URL of /api/KIND/ID/PARTS. UsageError."""
+        """The URL of /api/KIND/ID/PARTS. Raises UsageError if a part is not valid."""
         below = "".join(f"/{quote(checked_path(part), safe='')}" for part in parts)
         return url_from(f"{self.base}/api/{repository.kind}/{repository.id}{below}?{query}")
 
@@ -361,7 +362,7 @@ class CommitView:
 
     def location(self, file: HubFile) -> Location:
         """Where the content of a file is. For a mirror, `file` must have admitted the caller.
-        DeniedError."""
+        Raises DeniedError if the host of the hub is not allowed."""
         url, sha256 = self._url(file.path), file.expected.sha256
         identity = f"sha256 {sha256}" if sha256 else str(url)  # equal large files are one content
         token = self._machine_token if self._access is _Access.PUBLIC else ""

@@ -66,7 +66,7 @@ class Endpoint(Protocol):
 
     async def get(self, first: int, end: int | None) -> SourceAnswer:
         """Request these bytes; `end` None means all that follow. The answer may have others.
-        UnavailableError if it is worth another try, SourceRefused, other StrewErrors."""
+        Raises UnavailableError if another try may help, else SourceRefused or a StrewError."""
 
     async def get_if_changed(self, earlier: Description, end: int | None) -> SourceAnswer | None:
         """The same from the first byte; None if the source says that `earlier` is current."""
@@ -117,7 +117,7 @@ class _Given:
 
 
 class Source:
-    """One version of a content: `known`, or else that of the first answer. To be closed.
+    """One version of a content: `known`, or else that of the first answer. The caller closes it.
 
     `on_bytes` is called with what the source sends. All methods raise InputChangedError if the
     source has another version, and SourceRefused or another StrewError if it cannot be read."""
@@ -203,7 +203,7 @@ class Source:
 
     def read_range(self, first: int, end: int, patience: Patience = LONG) -> Pieces:
         """The bytes from `first` to `end`, or to the end of the content. They are not compared with
-        any digest. NoRanges."""
+        any digest. Raises NoRanges if the source does not send parts."""
         return self._span(first, end, None, patience)
 
     # --- several ranges at once ------------------------------------------------------------------
@@ -343,7 +343,8 @@ class Source:
         )
 
     def _check(self, found: Description) -> bool:
-        """Whether an answer is certain to be of this version. InputChangedError if it is not."""
+        """Whether an answer is certain to be of this version. Raises InputChangedError if it is
+        certain to be of another."""
         if self._known is None:
             self._known = found
         if self.size_bytes is None:

@@ -105,7 +105,7 @@ class Location:
 
     async def first_answer(self) -> Description:
         """Describe the content for a program that waits, with a GET of one byte: a URL is signed
-        for one method. StrewError."""
+        for one method. Raises StrewError if the source refuses or does not answer."""
         async with aclosing(self.source()) as source:
             return await source.describe(first_bytes=1, patience=BRIEF)
 
