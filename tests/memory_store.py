@@ -1,4 +1,4 @@
-"""A ChunkStore in memory: a quick source of chunks, and a second store for the conformance tests.
+"""A part of the store in memory: a quick source of chunks, and a model for the conformance tests.
 
 An artifact's content lies in one anonymous file (memfd), so that sendfile works as from disk. There
 is no target: `finish` returns a path under /proc through which this process can read the content.
@@ -23,7 +23,7 @@ from strew.store.system.posix import disk_error
 
 
 class MemoryStore:
-    """See ChunkStore. Everything is held; nothing survives `close`."""
+    """Keeps artifacts as a DiskStore keeps its own; nothing survives `close`."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -32,7 +32,7 @@ class MemoryStore:
     def ingest(
         self, path: Path, *, name: str | None = None, on_progress: ProgressCallback | None = None
     ) -> Manifest:
-        """See ChunkStore.ingest; the content is copied, later changes of the file do not matter."""
+        """See DiskStore.ingest; the content is copied, later changes of the file do not matter."""
         source = scan(path, name)
         manifest = read_manifest(source, on_progress)
         copy = self._make(manifest, "held")
@@ -48,13 +48,13 @@ class MemoryStore:
         return manifest
 
     def begin(self, manifest: Manifest, target: Path | None) -> Bitfield:
-        """See ChunkStore.begin; `target` is ignored."""
+        """See DiskStore.begin; `target` is ignored."""
         return self._make(manifest, "held").have.copy()
 
     def reuse(
         self, artifact: ArtifactId, on_chunk: Callable[[int], None], *, borrows: bool = False
     ) -> int:
-        """See ChunkStore.reuse."""
+        """See DiskStore.reuse."""
         copy = self._copy(artifact)
         wanted: dict[bytes, list[int]] = {}
         for index in copy.have.missing():
@@ -71,33 +71,33 @@ class MemoryStore:
         return filled_bytes
 
     def put(self, artifact: ArtifactId, index: int, data: bytes | bytearray | memoryview) -> bool:
-        """See ChunkStore.put."""
+        """See DiskStore.put."""
         return self._copy(artifact).put(index, data)
 
     def open_writer(self, artifact: ArtifactId, index: int) -> ChunkWriter:
-        """See ChunkStore.open_writer."""
+        """See DiskStore.open_writer."""
         return _MemoryWriter(self._copy(artifact), index)
 
     def reader(self, artifact: ArtifactId, index: int) -> "_MemoryReader":
-        """See ChunkStore.reader."""
+        """See DiskStore.reader."""
         copy = self._copy(artifact)
         copy.require(index)
         return _MemoryReader(os.dup(copy.fd), copy.manifest.offset(index), copy.manifest, index)
 
     def read(self, artifact: ArtifactId, index: int) -> bytes:
-        """See ChunkStore.read."""
+        """See DiskStore.read."""
         return self._copy(artifact).read(index)
 
     def recheck(self, artifact: ArtifactId, index: int) -> bool:
-        """See ChunkStore.recheck."""
+        """See DiskStore.recheck."""
         return self._copy(artifact).recheck(index)
 
     def flush(self, artifact: ArtifactId) -> None:
-        """See ChunkStore.flush: there is no disk."""
+        """See DiskStore.flush: there is no disk."""
         self._copy(artifact)
 
     def finish(self, artifact: ArtifactId) -> Path:
-        """See ChunkStore.finish."""
+        """See DiskStore.finish."""
         copy = self._copy(artifact)
         if not copy.have.complete:
             missing = copy.have.size - copy.have.count
@@ -109,48 +109,48 @@ class MemoryStore:
         return Path(f"/proc/self/fd/{copy.fd}")
 
     def abandon(self, artifact: ArtifactId) -> None:
-        """See ChunkStore.abandon."""
+        """See DiskStore.abandon."""
         if not self._copy(artifact).finished:
             self.drop(artifact)
 
     def manifest(self, artifact: ArtifactId) -> Manifest:
-        """See ChunkStore.manifest."""
+        """See DiskStore.manifest."""
         return self._copy(artifact).manifest
 
     def bitfield(self, artifact: ArtifactId) -> Bitfield:
-        """See ChunkStore.bitfield."""
+        """See DiskStore.bitfield."""
         return self._copy(artifact).have.copy()
 
     def write_seconds(self, artifact: ArtifactId) -> float:
-        """See ChunkStore.write_seconds."""
+        """See DiskStore.write_seconds."""
         return self._copy(artifact).write_s
 
     def artifacts(self) -> list[StoredArtifact]:
-        """See ChunkStore.artifacts."""
+        """See DiskStore.artifacts."""
         return [copy.stored() for copy in list(self._copies.values())]
 
     def artifacts_below(self, folder: Path) -> list[StoredArtifact]:
-        """See ChunkStore.artifacts_below: none has a path."""
+        """See DiskStore.artifacts_below: none has a path."""
         return []
 
     def find(self, artifact: ArtifactId) -> StoredArtifact | None:
-        """See ChunkStore.find."""
+        """See DiskStore.find."""
         copy = self._copies.get(artifact)
         return copy.stored() if copy is not None else None
 
     def ids(self) -> set[ArtifactId]:
-        """See ChunkStore.ids."""
+        """See DiskStore.ids."""
         return set(self._copies)
 
     def path_of(self, artifact: ArtifactId) -> Path | None:
-        """See ChunkStore.path_of: never anywhere."""
+        """See DiskStore.path_of: never anywhere."""
         self._copy(artifact)
         return None
 
     def verify(
         self, artifact: ArtifactId, on_progress: ProgressCallback | None = None
     ) -> list[int]:
-        """See ChunkStore.verify."""
+        """See DiskStore.verify."""
         copy = self._copy(artifact)
         done_bytes = 0
         for index in copy.have:
@@ -161,55 +161,55 @@ class MemoryStore:
         return list(copy.have.missing())
 
     def discrepancies(self, artifact: ArtifactId) -> list[str]:
-        """See ChunkStore.discrepancies: there are no modes and links in memory."""
+        """See DiskStore.discrepancies: there are no modes and links in memory."""
         self._copy(artifact)
         return []
 
     def pin(self, artifact: ArtifactId) -> None:
-        """See ChunkStore.pin."""
+        """See DiskStore.pin."""
         self._copy(artifact).pinned = True
 
     def unpin(self, artifact: ArtifactId) -> None:
-        """See ChunkStore.unpin."""
+        """See DiskStore.unpin."""
         self._copy(artifact).pinned = False
 
     def set_kept(self, artifact: ArtifactId, kept: bool) -> None:
-        """See ChunkStore.set_kept."""
+        """See DiskStore.set_kept."""
         self._copy(artifact).kept = kept
 
     def notes(self, artifact: ArtifactId) -> tuple[str, ...]:
-        """See ChunkStore.notes: nothing is put in any place."""
+        """See DiskStore.notes: nothing is put in any place."""
         self._copy(artifact)
         return ()
 
     def lent_bytes(self) -> int:
-        """See ChunkStore.lent_bytes."""
+        """See DiskStore.lent_bytes."""
         return 0
 
     def lost_places(self) -> list[ArtifactId]:
-        """See ChunkStore.lost_places."""
+        """See DiskStore.lost_places."""
         return []
 
     def edited(self, artifact: ArtifactId) -> tuple[str, ...]:
-        """See ChunkStore.edited."""
+        """See DiskStore.edited."""
         self._copy(artifact)
         return ()
 
     def intact_file(self, artifact: ArtifactId, entry_index: int) -> None:
-        """See ChunkStore.intact_file: it has no files."""
+        """See DiskStore.intact_file: it has no files."""
         self._copy(artifact)
 
     def uninstall(self, artifact: ArtifactId) -> tuple[str, ...]:
-        """See ChunkStore.uninstall."""
+        """See DiskStore.uninstall."""
         self.drop(artifact)
         return ()
 
     def disk_problem(self, folder: Path) -> str:
-        """See ChunkStore.disk_problem."""
+        """See DiskStore.disk_problem."""
         return ""
 
     def drop(self, artifact: ArtifactId) -> None:
-        """See ChunkStore.drop."""
+        """See DiskStore.drop."""
         with self._lock:
             copy = self._copies.pop(artifact, None)
         if copy is None:
@@ -224,7 +224,7 @@ class MemoryStore:
         free_bytes: int = 0,
         spare: frozenset[ArtifactId] = frozenset(),
     ) -> list[StoredArtifact]:
-        """See ChunkStore.gc; there is no disk to free."""
+        """See DiskStore.gc; there is no disk to free."""
         kept = [copy.stored() for copy in list(self._copies.values())]
         if limit_bytes is None:
             return []
@@ -244,7 +244,7 @@ class MemoryStore:
         return going
 
     def close(self, within_s: float | None = None) -> None:
-        """See ChunkStore.close."""
+        """See DiskStore.close."""
         for artifact in list(self._copies):
             self.drop(artifact)
 

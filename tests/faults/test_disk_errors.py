@@ -109,6 +109,23 @@ def test_a_full_disk_is_told_of_with_what_is_needed(
 
 
 @LONG
+def test_a_node_pauses_instead_of_taking_the_space_that_stays_free(
+    fleet: Fleet, file: Path, tmp_path: Path
+) -> None:
+    disk = SmallDisk(tmp_path / "disk", 4 * SIZE_BYTES)
+    machine = fleet.node("one", "--keep-free", "50%", wrapped=disk.wrapped, into="disk/into")
+    filler = disk.inside(machine) / "filler"
+    filler.write_bytes(bytes(3 * SIZE_BYTES // 2))
+    fleet.knows("one")
+    pushing = fleet.start("push", str(file), "app:1")
+    manifest = fleet.manifest(pushing.event("published")["artifact"])
+    paused(machine, manifest, "not enough space", "keep-free")
+    filler.unlink()
+    goes_on(machine, manifest)
+    ends_well(machine, manifest, file, disk.inside(machine) / "into")
+
+
+@LONG
 def test_a_disk_that_becomes_read_only_is_waited_for(
     fleet: Fleet, file: Path, tmp_path: Path, measured: Measured
 ) -> None:

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from strew.content.sizes import DiskShare
 from strew.errors import UsageError
 from strew.settings.quantity import (
     DURATION_MAX_S,
@@ -17,6 +18,7 @@ from strew.settings.quantity import (
     parse_duration,
     parse_rate,
     parse_size,
+    parse_size_or_share,
 )
 
 
@@ -169,3 +171,25 @@ def test_how_they_look() -> None:
     assert format_duration(245) == "4:05"
     assert format_duration(7389) == "2:03:09"
     assert format_duration(86_400 * 3 + 4 * 3600) == "3d 04h"
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [
+        ("20GB", 20_000_000_000),
+        ("20Gi", 20 << 30),
+        ("0", 0),
+        ("20%", DiskShare(20)),
+        (" 7.5 % ", DiskShare(7.5)),
+        ("20 percent", DiskShare(20)),
+    ],
+)
+def test_sizes_and_shares_of_a_disk(text: str, value: int | DiskShare) -> None:
+    assert parse_size_or_share(text) == parse_size_or_share(str(value)) == value
+
+
+@pytest.mark.parametrize("text", ["", "%", "20", "0.2", "100%", "-5%", "20G%", "unlimited"])
+def test_what_is_neither_a_size_nor_a_share_is_refused_with_examples(text: str) -> None:
+    with pytest.raises(UsageError) as refused:
+        parse_size_or_share(text)
+    assert "20%" in refused.value.hint

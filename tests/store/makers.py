@@ -93,7 +93,7 @@ def force_repair(store: DiskStore, manifest: Manifest) -> None:
 def put_store_on_another_disk(monkeypatch: pytest.MonkeyPatch, *, is_full: bool = False) -> None:
     """Versions that stay cannot be renamed into the store; with `is_full` not copied either."""
 
-    def refuse(beside: str, held: str) -> None:
+    def refuse(beside: str, own: str) -> None:
         raise OSError(errno.EXDEV, os.strerror(errno.EXDEV))
 
     monkeypatch.setattr(keeping, "rename_into_store", refuse)

@@ -248,8 +248,8 @@ def test_an_own_folder_is_dropped_under_attack(
             break
         store.begin(published, None)
         copy_chunks(origin, store, published)
-        held = store.finish(published.id)
-        with Attacker(held / "lib", victim) as attacker, contextlib.suppress(StrewError):
+        own = store.finish(published.id)
+        with Attacker(own / "lib", victim) as attacker, contextlib.suppress(StrewError):
             store.drop(published.id)
         swaps += attacker.swaps
     assert swaps > 0

@@ -46,10 +46,10 @@ def test_what_is_here_is_copied_to_another_target(
 def test_held_content_moves_to_a_target(
     store: DiskStore, origin: MemoryStore, manifest: Manifest, into: Path
 ) -> None:
-    held = fetch(store, origin, manifest, None)
+    own = fetch(store, origin, manifest, None)
     assert store.begin(manifest, into / "file").complete
     store.finish(manifest.id)
-    assert not held.exists()
+    assert not own.exists()
     assert store.artifacts()[0].kind == "installed"
 
 

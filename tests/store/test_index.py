@@ -72,8 +72,8 @@ def test_rows_come_back_oldest_first(index: Index) -> None:
 def test_what_is_held_lies_below_the_folder_of_the_file_wherever_that_is(
     index: Index, tmp_path: Path
 ) -> None:
-    held = msgspec.structs.replace(row_of(ONE, root="/before/held/ab/one"), kind="held")
-    index.save(held)
+    own = msgspec.structs.replace(row_of(ONE, root="/before/held/ab/one"), kind="held")
+    index.save(own)
     (found,) = index.all()
     assert found.root == f"{tmp_path}/held/{ONE.id.removeprefix('blake3:')}/one"
 

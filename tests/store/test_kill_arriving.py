@@ -105,5 +105,5 @@ def test_a_kill_at_any_call(
         assert (store.ids() - {old.id}, store.cache.usage().count) == ({new.id}, 0)
         store.close()
         assert (portrait(path), os.listdir(path.parent)) == (portrait(source), ["app"]), fatal_call
-        held = {path for path in (folder / "data/held").rglob("*") if path.is_file()}
-        assert held <= {path, old_path}, fatal_call
+        own = {path for path in (folder / "data/held").rglob("*") if path.is_file()}
+        assert own <= {path, old_path}, fatal_call

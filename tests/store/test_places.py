@@ -29,9 +29,9 @@ def test_the_first_place_is_served_until_the_second_is_recorded(
     tmp_path: Path, origin: MemoryStore, manifest: Manifest, into: Path, is_damaged: bool, then: str
 ) -> None:
     store = DiskStore(tmp_path / "store")
-    held = fetch(store, origin, manifest, None)
+    own = fetch(store, origin, manifest, None)
     if is_damaged:
-        overwrite(held, 0, b"rot")
+        overwrite(own, 0, b"rot")
     assert list(store.begin(manifest, into / "file").missing()) == [0] * is_damaged
     assert store.gc(limit_bytes=0, dry_run=False) == []
     copy_chunks(origin, store, manifest)
@@ -44,10 +44,10 @@ def test_the_first_place_is_served_until_the_second_is_recorded(
     else:
         store.close()
         store = DiskStore(tmp_path / "store")
-    assert store.path_of(manifest.id) == held
+    assert store.path_of(manifest.id) == own
     assert store.verify(manifest.id) == [0] * is_damaged
     assert fetch(store, origin, manifest, into / "file").read_bytes() == noise(manifest.size_bytes)
-    assert os.listdir(into) == ["file"] and not held.exists()
+    assert os.listdir(into) == ["file"] and not own.exists()
     store.close()
 
 

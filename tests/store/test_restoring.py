@@ -104,9 +104,9 @@ def test_content_without_a_manifest_stays_and_is_named(
         store = DiskStore(folder)
         store.gc(limit_bytes=0, dry_run=False)
         store.close()
-    held = folder / "held" / newer.id.removeprefix("blake3:")
-    assert (held / "tree/big").exists()
-    assert any(log.get("folder") == str(held) for log in logs), logs
+    own = folder / "held" / newer.id.removeprefix("blake3:")
+    assert (own / "tree/big").exists()
+    assert any(log.get("folder") == str(own) for log in logs), logs
 
 
 def test_found_content_is_entered_later_if_the_disk_is_full(

@@ -11,7 +11,6 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError, NoRoomError
 from strew.store.disk import DiskStore
 from strew.store.index.database import Index
-from strew.store.install import keeping
 from strew.store.target import parts
 from tests.memory_store import MemoryStore
 from tests.store.makers import (
@@ -67,9 +66,9 @@ def test_an_unfinished_copy_is_removed_with_its_artifact(
 ) -> None:
     """A version that is to be kept is copied into the store in the background."""
     fetch(store, origin, manifest, into / "file")
-    held = store.folder / "held" / manifest.id.removeprefix("blake3:")
-    held.mkdir()
-    Path(parts.part_path(str(held / "file"), manifest.id)).write_text("x")
+    own = store.folder / "held" / manifest.id.removeprefix("blake3:")
+    own.mkdir()
+    Path(parts.part_path(str(own / "file"), manifest.id)).write_text("x")
     store.drop(manifest.id)
     assert os.listdir(store.folder / "held") == os.listdir(store.folder / "manifests") == []
 
@@ -103,7 +102,7 @@ def test_a_folder_with_many_kept_artifacts_is_read_once(
         kept = origin.ingest(tmp_path / name)
         fetch(store, origin, kept, into / name)
         store.set_kept(kept.id, True)
-    with mock.patch.object(keeping, "_old_names_in", wraps=keeping._old_names_in) as reading:
+    with mock.patch.object(parts, "old_names_in", wraps=parts.old_names_in) as reading:
         store.gc(limit_bytes=None, dry_run=False)
         store.close()
         DiskStore(store.folder).close()
@@ -162,12 +161,12 @@ def test_dropping_held_content_frees_its_folder(
 def test_published_content_can_be_dropped_while_the_disk_is_full(
     store: DiskStore, origin: MemoryStore, manifest: Manifest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    held = fetch(store, origin, manifest, None)
+    own = fetch(store, origin, manifest, None)
     store.pin(manifest.id)
     full = NoRoomError("full", need_bytes=1, folder="")
     monkeypatch.setattr(Index, "set_pinned", mock.Mock(side_effect=full))
     store.drop(manifest.id)
-    assert not held.exists() and store.artifacts() == []
+    assert not own.exists() and store.artifacts() == []
 
 
 def test_an_abandoned_download_leaves_nothing(

@@ -400,12 +400,12 @@ def test_a_damaged_version_leaves_the_store_when_it_is_installed_again(
     fetch(store, origin, first, into / "app")
     store.set_kept(first.id, True)
     fetch(store, origin, second, into / "app")
-    held = store.path_of(first.id)
-    assert held is not None
-    (held / "version").write_text("rot")
+    own = store.path_of(first.id)
+    assert own is not None
+    (own / "version").write_text("rot")
     fetch(store, origin, first, into / "app")
     assert (into / "app/version").read_text() == "1"
-    assert not held.exists()
+    assert not own.exists()
 
 
 def test_uninstalling_takes_what_nobody_changed(

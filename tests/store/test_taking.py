@@ -48,10 +48,10 @@ def test_it_is_copied_where_the_store_is_on_another_disk(
 
     monkeypatch.setattr(os, "rename", between_disks)
     manifest = store.take(path)
-    held = store.path_of(manifest.id)
-    assert held is not None
-    assert not path.exists() and portrait(held) == before
-    assert os.listdir(held.parent) == ["app"]
+    own = store.path_of(manifest.id)
+    assert own is not None
+    assert not path.exists() and portrait(own) == before
+    assert os.listdir(own.parent) == ["app"]
 
 
 def test_what_is_there_already_is_kept(store: DiskStore, tmp_path: Path) -> None:

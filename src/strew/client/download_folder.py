@@ -22,6 +22,7 @@ from strew.content.digest import ArtifactId
 from strew.errors import DiskError, StrewError
 from strew.settings.settings import Settings
 from strew.store.system.private import make_private_folder
+from strew.store.system.room import KeepFree
 from strew.store.target.hidden import cut
 
 _NAME_CHARS_MAX, _NAME_BYTES_MAX = 40, 120
@@ -44,7 +45,12 @@ def place_for(settings: Settings, target: Path | None, artifact: ArtifactId) -> 
 
 @contextmanager
 def download_folder(
-    place: Path | None, data: Path | None = None, need_bytes: int = 0, *, resumes: bool = True
+    place: Path | None,
+    data: Path | None = None,
+    need_bytes: int = 0,
+    *,
+    resumes: bool = True,
+    keep_free: KeepFree = None,
 ) -> Iterator[Path]:
     """The store of one download: at its place, or else a temporary one with so much room.
 
@@ -55,7 +61,7 @@ def download_folder(
     from strew.store.inspection import is_in_use
 
     if place is None or is_in_use(place):  # `strew get --stay` serves from it
-        with temporary_folder(data, need_bytes) as folder:
+        with temporary_folder(data, need_bytes, keep_free) as folder:
             yield folder / "store"
         return
     try:

@@ -16,8 +16,9 @@ from typing import BinaryIO, Final
 
 from strew.content.sizes import format_size
 from strew.errors import DiskError
-from strew.store.system.posix import free_bytes_at
+from strew.store.system.posix import KeptFreeError, disk_error, free_bytes_at
 from strew.store.system.private import make_private_folder
+from strew.store.system.room import KeepFree, Room
 from strew.store.system.temporary import LOCK, PREFIX, delete_left
 from strew.tasks import Step
 
@@ -30,14 +31,16 @@ LOOK_EVERY_S: Final = 0.2
 
 
 @contextmanager
-def temporary_folder(data: Path | None = None, need_bytes: int | None = 0) -> Iterator[Path]:
+def temporary_folder(
+    data: Path | None = None, need_bytes: int | None = 0, keep_free: KeepFree = None
+) -> Iterator[Path]:
     """A temporary folder with room for so many bytes (None: as many as there are). First deletes
     those that killed commands left. `data`: the data folder. DiskError."""
     try:
         places = _places(data)
         for place in places:
             delete_left(place)
-        roomy = _roomy(places, need_bytes)
+        roomy = _roomy(places, need_bytes, Room(keep_free))
         if data is not None and roomy == data:
             make_private_folder(data)
         made = tempfile.TemporaryDirectory(prefix=PREFIX, dir=roomy, ignore_cleanup_errors=True)
@@ -70,9 +73,10 @@ def _nearest(folder: Path) -> Path:
     return next((path for path in (folder, *folder.parents) if path.is_dir()), folder)
 
 
-def _roomy(places: list[Path], need_bytes: int | None) -> Path | None:
+def _roomy(places: list[Path], need_bytes: int | None, room: Room) -> Path | None:
     """The first place with enough room, or the one with most."""
-    free = {place: free_bytes_at(str(_nearest(place))) for place in places}
+    folders = {place: str(_nearest(place)) for place in places}
+    free = {place: free_bytes_at(at) - room.keep_free_bytes(at) for place, at in folders.items()}
     if need_bytes is not None:
         need_bytes += _STORE_BYTES
         for place, free_bytes in free.items():
@@ -89,10 +93,11 @@ def size_of_input(stream: BinaryIO) -> int | None:
     return max(0, status.st_size - os.lseek(stream.fileno(), 0, os.SEEK_CUR))
 
 
-def spool(stream: BinaryIO, path: Path, step: Step) -> int:
-    """Copy a stream to a new file. Returns its size. DiskError if the disk is full."""
+def spool(stream: BinaryIO, path: Path, step: Step, keep_free: KeepFree = None) -> int:
+    """Copy a stream to a new file. Returns its size. Raises NoRoomError if it would leave less
+    than `keep_free`, and DiskError if the disk is full."""
     size_bytes = 0
-    source = stream.fileno()
+    source, room = stream.fileno(), Room(keep_free)
     try:
         path.parent.mkdir(exist_ok=True)
         with path.open("wb") as file:
@@ -103,8 +108,12 @@ def spool(stream: BinaryIO, path: Path, step: Step) -> int:
                 block = os.read(source, BLOCK_BYTES)
                 if not block:
                     return size_bytes
-                file.write(block)
+                with room.taking(str(path.parent), len(block)):
+                    file.write(block)
+                    file.flush()
                 size_bytes += len(block)
+    except KeptFreeError as error:
+        raise disk_error(error, "write standard input to", path) from None
     except OSError as error:
         raise DiskError(
             f"standard input does not fit into {str(path.parent.parent)!r}: {error.strerror} after "

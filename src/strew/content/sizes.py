@@ -1,5 +1,6 @@
-"""Sizes in bytes as text, as all messages have them."""
+"""Sizes in bytes as text, as all messages have them, and sizes that are a share of a disk."""
 
+from dataclasses import dataclass
 from fractions import Fraction
 
 _KIB = 1024
@@ -17,3 +18,17 @@ def format_size(size_bytes: int) -> str:
     unit = units[0]
     decimals = 2 if value < Fraction("9.995") else 1 if value < Fraction("99.95") else 0
     return f"{float(value):.{decimals}f} {unit}"
+
+
+@dataclass(frozen=True, slots=True)
+class DiskShare:
+    """A part of the size of whichever disk it is applied to."""
+
+    percent: float
+
+    def bytes_of(self, disk_bytes: int) -> int:
+        """The share of a disk of this size."""
+        return int(disk_bytes * Fraction(str(self.percent)) / 100)
+
+    def __str__(self) -> str:
+        return f"{self.percent:.10f}".rstrip("0").rstrip(".") + "%"

@@ -47,7 +47,7 @@ def shown(setting: Setting, value: object) -> str:
     if isinstance(value, tuple) and not isinstance(value, Address):
         hide = without_credentials if setting.unit == "command" else without_login
         return ",".join(hide(str(part)) for part in value)
-    if setting.unit == "bytes" and isinstance(value, int):
+    if setting.unit in ("bytes", "bytes or %") and isinstance(value, int):
         return exact_size(value)
     if setting.unit == "bytes/s" and isinstance(value, int):
         return exact_rate(value)

@@ -10,6 +10,7 @@ tools interpret differently, are rejected with both meanings."""
 import re
 from fractions import Fraction
 
+from strew.content.sizes import DiskShare
 from strew.content.sizes import format_size as format_size
 from strew.errors import UsageError, quoted
 
@@ -43,9 +44,11 @@ _NUMBER_MAX_CHARS = 24
 
 _NUMBER_AND_UNIT = re.compile(r"([0-9]+(?:\.[0-9]+)?)[ ]?([A-Za-z]*)", re.ASCII)
 _DURATION_PART = re.compile(r"([0-9]+(?:\.[0-9]+)?)[ ]?([a-z]+)", re.ASCII)
+_SHARE = re.compile(r"([0-9]+(?:\.[0-9]+)?)[ ]?(?:%|percent)", re.ASCII | re.IGNORECASE)
 _PER_SECOND = re.compile(r"[ ]?/[ ]?(s|sec|second)$", re.IGNORECASE)
 
 _SIZE_HINT = "for example 256M (1024-based bytes), 256MB (10^6)"
+_SHARE_HINT = "for example 20GB, or 20% of the disk"
 _RATE_HINT = "for example 100M (MiB/s), 100MB (10^6 bytes/s), 800Mbit, or unlimited"
 _DURATION_HINT = "for example 300ms, 5s, 10m, 2h or 1h30m"
 
@@ -53,6 +56,20 @@ _DURATION_HINT = "for example 300ms, 5s, 10m, 2h or 1h30m"
 def parse_size(text: str) -> int:
     """Parse a size in bytes; fractions of a byte are dropped. UsageError."""
     return _parse_quantity(text, "size", _SIZE_HINT)
+
+
+def parse_size_or_share(text: str) -> int | DiskShare:
+    """Parse a size in bytes, or a share of a disk such as `20%`. Raises UsageError if the text is
+    neither."""
+    share = _SHARE.fullmatch(text.strip())
+    if share is None:
+        size_bytes = _parse_quantity(text, "size", _SHARE_HINT)
+        if text.strip()[-1].isdigit() and 0 < float(text) <= 100:  # nobody means 20 bytes
+            raise UsageError(f"{quoted(text)} needs a unit", hint=_SHARE_HINT)
+        return size_bytes
+    if float(share[1]) >= 100:
+        raise UsageError(f"{quoted(text)}: a share is less than 100%", hint=_SHARE_HINT)
+    return DiskShare(float(share[1]))
 
 
 def parse_rate(text: str) -> int | None:

@@ -12,6 +12,7 @@ import msgspec
 from strew.content.reference import NODE_PORT as NODE_PORT
 from strew.content.reference import TRACKER_PORT as TRACKER_PORT
 from strew.content.reference import Address, parse_address
+from strew.content.sizes import DiskShare
 from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import ConfigurationError
 from strew.protocol.releases import LABELS_MAX
@@ -25,6 +26,7 @@ from strew.settings.quantity import (
     UNLIMITED,
     parse_duration,
     parse_rate,
+    parse_size_or_share,
 )
 from strew.settings.setting import (
     Setting,
@@ -456,6 +458,18 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             lowest=MIB,
             raising="keeps more old versions, whose chunks new versions can reuse",
             lowering="uses less disk; new versions are downloaded completely",
+        ),
+    ]
+    keep_free: Annotated[
+        int | DiskShare | None,
+        Setting(
+            "keep-free",
+            parse_size_or_share,
+            "space that stays free on each disk that strew writes to, such as 20GB or 20%; "
+            "without it, only mirrored contents leave room: 5%, at most 5 GiB",
+            unit="bytes or %",
+            raising="downloads pause and old versions are deleted earlier",
+            lowering="strew can take space that other programs need",
         ),
     ]
     keep_owners: Annotated[

@@ -52,6 +52,7 @@ from strew.store.system.private import (
     remedy_for,
     shut_out_others,
 )
+from strew.store.system.room import KeepFree, Room
 from strew.store.target import hidden, parts, repair, shape, swap, user_files
 from strew.store.target.changes import Changes
 from strew.store.target.mark import Mark
@@ -67,10 +68,15 @@ class DiskStore:
     callers with an event loop should run them in a thread; only `put` of a small chunk takes less
     time than switching threads. All methods raise NotFoundError if the artifact is unknown."""
 
-    def __init__(self, folder: Path, *, keeps_owners: bool = False) -> None:
+    def __init__(
+        self, folder: Path, *, keeps_owners: bool = False, keep_free: KeepFree = None
+    ) -> None:
         """With `keeps_owners`, installed files get the owners and attributes that were published,
-        which only root may give. Raises InUseError if another store has the folder open, and
-        DiskError if the folder cannot be used."""
+        which only root may give. `keep_free` is the space that stays free on each disk: a method
+        that would write into it raises NoRoomError, whose `need_bytes` includes that space.
+
+        Raises InUseError if another store has the folder open, and DiskError if the folder cannot
+        be used."""
         self._keeps_owners = keeps_owners
         self.folder = Path(os.path.realpath(folder))
         with _as_folder_errors(self.folder):
@@ -81,7 +87,7 @@ class DiskStore:
         try:
             with _as_folder_errors(self.folder):
                 reserve.use(self.folder)
-                self._catalogue = Catalogue(self.folder)
+                self._catalogue = Catalogue(self.folder, Room(keep_free))
                 recovery.recover(self._catalogue)
                 self.cache = Cache(self._catalogue)
                 """The cached artifacts and their keys. Methods that take an id work for these
@@ -103,11 +109,12 @@ class DiskStore:
         kept: KeptAttributes = PLAIN,
     ) -> Manifest:
         """Read, cut and hash a file or folder. It is then complete, pinned, and served from its
-        path.
+        path. `kept` says what is published of the files beside names, content, permissions and
+        links.
 
-        UsageError for content that cannot be published (FIFOs, sockets, devices, links that leave
-        the folder, invalid names); InputChangedError if it changed in the meantime; NotFoundError;
-        DiskError. `kept`: of files, beside names, content, permissions and links."""
+        Raises UsageError if the content cannot be published (FIFOs, sockets, devices, links that
+        leave the folder, invalid names), InputChangedError if it changed in the meantime,
+        NotFoundError if the path does not exist, and DiskError if it cannot be read."""
         source = scan(path, name, kept)
         manifest = read_manifest(source, on_progress)
         with self._catalogue.lock_for(manifest.id):
@@ -115,7 +122,7 @@ class DiskStore:
         return manifest
 
     def take(self, path: Path, *, on_progress: ProgressCallback | None = None) -> Manifest:
-        """Ingest a file or folder that becomes the store's own: it is moved there."""
+        """Ingest a file or folder, and move it into the store's own folder."""
         manifest = read_manifest(scan(path, None), on_progress)
         catalogue = self._catalogue
         own = Path(catalogue.own_root(manifest.id, manifest.name))
@@ -133,7 +140,7 @@ class DiskStore:
             catalogue.manifest_files.add(manifest, durable=True)
             collection.remove_own(catalogue.own_folder, manifest.id)
             own.parent.mkdir()
-            _move(path, own, parts.part_path(str(own), manifest.id))
+            _move(path, own, manifest, catalogue.room)
             self._add(scan(own, None), manifest, "held")
         return manifest
 
@@ -166,17 +173,18 @@ class DiskStore:
 
         Returns a copy of the bitfield of verified chunks. Nothing appears at `target` before
         `finish`. If the artifact already exists at `target`, it is used as it is, even if it was
-        unknown. Chunks that it has at another place count, and `finish` copies them. If the
-        target or a partial download has disappeared, it is created again. Files at `target` that
-        the store did not install are never deleted: `finish` moves them aside, see `notes`.
+        unknown. Chunks that it has at another place count, and `finish` copies them. If the target
+        or a partial download has disappeared, it is created again. Files at `target` that the store
+        did not install are never deleted: `finish` moves them aside, see `notes`. A damaged
+        artifact at `target` (None: anywhere) is repaired in place.
 
-        A damaged artifact at `target` (None: anywhere) is repaired in place. UsageError if it is
-        being downloaded to another target; NoRoomError with the required space; DiskError.
+        The files of the `provisional` artifact, if it is here, are taken over as far as they fit
+        the manifest, and it is deleted. It takes no more chunks, also after an error. With `cached`
+        and no target, the download goes into the cache, unless the artifact has another place. With
+        neither, an intact cached artifact leaves the cache and stays in the store.
 
-        `provisional`: its files are taken over as far as they fit the manifest, and it is deleted;
-        ignored if it is not here. It takes no more chunks, also after an error.
-        `cached`, without a target: it goes into the cache, unless it has another place. Without
-        both, an intact cached artifact becomes an ordinary own one."""
+        Raises UsageError if the artifact is being downloaded to another target, NoRoomError if it
+        does not fit, and DiskError if its files cannot be created."""
         catalogue, artifact = self._catalogue, manifest.id
         assert target is None or not cached, target
         assert provisional is None or not manifest.is_provisional, manifest
@@ -232,12 +240,14 @@ class DiskStore:
         """A range of the content, up to the first chunk that is not here; empty if it starts there.
         A provisional artifact is read from the final one once that has taken it over.
 
-        NotFoundError if the chunk is damaged, and not being downloaded again."""
+        Raises NotFoundError if a chunk is damaged and is not being downloaded again."""
         return self._ranges.read(artifact, offset_bytes, length_bytes)
 
     def confirm(self, provisional: ArtifactId) -> None:
-        """InputChangedError unless all that could be read from a provisional artifact is in its
-        final one. UsageError while that lacks chunks; NotFoundError before it was begun."""
+        """Check that all that could be read from a provisional artifact is in its final one.
+
+        Raises InputChangedError if it is not, UsageError if the final artifact lacks chunks, and
+        NotFoundError if that was not begun."""
         self._ranges.confirm(provisional)
 
     def _copy_in_place(self, artifact: ArtifactId) -> LocalCopy | None:
@@ -301,13 +311,12 @@ class DiskStore:
         )
 
     def put(self, artifact: ArtifactId, index: int, data: bytes | bytearray | memoryview) -> bool:
-        """Verify and write a chunk. False if the store already had it.
+        """Verify and write a chunk. Returns False if the store already had it. For a provisional
+        artifact the seal follows the data, also in `open_writer` and `reader`.
 
-        IntegrityError if digest or length is wrong; nothing is written then. DiskError.
-
-        For a provisional artifact the seal follows the data, also in `open_writer` and `reader`.
-        IntegrityError if it is not valid; UnknownReaderError if its key was not accepted.
-        """
+        Raises IntegrityError if the digest, length or seal is wrong, and UnknownReaderError if the
+        seal's key was not accepted; nothing is written then. Raises DiskError if the write
+        fails."""
         return self._catalogue.places(artifact)[-1].put(index, data)
 
     def open_writer(self, artifact: ArtifactId, index: int) -> ChunkWriter:
@@ -316,20 +325,22 @@ class DiskStore:
         return self._catalogue.places(artifact)[-1].open_writer(index, str(self.folder))
 
     def reader(self, artifact: ArtifactId, index: int) -> FileReader:
-        """Descriptors for sending a chunk. NotFoundError if the store does not have it."""
+        """Open the descriptors for sending a chunk. Raises NotFoundError if the store does not have
+        it."""
         return self._catalogue.read(artifact, index, lambda copy, index: copy.reader(index))
 
     def read(self, artifact: ArtifactId, index: int) -> bytes:
-        """The data of a chunk. NotFoundError if the store does not have it."""
+        """The data of a chunk. Raises NotFoundError if the store does not have it."""
         return self._catalogue.read(artifact, index, LocalCopy.read)
 
     def recheck(self, artifact: ArtifactId, index: int) -> bool:
         """Hash a chunk again. If it is damaged, it counts as missing, and False is returned."""
-        return self._catalogue.holder(artifact, index).recheck(index)
+        return self._catalogue.place_of_chunk(artifact, index).recheck(index)
 
     def flush(self, artifact: ArtifactId) -> None:
         """Bring a download that has all its chunks to the disk, so that a later `finish` is quick.
-        Does nothing for others. DiskError, as for `finish`."""
+        Other artifacts are ignored. Raises DiskError if the flush fails, with the same effect as in
+        `finish`."""
         with self._changing(artifact, "flush"):
             *sources, copy = self._catalogue.places(artifact)
             if copy.is_hidden and not isinstance(copy, ProvisionalCopy):
@@ -339,13 +350,16 @@ class DiskStore:
                     installing.flush(copy)
 
     def finish(self, artifact: ArtifactId) -> Path:
-        """Install a complete artifact: modes, links, fsync, one atomic rename. Idempotent.
+        """Install a complete artifact: modes, links, fsync, one atomic rename. A second call
+        changes nothing.
 
-        Returns after it is in place and in the index. After a DiskError either the new or the old
-        version is in place, and the next call continues from there. If the replaced artifact is
-        pinned or kept, it moves into the store; otherwise it is deleted. UsageError if chunks are
-        missing, or it is provisional; DiskError. After a failed fsync everything is verified from
-        disk again, and chunks may be missing."""
+        Returns after the artifact is in place and in the index. If the replaced artifact is pinned
+        or kept, it moves into the store; otherwise it is deleted.
+
+        Raises UsageError if chunks are missing or the artifact is provisional. Raises DiskError if
+        the disk fails: either the new or the old version is then in place, and the next call
+        continues from there. After a failed fsync everything is verified from disk again, and
+        chunks may be missing."""
         with self._changing(artifact, "install"):
             *sources, copy = self._catalogue.places(artifact)
             if isinstance(copy, ProvisionalCopy):
@@ -407,11 +421,11 @@ class DiskStore:
         return self._catalogue.stored(self._catalogue.index.all())
 
     def artifacts_below(self, folder: Path) -> list[StoredArtifact]:
-        """Those whose place is below a folder, which is given without links."""
+        """The artifacts whose place is below a folder, which is given without links."""
         return self._catalogue.stored(self._catalogue.index.below(str(folder)))
 
     def find(self, artifact: ArtifactId) -> StoredArtifact | None:
-        """One of `artifacts`; None if it is unknown."""
+        """The description of one artifact; None if it is unknown."""
         row = self._catalogue.index.get(artifact)
         return self._catalogue.stored([row])[0] if row is not None else None
 
@@ -448,8 +462,9 @@ class DiskStore:
         return shape.discrepancies(copy.placement, copy.manifest)
 
     def pin(self, artifact: ArtifactId) -> None:
-        """Protect the artifact from `gc`, because this machine is its origin. A cached one becomes
-        an ordinary own one, as with `set_kept`; NotFoundError if it turns out to be damaged."""
+        """Protect the artifact from `gc`, because this machine is its origin. A cached artifact
+        leaves the cache, as with `set_kept`. Raises NotFoundError if it turns out to be damaged
+        then."""
         self._leave_cache(artifact)
         self._catalogue.index.set_pinned(self._catalogue.row(artifact).artifact, True)
 
@@ -501,8 +516,8 @@ class DiskStore:
     def uninstall(self, artifact: ArtifactId) -> tuple[str, ...]:
         """Delete installed files that are unchanged, and remove the artifact from the store.
 
-        Returns the paths of files that were changed or added, and therefore kept. Held files are
-        deleted, the publisher's files are kept."""
+        Returns the paths of files that were changed or added, and therefore kept. The store's own
+        files are deleted, and the publisher's files are kept."""
         catalogue = self._catalogue
         with catalogue.lock_for(artifact):
             row = catalogue.row(artifact)
@@ -524,8 +539,16 @@ class DiskStore:
         one is. Empty if there is no problem. Must be called before the folder is created."""
         return self._catalogue.disk_problem(os.path.realpath(folder))
 
+    def keep_free_bytes(self, folder: Path, *, cached: bool = True) -> int:
+        """The bytes that stay free on the disk of a folder: those of the setting `keep-free`.
+
+        Without the setting, the cache leaves 5 % of the disk, at most 5 GiB, which the caller must
+        see to; releases (not `cached`) leave nothing. Raises DiskError if the folder is missing."""
+        with as_disk_errors("use", folder):
+            return self._catalogue.room.keep_free_bytes(str(folder), cached=cached)
+
     def drop(self, artifact: ArtifactId) -> None:
-        """Remove an artifact from the store. Files are deleted only if they are own or partial."""
+        """Remove an artifact from the store. Only partial files and the store's own are deleted."""
         with self._changing(artifact, "remove"):
             self._catalogue.forget(self._catalogue.row(artifact))
 
@@ -538,10 +561,10 @@ class DiskStore:
         spare: frozenset[ArtifactId] = frozenset(),
         cache_limit_bytes: int | None = None,
     ) -> list[StoredArtifact]:
-        """Remove artifacts whose files are gone, then delete own ones that are neither pinned nor
-        kept, oldest first, until they fit into `limit_bytes` (None: no limit) and `free_bytes` are
-        free on the store's disk. Cached artifacts are deleted first, see `Cache.trim`; they count
-        for `cache_limit_bytes` instead.
+        """Remove artifacts whose files are gone, then delete the store's own that are neither
+        pinned nor kept, oldest first, until they fit into `limit_bytes` (None: no limit) and
+        `free_bytes` are free on the store's disk. Cached artifacts are deleted first, see
+        `Cache.trim`; they count for `cache_limit_bytes` instead.
 
         With only a limit above 0, as after each download, no files are looked at while the limit is
         kept, and what was left by killed processes stays.
@@ -586,8 +609,8 @@ class DiskStore:
             self._repayment.run_now()
 
     def clean_up(self) -> None:
-        """Delete files that killed processes left behind; no artifact is deleted. Raises
-        DiskError."""
+        """Delete files that killed processes left behind; no artifact is deleted. Raises DiskError
+        if a file cannot be deleted."""
         with self._catalogue.placing, as_disk_errors("clean up", self.folder):
             errors = recovery.clean_up(self._catalogue)
         if errors:
@@ -651,6 +674,8 @@ class DiskStore:
             if row is not None and row.state == "partial" and row.root != root:
                 # an earlier run downloaded it to another path, which is no longer wanted
                 parts.remove_part(row.root, artifact)
+            if conversion is not None:
+                conversion.release_space()
             if manifest.is_provisional:  # first: no later download would find its `.part`
                 catalogue.save_download(manifest, kind, root)
             try:
@@ -754,13 +779,15 @@ def _lock_folder(folder: Path) -> int:
     return fd
 
 
-def _move(path: Path, own: Path, part: str) -> None:
-    """Rename a file or folder, or copy it to `part` first if the store's folder is a link to
-    another disk. OSError."""
+def _move(path: Path, own: Path, manifest: Manifest, room: Room) -> None:
+    """Rename a file or folder, or copy it to a `.part` first if the store's folder is a link to
+    another disk. Raises OSError if that fails."""
     try:
         path.rename(own)
     except OSError as error:
         if error.errno != errno.EXDEV:
             raise
-        shutil.move(path, part)
+        part = parts.part_path(str(own), manifest.id)
+        with room.taking(str(own.parent), manifest.size_bytes):
+            shutil.move(path, part)
         os.rename(part, own)

@@ -60,7 +60,8 @@ class StoreInspection:
         return is_in_use(self.folder)
 
     def manifest(self, artifact: ArtifactId) -> Manifest:
-        """The manifest of an artifact. NotFoundError, IntegrityError."""
+        """The manifest of an artifact. Raises NotFoundError if it is missing, and IntegrityError if
+        its file is damaged."""
         return ManifestFiles(self.folder / "manifests").get(artifact)
 
     def complete_at(self, root: str) -> IndexRow | None:

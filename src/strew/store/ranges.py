@@ -18,7 +18,8 @@ so many others were converted while it read."""
 
 
 class Ranges:
-    """Thread-safe."""
+    """Reads ranges of artifacts, and follows a provisional artifact to its final one. It is
+    thread-safe."""
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
@@ -34,7 +35,7 @@ class Ranges:
                 self._converted[provisional] = converted
 
     def read(self, artifact: ArtifactId, offset_bytes: int, length_bytes: int) -> bytes:
-        """See DiskStore.read_range."""
+        """A range of the content, up to the first missing chunk; see `DiskStore.read_range`."""
         converted = self._converted.get(artifact)
         if converted is None:
             try:
@@ -47,7 +48,8 @@ class Ranges:
         return self._read(converted.final, offset_bytes, length_bytes)
 
     def confirm(self, provisional: ArtifactId) -> None:
-        """See DiskStore.confirm."""
+        """Check that what was read from a provisional artifact is in its final one; see
+        `DiskStore.confirm`."""
         converted = self._converted.get(provisional)
         if converted is None:
             raise NotFoundError(f"no final artifact of {provisional} is known")
@@ -83,6 +85,6 @@ class Ranges:
                 for fd, file_offset_bytes, count in reader.spans_within(low, high):
                     pieces.append(os.pread(fd, count, file_offset_bytes))
                     if len(pieces[-1]) != count:
-                        self._catalogue.holder(artifact, index).recheck(index)
+                        self._catalogue.place_of_chunk(artifact, index).recheck(index)
                         raise lost_chunk(artifact, index)
         return b"".join(pieces)

@@ -11,8 +11,8 @@ from strew.content.digest import ArtifactId
 State = Literal["partial", "complete"]
 
 Kind = Literal["held", "installed", "external"]
-"""Whose a place is: the store's, in its own folder; a target's, in an output folder; or the
-publisher's. `gc` and `drop` only delete own files."""
+"""Whose a place is: the store's ("held", in its own folder), a target's ("installed", in an output
+folder), or the publisher's ("external"). `gc` and `drop` delete only the store's own files."""
 
 ProgressCallback = Callable[[int, int], None]
 """Called with (bytes done, total bytes)."""
@@ -23,8 +23,8 @@ class StoredArtifact(msgspec.Struct, frozen=True):
     while it has borrowed chunks.
 
     `pinned`: this machine is its origin; `kept`: protected for other reasons. `gc` deletes neither.
-    `added_unix_s`: when it was published here, or its download started. `cached`: it is own in
-    the cache. `provisional`: see `Manifest.provisional`."""
+    `added_unix_s`: when it was published here, or its download started. `cached`: it lies in the
+    cache. `provisional`: see `Manifest.provisional`."""
 
     artifact: ArtifactId
     name: str
@@ -51,23 +51,24 @@ class CacheEntry(msgspec.Struct, frozen=True):
 
 
 class CacheUsage(msgspec.Struct, frozen=True):
-    """All cached artifacts; partial ones count with their full size."""
+    """The number and size of all cached artifacts; partial ones count with their full size."""
 
     count: int
     size_bytes: int
 
 
 class ChunkWriter(Protocol):
-    """A chunk that arrives in slices. Finish with `commit` or `abort`. Not thread-safe."""
+    """Takes a chunk that arrives in slices. It ends with `commit` or `abort`, and is not
+    thread-safe."""
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Append data. IntegrityError if the chunk gets too long; DiskError."""
+        """Append data. Raises IntegrityError if the chunk gets too long, and DiskError if the write
+        fails."""
 
     def commit(self) -> bool:
-        """Verify and store the chunk. False if the store already had it.
+        """Verify and store the chunk. Returns False if the store already had it.
 
-        IntegrityError if the data is wrong or incomplete; nothing is stored then.
-        """
+        Raises IntegrityError if the data is wrong or incomplete; nothing is stored then."""
 
     def abort(self) -> None:
         """Discard the data; does nothing after `commit`."""

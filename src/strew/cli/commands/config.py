@@ -140,6 +140,7 @@ def _example(setting: Setting) -> str:
     """A line for the configuration file."""
     examples = {
         "bytes": '"20G"',
+        "bytes or %": '"20%"',
         "bytes/s": '"100M"',
         "HOST:PORT": '"10.0.0.5:7300"',
         "pattern of NAME:TAG": '"app:*"',

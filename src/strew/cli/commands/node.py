@@ -67,7 +67,12 @@ async def node(
     configure_logs(found)
     require_valid_today(found.settings)
     settings = found.settings
-    disk = await in_thread(DiskStore, settings.data_folder, keeps_owners=settings.keep_owners)
+    disk = await in_thread(
+        DiskStore,
+        settings.data_folder,
+        keeps_owners=settings.keep_owners,
+        keep_free=settings.keep_free,
+    )
     try:
         _prepare(settings, disk, out)
         # after the folder is locked and writable, because a join token can be used only once

@@ -1,10 +1,10 @@
 """Cached artifacts: contents from outside, which can be read from their source again.
 
-They are own artifacts with a time of last use, and lie in `held/cache/ID`. There may be hundreds
-of thousands, so nothing that lists artifacts sees them, and their manifests are in the index.
-Nothing of them is flushed. After a power loss their files may therefore hold anything: each chunk
-is hashed before it is first read from an artifact that was opened from the index. Files without an
-entry are deleted."""
+They are the store's own artifacts with a time of last use, and lie in `held/cache/ID`. There may be
+hundreds of thousands, so nothing that lists artifacts sees them, and their manifests are in the
+index. Nothing of them is flushed. After a power loss their files may therefore contain anything:
+each chunk is hashed before it is first read from an artifact that was opened from the index. Files
+without an entry are deleted."""
 
 import contextlib
 import itertools
@@ -32,7 +32,8 @@ KEYS_AT_ONCE = 2000
 
 
 class Cache:
-    """Thread-safe. A key belongs to an artifact of any kind, and is deleted with it."""
+    """Keeps the cached artifacts and the keys that name them. It is thread-safe. A key belongs to
+    an artifact of any kind, and is deleted with it."""
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
@@ -51,22 +52,23 @@ class Cache:
         return Spool(self._catalogue, name, 0o644, taken=path)
 
     def spool(self, name: str, mode: int = 0o644) -> Spool:
-        """Begin to add a file of unknown size. DiskError."""
+        """Begin to add a file of unknown size. Raises DiskError if the file cannot be created."""
         return Spool(self._catalogue, name, mode)
 
     def remember(self, key: str, artifact: ArtifactId, record: bytes) -> None:
-        """Let a key name an artifact, which counts as used. NotFoundError."""
+        """Let a key name an artifact, which counts as used. Raises NotFoundError if the artifact is
+        unknown."""
         self._index.set_keys([CacheEntry(key, self._catalogue.row(artifact).artifact, record)])
         self.touch(artifact)
 
     def remember_all(self, artifact: ArtifactId, records: Iterable[tuple[str, bytes]]) -> None:
-        """The same for many keys, each with its record."""
+        """Let many keys name an artifact, each with its record."""
         remaining = iter(records)
         while batch := list(itertools.islice(remaining, KEYS_AT_ONCE)):
             self._index.set_keys(CacheEntry(key, artifact, record) for key, record in batch)
 
     def look_up(self, key: str) -> CacheEntry | None:
-        """What a key names, which counts as used. It may be partial."""
+        """The entry of a key, whose artifact then counts as used. That artifact may be partial."""
         entry = self._index.key(key)
         row = self._index.get(entry.artifact) if entry is not None else None
         if row is None or (row.state == "complete" and collection.vanished(row)):
@@ -101,7 +103,8 @@ class Cache:
     ) -> list[StoredArtifact]:
         """Delete cached artifacts, the least recently used first, until they fit into `limit_bytes`
         and `free_bytes` are free on their disk. Never those in `spare`, or being downloaded.
-        Returns what was deleted; the work grows only with that. DiskError."""
+        Returns what was deleted; the work grows only with that. Raises DiskError if a file cannot
+        be deleted."""
         catalogue = self._catalogue
         surplus_bytes = 0 if limit_bytes is None else self.usage().size_bytes - limit_bytes
         if free_bytes:
@@ -126,7 +129,8 @@ class Cache:
         return deleted
 
     def _delete_unknown(self) -> None:
-        """Delete what kills and power losses left without an entry. OSError."""
+        """Delete what kills and power losses left without an entry. Raises OSError if a file cannot
+        be deleted."""
         catalogue = self._catalogue
         complete, unfinished = self._index.cached_ids("complete"), self._index.cached_ids("partial")
         for name in os.listdir(catalogue.cache_folder):
@@ -153,8 +157,9 @@ def _has_files(row: IndexRow | None, *, is_part: bool) -> bool:
 
 
 def promote(catalogue: Catalogue, artifact: ArtifactId) -> None:
-    """Make a complete cached artifact an ordinary own one, verified and flushed; ignores others.
-    The caller holds its lock. After a kill the next start finds it at either place. OSError."""
+    """Make a complete cached artifact one of the store's own, verified and flushed; ignores others.
+    The caller has locked it. After a kill the next start finds it at either place. Raises OSError
+    if it cannot be flushed or moved."""
     copy = catalogue.known(artifact)
     if copy is None or not copy.is_cached or copy.state is not CopyState.COMPLETE:
         return

@@ -26,7 +26,8 @@ _numbers = itertools.count()
 
 
 class Spool:
-    """Must be closed. One thread may write, and any may read. All methods raise DiskError."""
+    """Collects a file of unknown size for the cache, and must be closed. One thread may write, and
+    any may read. All methods raise DiskError if the disk fails or has no room."""
 
     def __init__(
         self, catalogue: Catalogue, name: str, mode: int, taken: Path | None = None
@@ -49,7 +50,8 @@ class Spool:
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Append data."""
-        with as_disk_errors("write", self._path):
+        room, folder = self._catalogue.room, self._catalogue.cache_folder
+        with as_disk_errors("write", self._path), room.taking(folder, len(data)):
             write_all(self._file.fileno(), memoryview(data), self.size_bytes)
         self.size_bytes += len(data)
 
@@ -67,9 +69,9 @@ class Spool:
         return self._manifest
 
     def commit(self) -> Manifest:
-        """Make it a complete artifact, with the id that a push of this file has. It is cached.
-        If the store has that artifact at another place, even a partial one, that stays as it is.
-        UsageError for a name that no file can have."""
+        """Make the file a complete cached artifact, with the id that a push of this file has. If
+        the store has that artifact at another place, even a partial one, that stays as it is.
+        Raises UsageError if no file can have the name."""
         catalogue, manifest = self._catalogue, self.manifest()
         with as_disk_errors("write", self._path), catalogue.lock_for(manifest.id):
             known = catalogue.known(manifest.id)

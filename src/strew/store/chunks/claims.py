@@ -28,7 +28,8 @@ _ZERO = b"\x00"
 
 
 class ClaimList:
-    """The open list of one download; thread-safe. Raises OSError."""
+    """The open list of the chunks that one download has written. It is thread-safe, and its methods
+    raise OSError if the file cannot be read or written."""
 
     __slots__ = ("_fd", "_lock")
 

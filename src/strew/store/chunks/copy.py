@@ -30,7 +30,15 @@ from strew.store.chunks.comparing import GONE, compare
 from strew.store.chunks.placement import Placement, doubt, is_signed, sign
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.states import STATES, CopyEvent, CopyState
-from strew.store.system.posix import can_send, disk_error, free_bytes_at, is_no_room, no_room_error
+from strew.store.system.linux import memfd_create
+from strew.store.system.posix import (
+    KeptFreeError,
+    can_send,
+    disk_error,
+    free_bytes_at,
+    is_disk_full,
+    no_room_error,
+)
 from strew.store.values import ChunkWriter, Kind
 
 SPANS_MAX = 8
@@ -51,7 +59,10 @@ class OldVersion(NamedTuple):
 
 
 class LocalCopy:
-    """`root` is the place, `kind` says whose it is; `placement.root` is where the files are now."""
+    """Adds, reads and verifies the chunks of an artifact at one place.
+
+    `root` is the place, and `kind` says whose it is. `placement.root` is where the files are
+    now."""
 
     def __init__(
         self,
@@ -79,9 +90,9 @@ class LocalCopy:
         self.signatures: array[int] | None = None
         """How the files looked when they were last hashed; None until the copy is verified."""
         self.notes: list[str] = []
-        """What a person should know of how it came to its place."""
+        """Messages for the user about its installation."""
         self.write_s = 0.0
-        """What writing its chunks took so far, in this process."""
+        """The time that this process has spent writing its chunks."""
         self.claims: ClaimList | None = None
         """The list of chunks of its `.part`."""
         self.part_inode = 0
@@ -105,7 +116,8 @@ class LocalCopy:
 
     @property
     def manifest(self) -> Manifest:
-        """Its manifest, not kept in memory while it is complete: of those there may be hundreds."""
+        """The manifest. That of a complete copy is not kept in memory, because there may be
+        hundreds."""
         manifest = self._manifest
         return manifest if manifest is not None else self._load_manifest(self.artifact)
 
@@ -115,7 +127,7 @@ class LocalCopy:
         return STATES[self.state].is_hidden
 
     def advance(self, event: CopyEvent) -> None:
-        """Change the state. KeyError if the table has no such transition."""
+        """Change the state. Raises KeyError if the table has no such transition."""
         manifest = self.manifest
         with self.lock:
             self.state = STATES[self.state].transitions[event]
@@ -128,7 +140,8 @@ class LocalCopy:
                 self.state = STATES[self.state].transitions.get(CopyEvent.FILE_MISSED, self.state)
 
     def put(self, index: int, data: bytes | bytearray | memoryview) -> bool:
-        """See DiskStore.put."""
+        """Verify and write a chunk; False if it is here already. Raises IntegrityError if the data
+        is wrong, and DiskError if it cannot be written."""
         if not self._is_wanted(index, len(data)):
             return False
         self.accept(index, digest_of(data), b"")
@@ -145,7 +158,8 @@ class LocalCopy:
         return True
 
     def accept(self, index: int, digest: Digest, seal: bytes) -> None:
-        """IntegrityError unless data with this digest, followed by `seal`, is the chunk."""
+        """Check that data with this digest, followed by `seal`, is the chunk. Raises IntegrityError
+        if it is not."""
         if digest != self.manifest.digest(index):
             raise wrong_bytes(self.artifact, index)
 
@@ -155,7 +169,7 @@ class LocalCopy:
         return self._fill(index, partial(self.write, manifest, manifest.offset(index), data))
 
     def _fill(self, index: int, write: Callable[[], None]) -> bool:
-        """Have a chunk after `write` has put its verified bytes in their place."""
+        """Add a chunk after `write` has put its verified bytes in their place."""
         while True:
             with self.lock:
                 if index in self.have:
@@ -179,7 +193,7 @@ class LocalCopy:
                     return self.have.add(index)
 
     def borrow(self, index: int, number: int, offset_bytes: int, buffer: memoryview) -> bool:
-        """Have a chunk if it is at this offset behind a link of `Placement.loans`."""
+        """Add a chunk if it is at this offset behind a link of `Placement.loans`."""
         placement = self.placement
         try:
             file = placement.acquire_lender(number)
@@ -195,7 +209,7 @@ class LocalCopy:
             return self.have.add(index)
 
     def write(self, manifest: Manifest, offset_bytes: int, data: memoryview) -> None:
-        """Write bytes at their place, and count the time. OSError."""
+        """Write bytes at their place, and count the time. Raises OSError if the write fails."""
         began_s = time.perf_counter()
         repairs = self.state is CopyState.REPAIRING
         try:
@@ -211,14 +225,18 @@ class LocalCopy:
     def write_error(self, error: OSError) -> DiskError:
         """The error for a chunk that could not be written; it says how much space is needed."""
         self.on_error(error)
-        if not is_no_room(error):
-            return disk_error(error, "write", self.placement.root)
+        if not is_disk_full(error):
+            path = self.root if isinstance(error, KeptFreeError) else self.placement.root
+            return disk_error(error, "write", path)
         lengths = self.manifest.lengths
         need_bytes = sum(lengths[index] for index in self.have.missing())
-        return no_room_error(self.root, need_bytes, free_bytes_at(os.path.dirname(self.root)))
+        folder = os.path.dirname(self.root)
+        need_bytes += self.placement.room.keep_free_bytes(folder)
+        return no_room_error(self.root, need_bytes, free_bytes_at(folder))
 
     def open_writer(self, index: int, spare_folder: str) -> ChunkWriter:
-        """See DiskStore.open_writer. `spare_folder`: for a second writer's temporary file."""
+        """A writer for a chunk that arrives in slices. If the chunk's place is taken, the writer
+        uses a temporary file in `spare_folder`."""
         manifest = self.manifest
         if not 0 <= index < manifest.chunk_count:
             raise NotFoundError(f"{self.artifact} has no chunk {index}")
@@ -232,7 +250,7 @@ class LocalCopy:
         return SpareWriter(self, manifest, index, spare_folder)
 
     def end_writer(self, index: int, writer: "PlaceWriter", *, verified: bool) -> bool:
-        """Called by a PlaceWriter when it is done; True if that made the chunk had."""
+        """Free the place of a PlaceWriter that is done. Returns True if that added the chunk."""
         if verified and self.claims is not None:
             self.claims.claim(index)
         with self.lock:
@@ -241,7 +259,8 @@ class LocalCopy:
             return verified and self.have.add(index)
 
     def reader(self, index: int) -> FileReader:
-        """See DiskStore.reader."""
+        """Open the files of a chunk for sending. Raises NotFoundError if the chunk is missing or
+        damaged."""
         return self.data_reader(index)
 
     def data_reader(self, index: int) -> FileReader:
@@ -265,7 +284,8 @@ class LocalCopy:
         raise lost_chunk(self.artifact, index)
 
     def intact_file(self, entry_index: int) -> os.stat_result | None:
-        """See DiskStore.intact_file."""
+        """The status of a regular file, if all of it was verified and nobody has written to it
+        since."""
         manifest = self.manifest
         try:
             status = self.placement.stat(manifest.entries[entry_index].path)
@@ -317,7 +337,8 @@ class LocalCopy:
         return True
 
     def read(self, index: int) -> bytes:
-        """See DiskStore.read. The bytes are verified if they lie where others may write."""
+        """The data of a chunk, verified if it lies where others may write. Raises NotFoundError if
+        the chunk is missing or damaged."""
         is_private = self.is_hidden and self.placement.shared is None
         self._require(index)
         manifest = self.manifest
@@ -330,7 +351,7 @@ class LocalCopy:
         return bytes(buffer)
 
     def recheck(self, index: int) -> bool:
-        """See DiskStore.recheck."""
+        """Hash a chunk again. If it is damaged, it counts as missing, and False is returned."""
         return not self.recheck_all([index]) and index in self.have
 
     def recheck_all(
@@ -358,7 +379,7 @@ class LocalCopy:
         return compare(self.placement, manifest, indexes)
 
     def lose(self, indexes: Iterable[int]) -> None:
-        """Quarantine: these chunks are no longer had, until they are written again."""
+        """Count these chunks as missing until they are written again."""
         with self.lock:
             for index in indexes:
                 if self.have.discard(index) and self.claims is not None:
@@ -405,7 +426,7 @@ class LocalCopy:
         self.rewritten.clear()
 
     def note(self, line: str) -> None:
-        """Remember what a person should know, once."""
+        """Add a message for the user, unless it is there already."""
         if line not in self.notes:
             self.notes.append(line)
 
@@ -464,6 +485,7 @@ class LocalCopy:
     def close(self) -> None:
         """Close its files; a partial one can be resumed."""
         self.placement.close_files()
+        self.placement.release_space()
         if self.repair_lock >= 0:
             os.close(self.repair_lock)
             self.repair_lock = -1
@@ -480,7 +502,7 @@ def lost_chunk(artifact: ArtifactId, index: int) -> NotFoundError:
 
 
 class PlaceWriter:
-    """Streams a chunk straight into its place. See ChunkWriter."""
+    """A ChunkWriter that streams a chunk straight into its place."""
 
     def __init__(self, copy: LocalCopy, manifest: Manifest, index: int) -> None:
         self._copy = copy
@@ -495,7 +517,8 @@ class PlaceWriter:
         self._ended = False
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """See ChunkWriter; a superseded writer swallows what still comes."""
+        """Append data; a superseded writer ignores it. Raises IntegrityError if the chunk gets too
+        long, and DiskError if the write fails."""
         with self._lock:
             if self._superseded or self._ended:
                 return
@@ -516,7 +539,8 @@ class PlaceWriter:
             self._left_bytes -= len(data)
 
     def commit(self) -> bool:
-        """See ChunkWriter."""
+        """Verify the chunk and add it; False if another writer was first. Raises IntegrityError if
+        the data is wrong or incomplete."""
         with self._lock:
             if self._superseded or self._ended:
                 return False
@@ -530,7 +554,7 @@ class PlaceWriter:
             return self._end(verified=True)
 
     def abort(self) -> None:
-        """See ChunkWriter."""
+        """Free the chunk's place for another writer."""
         with self._lock:
             if not self._ended:
                 self._end(verified=False)
@@ -546,7 +570,8 @@ class PlaceWriter:
 
 
 class SpareWriter:
-    """Streams into an anonymous file, because the place is taken; copies on commit."""
+    """A ChunkWriter for a chunk whose place is taken. It streams into an anonymous file, and copies
+    that on commit."""
 
     def __init__(self, copy: LocalCopy, manifest: Manifest, index: int, spare_folder: str) -> None:
         self._copy = copy
@@ -556,12 +581,16 @@ class SpareWriter:
         self._spare_folder = spare_folder
         try:
             # Closed by `commit` or `abort`, not by a block.
-            self._file = tempfile.TemporaryFile(buffering=0, dir=spare_folder)  # noqa: SIM115
+            if copy.placement.room.has(spare_folder, self._size_bytes):
+                self._file = tempfile.TemporaryFile(buffering=0, dir=spare_folder)  # noqa: SIM115
+            else:  # the download has its own space, so it must go on
+                self._file = open(memfd_create("strew-chunk"), "r+b", buffering=0)  # noqa: SIM115
         except OSError as error:
             raise disk_error(error, "make a temporary file in", spare_folder) from None
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """See ChunkWriter."""
+        """Append data. Raises IntegrityError if the chunk gets too long, and DiskError if the write
+        fails."""
         if self._file.closed:
             return
         if self._done_bytes + len(data) > self._size_bytes:
@@ -579,7 +608,7 @@ class SpareWriter:
         self._done_bytes += len(data)
 
     def commit(self) -> bool:
-        """See ChunkWriter; the digest is compared by `put`."""
+        """Hand the data to `LocalCopy.put`, which verifies it."""
         if self._file.closed:
             return False
         try:
@@ -591,12 +620,12 @@ class SpareWriter:
         return self._copy.put(self._index, data)
 
     def abort(self) -> None:
-        """See ChunkWriter."""
+        """Discard the temporary file."""
         self._file.close()
 
 
 def wrong_bytes(artifact: ArtifactId, index: int) -> IntegrityError:
-    """What a sender of a bad chunk is refused with."""
+    """The error for a chunk whose data does not match its digest."""
     return IntegrityError(
         f"chunk {index} of {artifact} does not match its digest",
         hint="download it from another node",

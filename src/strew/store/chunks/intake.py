@@ -17,9 +17,9 @@ _BUFFERED_CHUNKS = 3
 
 
 class ProvisionalWriter:
-    """One pass over the content, from its first byte. Not thread-safe, and of no use after an
-    error. A reader that takes over begins a new one, and writes what is here already from
-    `DiskStore.read_range`."""
+    """Writes the content of a provisional artifact in one pass, from its first byte. It is not
+    thread-safe, and of no use after an error. A reader that takes over begins a new writer, and
+    gives it what is here already from `DiskStore.read_range`."""
 
     def __init__(self, copy: ProvisionalCopy, sealer: Sealer, earlier: Manifest | None) -> None:
         self._copy = copy
@@ -37,7 +37,7 @@ class ProvisionalWriter:
         self._stored = 0
         """Number of provisional chunks that are written."""
         self._reported = 0
-        """Number of those that `write` has returned or left out."""
+        """The number of written chunks that `write` has returned or left out."""
         self._cut_bytes = 0
         self._lengths = array("I")
         self._digests = bytearray()
@@ -50,8 +50,8 @@ class ProvisionalWriter:
         """Add the bytes that follow, of any length. Returns the provisional chunks that can be sent
         now, in order: each once, except those that lie wholly in chunks of the earlier artifact.
 
-        InputChangedError if the content is too long, or differs from a chunk that is here already;
-        DiskError."""
+        Raises InputChangedError if the content is too long or differs from a chunk that is here
+        already, and DiskError if it cannot be written."""
         rest = memoryview(data)
         if self.offset_bytes + len(rest) > self._manifest.size_bytes:
             raise self._changed_error(f"it has more than {self._manifest.size_bytes} bytes")
@@ -69,7 +69,8 @@ class ProvisionalWriter:
 
     def finish(self) -> Manifest:
         """The final manifest. A download that takes the provisional artifact over with it hashes
-        nothing again. InputChangedError if bytes are missing; UsageError if it is too large."""
+        nothing again. Raises InputChangedError if bytes are missing, and UsageError if the manifest
+        is too large."""
         size_bytes = self._manifest.size_bytes
         if self.offset_bytes != size_bytes:
             raise self._changed_error(f"it ended after {self.offset_bytes} of {size_bytes} bytes")

@@ -20,7 +20,7 @@ _LOAN = struct.Struct("<IIQ")
 
 
 class Loans:
-    """The loans of the file at `root`. All methods raise OSError."""
+    """The chunks that the file at `root` borrows. All methods raise OSError if the disk fails."""
 
     def __init__(self, root: str) -> None:
         self.folder = os.path.join(os.path.dirname(root), FOLDER)
@@ -29,7 +29,7 @@ class Loans:
 
     @classmethod
     def load(cls, root: str, manifest: Manifest) -> "Loans | None":
-        """None if the file has none, or is not in a store."""
+        """Read the loans of a file; None if it has none, or is not in a store."""
         folder_name = os.path.basename(os.path.dirname(root))
         if manifest.is_tree or ARTIFACT_ID_PREFIX + folder_name != manifest.id:
             return None
@@ -59,5 +59,5 @@ class Loans:
         write_whole(Path(self.folder, _TABLE), table)
 
     def delete_table(self) -> None:
-        """Must come before the links are deleted."""
+        """Delete the table, which must happen before the links are deleted."""
         Path(self.folder, _TABLE).unlink(missing_ok=True)

@@ -11,8 +11,9 @@ import stat
 import threading
 from array import array
 from collections.abc import Callable, Iterator
+from functools import partial
 
-from strew.content.listing import Entry
+from strew.content.listing import Entry, Span
 from strew.content.manifest import MODE_MASK, Manifest
 from strew.store.chunks.loans import Loans
 from strew.store.system.folders import (
@@ -25,6 +26,7 @@ from strew.store.system.folders import (
 )
 from strew.store.system.linking import copy_range, have_same_content
 from strew.store.system.pool import FilePool, OpenFile
+from strew.store.system.room import UNLIMITED, Promise, Room, allocated_bytes, block_bytes_at
 
 _owners = itertools.count()
 
@@ -41,7 +43,8 @@ _WORD = (1 << 64) - 1  # times before 1970 are negative
 
 
 class Placement:
-    """Reads and writes ranges of an artifact's content. OSError.
+    """Reads and writes ranges of an artifact's content. Its methods raise OSError if a file is
+    missing or the disk fails.
 
     `root` is the absolute path of the file or folder, without links. Open descriptors stay valid
     when it is renamed, see `moving`."""
@@ -54,6 +57,8 @@ class Placement:
         "awaited",
         "is_tree",
         "loans",
+        "promise",
+        "room",
         "root",
         "shared",
     )
@@ -74,6 +79,67 @@ class Placement:
         """1 for each file of a `.part` that is created when its content comes."""
         self.loans: Loans | None = None
         """Chunks that are read from other files."""
+        self.room: Room = UNLIMITED
+        """What admits its writes."""
+        self.promise: Promise | None = None
+        """The space that its files were admitted with, and have not allocated yet."""
+
+    @property
+    def folder(self) -> str:
+        """The folder that the file or folder lies in."""
+        return os.path.dirname(self.root)
+
+    @contextlib.contextmanager
+    def admitting(
+        self, manifest: Manifest, is_written: Callable[[int], bool], *, is_new: bool = False
+    ) -> Iterator[None]:
+        """Admit the files that the caller creates inside the context. `is_written` selects them by
+        their entries; if the placement `is_new`, none exists yet. Raises KeptFreeError if they do
+        not fit."""
+        if not self.room.is_limited:
+            yield
+            return
+        self.release_space()
+        size_bytes = self.unallocated_bytes(manifest, is_written, is_new=is_new)
+        left_bytes = partial(self.unallocated_bytes, manifest, is_written)
+        with self.room.admitting(self.folder, size_bytes, left_bytes) as self.promise:
+            yield
+
+    def unallocated_bytes(
+        self, manifest: Manifest, is_written: Callable[[int], bool], *, is_new: bool = False
+    ) -> int:
+        """The space that the selected files will still take, in whole blocks of the disk."""
+        block_bytes, total_bytes = block_bytes_at(self.folder), 0
+        for index, entry in enumerate(manifest.entries):
+            if entry.kind == "dir" and is_new:
+                total_bytes += block_bytes
+            elif entry.kind == "file" and is_written(index):
+                size_bytes = -(-entry.data_bytes // block_bytes) * block_bytes
+                if not is_new and not (self.awaited is not None and self.awaited[index]):
+                    with contextlib.suppress(OSError):  # it is missing
+                        taken_bytes = allocated_bytes(self.stat(entry.path))
+                        is_whole = taken_bytes >= entry.data_bytes
+                        size_bytes = 0 if is_whole else size_bytes - taken_bytes
+                total_bytes += size_bytes
+        self.close_files()  # the caller may replace the folders that were opened
+        return total_bytes
+
+    def release_space(self) -> None:
+        """Give up the space that was promised to its files."""
+        if self.promise is not None:
+            self.promise.left_bytes = 0
+
+    def _writing(
+        self, manifest: Manifest, span: Span, fd: int | None
+    ) -> contextlib.AbstractContextManager[None]:
+        """Check a write to an open file, or to a new one, unless all its space is allocated."""
+        if not self.room.is_limited:
+            return contextlib.nullcontext()
+        entry_index, _, size_bytes = span
+        file_bytes = manifest.entries[entry_index].size_bytes
+        if fd is not None and allocated_bytes(os.fstat(fd)) >= file_bytes:
+            return contextlib.nullcontext()
+        return self.room.writing(self.folder, size_bytes, self.promise)
 
     def acquire(self, manifest: Manifest, entry_index: int, *, writing: bool = False) -> OpenFile:
         """Open a regular file of the manifest. Must be followed by `release`."""
@@ -139,11 +205,15 @@ class Placement:
                     self.copy_shared(manifest, entry_index)
                 if self.awaited is not None and self.awaited[entry_index]:
                     entry = manifest.entries[entry_index]
-                    if self._create(parents, entry, entry_index, piece, inside_bytes):
-                        continue
+                    with self._writing(manifest, span, None):
+                        if self._create(parents, entry, entry_index, piece, inside_bytes):
+                            continue
                 file = self.acquire(manifest, entry_index, writing=True)
                 try:
-                    with keeping_time(file.fd) if keeps_times else contextlib.nullcontext():
+                    with (
+                        self._writing(manifest, span, file.fd),
+                        keeping_time(file.fd) if keeps_times else contextlib.nullcontext(),
+                    ):
                         write_all(file.fd, piece, inside_bytes)
                     self._pool.wrote(file, length_bytes)
                 finally:
@@ -231,7 +301,10 @@ class Placement:
         `installing.verify` finds it."""
         entry = manifest.entries[entry_index]
         folder, _, name = entry.path.rpartition("/")
-        with self._moving:  # nobody may miss it meanwhile
+        if not self.is_shared(entry_index):
+            return
+        # `_moving`: nobody may miss the file meanwhile
+        with self.room.taking(self.folder, entry.data_bytes), self._moving:
             if self.shared is None or not self.is_shared(entry_index):
                 return
             old = self._open(entry.path, _READ)
@@ -299,7 +372,7 @@ class Placement:
 
     def is_same_file(self, path: str, other: str) -> bool:
         """Whether two entries are one file, or as on a disk without hard links, equal copies.
-        OSError."""
+        Raises OSError if one cannot be read."""
         if os.path.samestat(self.stat(path), self.stat(other)):
             return True
         one = self._open(path, _READ)
@@ -451,7 +524,7 @@ def _checked(fd: int) -> int:
 
 
 def write_all(fd: int, data: memoryview, offset_bytes: int) -> None:
-    """pwrite(2) of all the data. OSError."""
+    """pwrite(2) of all the data. Raises OSError if the write fails."""
     written = os.pwrite(fd, data, offset_bytes)
     while written < len(data):  # interrupted by a signal, or the disk is almost full
         written += os.pwrite(fd, data[written:], offset_bytes + written)

@@ -24,9 +24,9 @@ class ProvisionalCopy(LocalCopy):
         self.readers = {manifest.reader_key}
         """The keys whose seals are accepted."""
         self.digests: dict[int, Digest] = {}
-        """Of the chunks that are here, or were."""
+        """The digests of the chunks that are here, or were."""
         self.final: ArtifactId | None = None
-        """What this machine found when it cut and hashed all the content itself."""
+        """The id that this machine found when it cut and hashed all the content itself."""
         self._seals: dict[int, bytes] = {}
         self._putting = threading.Lock()
         """Two readers may have sealed different data for a chunk, which must not be mixed."""
@@ -34,7 +34,8 @@ class ProvisionalCopy(LocalCopy):
         self._is_frozen = False
 
     def put(self, index: int, data: bytes | bytearray | memoryview) -> bool:
-        """See DiskStore.put."""
+        """Verify the seal that follows the data, and write the chunk; False if it is here
+        already."""
         if not self._is_wanted(index, len(data)):
             return False
         content, seal = memoryview(data)[:-SEAL_BYTES], bytes(data[-SEAL_BYTES:])
@@ -54,7 +55,8 @@ class ProvisionalCopy(LocalCopy):
             return self._fill(index, write)
 
     def accept(self, index: int, digest: Digest, seal: bytes) -> None:
-        """See LocalCopy.accept."""
+        """Check and remember the seal of a chunk. Raises IntegrityError if it is not valid, and
+        UnknownReaderError if its key was not accepted."""
         self._require_valid(index, digest, seal)
         self.digests[index], self._seals[index] = digest, seal
 
@@ -68,7 +70,7 @@ class ProvisionalCopy(LocalCopy):
             )
 
     def write(self, manifest: Manifest, offset_bytes: int, data: memoryview) -> None:
-        """See LocalCopy.write. NotFoundError after `freeze`."""
+        """Write bytes at their place. Raises NotFoundError if the copy is frozen."""
         with self._writing:
             if self._is_frozen:
                 raise NotFoundError(f"{self.artifact} was replaced by its final artifact")
@@ -80,7 +82,7 @@ class ProvisionalCopy(LocalCopy):
             self._is_frozen = True
 
     def reader(self, index: int) -> FileReader:
-        """See DiskStore.reader."""
+        """Open a chunk for sending, followed by its seal."""
         reader = super().reader(index)
         reader.add_bytes(self._seals[index])
         return reader

@@ -10,7 +10,10 @@ from strew.store.system.posix import disk_error
 
 
 class FileReader:
-    """Open files of one chunk; see ChunkReader."""
+    """Keeps the files of one chunk open for sendfile. It must be closed, and is a context manager.
+
+    `spans` has the descriptor, offset and length in bytes of each piece, in order. They are invalid
+    after `close`."""
 
     __slots__ = ("_files", "_memory_fds", "_placement", "spans")
 

@@ -32,7 +32,8 @@ class CopyEvent(Enum):
 
 
 class Rules(NamedTuple):
-    """What holds in a state. `is_hidden`: the files are in a `.part`, where users do not write."""
+    """What applies in a state. `is_hidden` says that the files are in a `.part`, where users do not
+    write."""
 
     description: str
     is_hidden: bool

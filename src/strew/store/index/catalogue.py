@@ -43,6 +43,7 @@ from strew.store.system.folders import remove
 from strew.store.system.pool import FilePool
 from strew.store.system.posix import as_disk_errors
 from strew.store.system.private import name_of
+from strew.store.system.room import Room
 from strew.store.target import hidden, parts
 from strew.store.target.deletion import Deletion
 from strew.store.target.leftovers import Leftovers
@@ -59,9 +60,11 @@ Chunk = TypeVar("Chunk")
 
 
 class Catalogue:
-    """Thread-safe, but the caller must not change one artifact from two threads."""
+    """Keeps the index and the open copies of a store in agreement. It is thread-safe, but the
+    caller must not change one artifact from two threads."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, room: Room) -> None:
+        self.room = room
         self.own_folder = own_folder_in(folder)
         self.cache_folder = f"{self.own_folder}/{CACHE_FOLDER}"
         self.copies: dict[ArtifactId, LocalCopy] = {}
@@ -69,7 +72,7 @@ class Catalogue:
         self.downloads: dict[ArtifactId, LocalCopy] = {}
         """Copies in a `.part`."""
         self.placing = threading.Lock()
-        """Held while files and their index entries change together; taken after `lock_for`."""
+        """Locked while files and their index entries change together; taken after `lock_for`."""
         self._lock = threading.Lock()
         self._locks: weakref.WeakValueDictionary[ArtifactId, threading.Lock] = (
             weakref.WeakValueDictionary()
@@ -88,8 +91,8 @@ class Catalogue:
 
     @contextlib.contextmanager
     def idle(self, artifact: ArtifactId) -> Iterator[bool]:
-        """Lock an artifact; False if another thread has, which may be adding it, or if it is being
-        downloaded."""
+        """Try to lock an artifact. Yields False if it is being downloaded, or if another thread has
+        the lock and may be adding it."""
         lock = self.lock_for(artifact)
         is_locked = lock.acquire(blocking=False)
         try:
@@ -128,7 +131,9 @@ class Catalogue:
                 collection.make_own_folder(root)
                 if (earlier := Loans.load(root, manifest)) is not None:
                     earlier.delete_table()
-        part = parts.open_part(self.pool, manifest, root, sharing, is_cached=self.is_in_cache(root))
+        part = parts.open_part(
+            self.pool, self.room, manifest, root, sharing, is_cached=self.is_in_cache(root)
+        )
         return self.open_download(manifest, part, root, kind, sharing)
 
     def open_download(
@@ -163,6 +168,7 @@ class Catalogue:
     def _open(
         self, manifest: Manifest, placement: Placement, root: str, kind: Kind, state: CopyState
     ) -> LocalCopy:
+        placement.room = self.room
         copy = (ProvisionalCopy if manifest.is_provisional else LocalCopy)(
             manifest,
             placement,
@@ -238,7 +244,8 @@ class Catalogue:
         return copy if copy is not None and copy.root == row.root else None
 
     def places(self, artifact: ArtifactId) -> tuple[LocalCopy, ...]:
-        """The one or two open places of an artifact; a download comes last. NotFoundError."""
+        """The one or two open places of an artifact; a download comes last. Raises NotFoundError if
+        it has none."""
         download = self.downloads.get(artifact)
         copy = self.known(artifact) if download is None else self.copies.get(artifact)
         if copy is None:
@@ -247,26 +254,28 @@ class Catalogue:
             return (download,)
         return (copy,) if download is None or download is copy else (copy, download)
 
-    def holder(self, artifact: ArtifactId, index: int) -> LocalCopy:
-        """The place from which a chunk is read. NotFoundError."""
+    def place_of_chunk(self, artifact: ArtifactId, index: int) -> LocalCopy:
+        """The place from which a chunk is read. Raises NotFoundError if the artifact is not in the
+        store."""
         places = self.places(artifact)
         return places[-1] if index in places[-1].have else places[0]
 
     def read(
         self, artifact: ArtifactId, index: int, read: Callable[[LocalCopy, int], Chunk]
     ) -> Chunk:
-        """Call `read` for the place that has a chunk. NotFoundError."""
-        copy = self.holder(artifact, index)
+        """Call `read` for the place that has a chunk. Raises NotFoundError if no place has the
+        chunk."""
+        copy = self.place_of_chunk(artifact, index)
         try:
             return read(copy, index)
         except NotFoundError:
-            successor = self.holder(artifact, index)
+            successor = self.place_of_chunk(artifact, index)
             if successor is copy:
                 raise
             return read(successor, index)  # the place was given up meanwhile
 
     def row(self, artifact: ArtifactId) -> IndexRow:
-        """The entry in the index. NotFoundError."""
+        """The entry in the index. Raises NotFoundError if there is none."""
         row = self.index.get(artifact)
         if row is None:
             raise unknown(artifact)
@@ -362,7 +371,7 @@ class Catalogue:
         self.index.set_place(copy.artifact, kind, root)
 
     def clean_beside(self, root: str, artifact: ArtifactId) -> None:
-        """See `Leftovers.clean`; called before an artifact is downloaded to a path."""
+        """Delete abandoned downloads beside a path, before an artifact is downloaded there."""
         known = {parts.part_name(row.root, row.artifact) for row in self.index.unfinished()}
         self.leftovers.clean(root, known | {parts.part_name(root, artifact)})
 
@@ -381,8 +390,8 @@ class Catalogue:
         return bool(replaced_rows)
 
     def forget(self, row: IndexRow, *, keep_files: bool = False) -> None:
-        """Remove from memory and index; also delete `.part`s and own files, unless
-        `keep_files`."""
+        """Remove an artifact from memory and from the index. Its `.part` and the store's own files
+        are deleted too, unless `keep_files` is set."""
         self.drop_download(row.artifact)
         self.close_copy(row.artifact)  # open files would keep the space that the index may need
         if row.is_cached:  # first: a full disk may refuse the change of the index
@@ -429,12 +438,12 @@ class Catalogue:
         return copy is not None and copy.state is not CopyState.COMPLETE
 
     def is_repairing_at(self, root: str) -> bool:
-        """Whether this process holds the lock of a repair at a path."""
+        """Whether this process has the lock of a repair at a path."""
         copies = (self.copies.get(row.artifact) for row in self.index.rooted_at(root))
         return any(copy is not None and copy.repair_lock >= 0 for copy in copies)
 
     def stored(self, rows: Sequence[IndexRow]) -> list[StoredArtifact]:
-        """Convert index rows."""
+        """Describe the artifacts of index rows for callers of the store."""
         lost = self.index.lost()
         return [self._stored(row, lost.get(row.artifact, b"")) for row in rows]
 
@@ -465,7 +474,8 @@ class Catalogue:
         )
 
     def disk_problem(self, folder: str) -> str:
-        """See DiskStore.disk_problem; takes an absolute path without links."""
+        """Why nothing can be installed in a folder now; empty if there is no problem. The path is
+        absolute and without links."""
         known = self.index.mount_of(folder)
         if known is None:
             return ""

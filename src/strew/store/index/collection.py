@@ -1,4 +1,4 @@
-"""Decides which artifacts the store deletes."""
+"""Decides which artifacts the store deletes, and makes and deletes the folders of its own."""
 
 import contextlib
 import os
@@ -23,11 +23,11 @@ def choose(
     is_busy: Callable[[ArtifactId], bool],
     short_bytes: int = 0,
 ) -> list[IndexRow]:
-    """The artifacts to delete: those whose files are gone, except published ones, then own ones
-    that are neither pinned nor kept.
+    """The artifacts to delete: those whose files are gone, except published ones, then the store's
+    own that are neither pinned nor kept.
 
-    `rows` are sorted by age, oldest first. Held artifacts are deleted until the rest fits into
-    `limit_bytes` and `short_bytes` were freed."""
+    `rows` are sorted by age, oldest first. The store's own artifacts are deleted until the rest
+    fits into `limit_bytes` and `short_bytes` were freed."""
     lost = [row for row in rows if vanished(row) and not is_busy(row.artifact)]
     going = [row for row in lost if not row.is_published]
     gone = {row.artifact for row in lost}
@@ -45,13 +45,13 @@ def choose(
 
 def own_artifacts(own_folder: Path) -> set[ArtifactId]:
     """The artifacts that have a folder in the store's own. Other names there are a user's, who
-    chose a data folder that was in use. OSError."""
+    chose a data folder that was in use. Raises OSError if the folder cannot be read."""
     ids = [ARTIFACT_ID_PREFIX + name for name in os.listdir(own_folder)]
     return {ArtifactId(id) for id in ids if is_artifact_id(id)}
 
 
 def make_own_folder(root: str) -> None:
-    """Create the folder for the place of an artifact in the store. OSError."""
+    """Create the folder for the place of an artifact in the store. Raises OSError if that fails."""
     os.makedirs(os.path.dirname(root), mode=0o700, exist_ok=True)
 
 
@@ -79,8 +79,8 @@ def finish_deletions(own_folder: Path) -> None:
 
 
 def remove_own(own_folder: Path, artifact: ArtifactId) -> None:
-    """Delete a own artifact's files. Their folder is renamed first, as what a kill leaves must
-    not be taken for content that the index does not know."""
+    """Delete the files of one of the store's own artifacts. Their folder is renamed first, as what
+    a kill leaves must not be taken for content that the index does not know."""
     folder = str(own_folder / artifact.removeprefix(ARTIFACT_ID_PREFIX))
     try:
         remove(folder + _DELETED)

@@ -192,7 +192,8 @@ class IndexRow(msgspec.Struct, frozen=True):
 
 
 class Index:
-    """The open index; thread-safe. All errors of SQLite become DiskErrors."""
+    """Reads and changes the SQLite index. It is thread-safe, and its methods raise DiskError if
+    SQLite fails."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -214,8 +215,8 @@ class Index:
     def save(
         self, row: IndexRow, *, signatures: bytes = b"", lost: bytes = b"", manifest: bytes = b""
     ) -> None:
-        """Insert or update an artifact; its age, chunks and pin are kept. `manifest`: that of a
-        cached one."""
+        """Insert or update an artifact; its age, chunks and pin are kept. `manifest` is given for a
+        cached artifact, which has no manifest file."""
         self._run(
             f"""INSERT INTO artifacts ({_COLUMNS}, signatures, lost, used_unix_s, manifest)
             VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?) ON CONFLICT (artifact) DO UPDATE SET
@@ -307,7 +308,7 @@ class Index:
         return CacheEntry(*rows[0]) if rows else None
 
     def recent_keys(self, count: int) -> list[CacheEntry]:
-        """See Cache.recent."""
+        """The keys of the complete cached artifacts that were used last, the latest first."""
         rows = self._run(
             """SELECT key, artifact, record FROM artifacts CROSS JOIN keys USING (artifact)
             WHERE used_unix_s>0 AND state='complete' ORDER BY used_unix_s DESC LIMIT ?""",
@@ -476,7 +477,7 @@ class Index:
     def _run(
         self, statement: str, values: Sequence[object] = (), *, is_flushed: bool = False
     ) -> list[tuple]:  # type: ignore[type-arg]
-        """`is_flushed`: what it changes is on the disk when it returns."""
+        """Run a statement. With `is_flushed`, what it changes is on the disk when this returns."""
         with self._lock:
             try:
                 if not is_flushed:
@@ -548,14 +549,16 @@ def _use_time() -> float:
 
 
 def cache_usage_of(connection: sqlite3.Connection) -> CacheUsage:
-    """`Index.cache_usage` from an index that was opened read-only. sqlite3.Error."""
+    """`Index.cache_usage` from an index that was opened read-only. Raises sqlite3.Error if the
+    index cannot be read."""
     if not connection.execute("SELECT 1 FROM sqlite_master WHERE name='keys'").fetchone():
         return CacheUsage(0, 0)
     return CacheUsage(*connection.execute("SELECT count, size_bytes FROM cache_usage").fetchone())
 
 
 def rows_of(connection: sqlite3.Connection, folder: Path) -> list[IndexRow]:
-    """`Index.all` from an index that was opened read-only. sqlite3.Error."""
+    """`Index.all` from an index that was opened read-only. Raises sqlite3.Error if the index cannot
+    be read."""
     names = _column_names(connection)
     columns = f"{_COLUMNS}, kept" if "kept" in names else _COLUMNS
     condition = f"WHERE {_NOT_CACHED}" if "used_unix_s" in names else ""

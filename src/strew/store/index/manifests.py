@@ -48,8 +48,8 @@ async def parse(raw: bytes) -> Manifest:
 
 
 class ManifestFiles:
-    """One file per manifest; thread-safe. A manifest is parsed only once as long as someone uses
-    it."""
+    """Keeps each manifest in a file of its own. It is thread-safe, and parses a manifest only once
+    as long as someone uses it."""
 
     def __init__(
         self, folder: Path, elsewhere: Callable[[ArtifactId], bytes] = lambda artifact: b""
@@ -65,7 +65,8 @@ class ManifestFiles:
         self._kept_bytes = 0
 
     def get(self, artifact: ArtifactId) -> Manifest:
-        """The manifest. NotFoundError if it is missing, IntegrityError if its file is damaged."""
+        """The manifest of an artifact. Raises NotFoundError if it is missing, and IntegrityError if
+        its file is damaged."""
         manifest = self._used.get(artifact)
         if manifest is not None:
             return manifest

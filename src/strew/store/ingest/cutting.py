@@ -26,7 +26,8 @@ are idle at the end."""
 
 
 class Chunks:
-    """Consecutive chunks: where they end, after where the first begins, and their digests."""
+    """Consecutive chunks: the offset at which the first begins, the offset at which each ends, and
+    their digests."""
 
     def __init__(self, start_bytes: int) -> None:
         self.ends = array("Q", (start_bytes,))
@@ -89,7 +90,8 @@ class Cutting:
         return found
 
     def _part_bytes(self, threads: int) -> int:
-        """Parts of about equal length, as many as a multiple of the threads."""
+        """A length that divides the content into about equal parts, whose number is a multiple of
+        the threads."""
         if threads == 1:
             return self._size_bytes
         longest = self._params.max_bytes
@@ -98,7 +100,7 @@ class Cutting:
         return longest * max(PART_MIN, -(-part_bytes // longest))
 
     def _cut(self, part_bytes: int, start_bytes: int) -> Chunks:
-        """The chunks from there until one ends in the next part."""
+        """Cut chunks from an offset until one ends in the next part."""
         part = Chunks(start_bytes)
         for end_bytes, digest in self._chunks_from(start_bytes):
             part.add(end_bytes, digest)

@@ -21,14 +21,13 @@ _WATCHED_BYTES_MIN = 1024 * 1024
 """Shorter files are compared only once, after all were read."""
 
 _LOOK_AHEAD_BYTES = 16 * 1024 * 1024
-"""So much of the content is looked up at once: some thousand small files."""
+"""The files of so many bytes of content are looked up at once: some thousand small files."""
 
 
 def read_manifest(source: ScannedInput, on_progress: ProgressCallback | None) -> Manifest:
     """Read, cut and hash everything that `scan` saw.
 
-    InputChangedError if a file is not as it was, before, while or after it is read.
-    """
+    Raises InputChangedError if a file changed before, while or after it was read."""
     params = params_for(source.size_bytes)
     done_bytes = reported_bytes = 0
 
@@ -66,7 +65,7 @@ def read_manifest(source: ScannedInput, on_progress: ProgressCallback | None) ->
 
 @contextmanager
 def _reading(source: ScannedInput, offset_bytes: int) -> Iterator["SourceStream"]:
-    """A stream from there on; DiskError instead of OSErrors."""
+    """A stream of the content from an offset on. Raises DiskError if a file cannot be read."""
     stream = SourceStream(source, offset_bytes)
     try:
         yield stream
@@ -78,10 +77,11 @@ def _reading(source: ScannedInput, offset_bytes: int) -> Iterator["SourceStream"
 
 class SourceStream:
     """The data of a source's files from an offset on. Long files are compared with their status
-    around reading, so that a change is found early; `ScannedInput.check_unchanged` finds all.
+    around reading, so that a change is found early; `ScannedInput.check_unchanged` finds all
+    changes.
 
-    A ByteStream for `cut`; the caller must `close` it. InputChangedError; OSErrors pass.
-    """
+    It is a ByteStream for `cut`, and the caller must `close` it. Raises InputChangedError if a file
+    changed, and OSError if it cannot be read."""
 
     def __init__(self, source: ScannedInput, offset_bytes: int = 0) -> None:
         self._source = source

@@ -43,13 +43,14 @@ from strew.store.system.linux import SEEK_DATA, SEEK_HOLE
 from strew.store.system.posix import disk_error
 
 HOLE_BYTES_MIN = 64 * 1024
-"""Shorter holes are sent as zeros: a piece of data costs more than it saves."""
+"""Shorter holes are sent as zeros, because one more piece of data costs more than the hole
+saves."""
 
 LISTED_MAX = 20
-"""Paths that an error names."""
+"""The most paths that one error names."""
 
 _WORDS = 4
-"""Of a file's identity: times of change, inode, size."""
+"""The number of words in a file's identity: its times of change, inode and size."""
 
 _WORD = (1 << 64) - 1
 
@@ -89,7 +90,7 @@ class ScannedInput:
         kept: KeptAttributes,
         special: int = 0,
     ) -> None:
-        """`special`: files with what only `KeptAttributes.owners` keeps."""
+        """`special` lists the files with rights that only `KeptAttributes.owners` keeps."""
         self.root = path
         self.entry = root
         self.is_tree = root.kind == "dir"
@@ -119,8 +120,9 @@ class ScannedInput:
         return self.listing.entries
 
     def _take_format_1(self, kept: KeptAttributes) -> None:
-        """Describe it in format 1 if that has all that is wanted; without times, if some machine
-        reads no other format. Machines that do not read format 2 are named by `push --wait`."""
+        """Describe the input in format 1 if that has all that is wanted; without times, if some
+        machine reads no other format. Machines that do not read format 2 are named by `push
+        --wait`."""
         entries = list(self.listing.entries)
         if rule_against_format_1(self.entry, entries):
             if kept.format == 2:
@@ -154,8 +156,8 @@ class ScannedInput:
         return self._identities[start : start + _WORDS] == array("Q", _identity(status))
 
     def check_unchanged(self) -> None:
-        """Compare all once more: a file read first may have changed while the last was read.
-        InputChangedError."""
+        """Compare all files once more: the first may have changed while the last was read. Raises
+        InputChangedError if one has changed."""
         for index, entry in enumerate(self.entries):
             path = f"{self.root}/{entry.path}" if self.is_tree else self.root
             try:
@@ -177,9 +179,9 @@ class ScannedInput:
 def scan(path: Path, name: str | None, kept: KeptAttributes = PLAIN) -> ScannedInput:
     """Look at all that would be published, before anything is read.
 
-    A link given as `path` itself is followed; links below are entries. UsageError, NotFoundError,
-    DiskError.
-    """
+    A link given as `path` itself is followed; links below are entries. Raises UsageError if
+    something cannot be published, NotFoundError if the path does not exist, and DiskError if it
+    cannot be read."""
     name = name if name is not None else Path(os.path.abspath(path)).name
     try:
         real = os.path.realpath(path, strict=True)
@@ -213,7 +215,7 @@ def scan(path: Path, name: str | None, kept: KeptAttributes = PLAIN) -> ScannedI
 
 @dataclass(slots=True)
 class _Looking:
-    """One walk through a folder."""
+    """Walks through a folder, and collects its entries and the paths that cannot be published."""
 
     root: str
     kept: KeptAttributes
@@ -221,7 +223,7 @@ class _Looking:
     refused: dict[str, list[str]] = field(default_factory=dict)
     """Paths that cannot be published, by the reason."""
     first_names: dict[tuple[int, int], str] = field(default_factory=dict)
-    """Of files with several names."""
+    """The first name of each file that has several."""
     special: int = 0
     """Files with rights that are not kept."""
 
@@ -241,7 +243,7 @@ class _Looking:
             yield entry
 
     def refuse(self) -> None:
-        """UsageError that lists what cannot be published."""
+        """Raises UsageError, with a list of the paths, if something cannot be published."""
         if not self.refused:
             return
         count = sum(map(len, self.refused.values()))
@@ -402,7 +404,7 @@ def _identity(status: os.stat_result) -> tuple[int, int, int, int]:
 
 
 def changed(path: str) -> CallerError:
-    """What a publisher hears whose file is not as it was."""
+    """The error for a file that changed while it was being published."""
     return InputChangedError(
         f"{path!r} changed while it was read", hint="publish it when no program writes to it"
     )

@@ -25,7 +25,8 @@ from strew.store.target.user_files import delete_links_in_part
 
 
 def install(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool = False) -> None:
-    """Make a copy that has all its chunks complete. DiskError."""
+    """Make a copy that has all its chunks complete. Raises DiskError if it cannot be written or put
+    in its place."""
     if copy.state is not CopyState.PLACED:
         verify(copy, keeps_owners=keeps_owners)
     is_repair = copy.state is CopyState.REPAIRING
@@ -50,7 +51,8 @@ def install(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool = False
 
 
 def verify(copy: LocalCopy, *, keeps_owners: bool = False) -> None:
-    """Set modes, links and the mark of a copy that has all its chunks, and flush it. DiskError."""
+    """Set modes, links and the mark of a copy that has all its chunks, and flush it. Raises
+    DiskError if it cannot be written."""
     manifest, placement = copy.manifest, copy.placement
     target_name = os.path.basename(copy.root)
     with _as_disk_errors(copy, "write"):
@@ -82,7 +84,8 @@ def verify(copy: LocalCopy, *, keeps_owners: bool = False) -> None:
 
 
 def flush(copy: LocalCopy) -> None:
-    """Bring a copy that has all its chunks to the disk, unless it is cached. DiskError.
+    """Bring a copy that has all its chunks to the disk, unless it is cached. Raises DiskError if
+    the flush fails.
 
     After a failed fsync everything is read from disk and hashed again: the kernel marks pages as
     clean even if they were not written (Rebello et al., "Can Applications Recover from fsync
@@ -101,8 +104,8 @@ def flush(copy: LocalCopy) -> None:
 
 
 def _unshare_edited(copy: LocalCopy) -> None:
-    """Give up files that were shared with the installed version and edited there meanwhile.
-    DiskError: their chunks are missing then."""
+    """Give up files that were shared with the installed version and edited there meanwhile. Raises
+    DiskError if there are any; their chunks are missing then."""
     shared, found = copy.placement.shared, copy.signatures
     if shared is None or found is None:
         return
@@ -143,7 +146,7 @@ def _verify_from_disk(copy: LocalCopy) -> None:
 
 
 def _swap(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool) -> None:
-    """Give a verified copy its place. DiskError."""
+    """Give a verified copy its place. Raises DiskError if the swap fails."""
     with _as_disk_errors(copy, "install"):
         settle_at(catalogue, copy.root)
     row = catalogue.installed_at(copy.root, other_than=copy.artifact)
@@ -195,7 +198,8 @@ def _place(
 
 
 def _flush_folder(copy: LocalCopy) -> None:
-    """Bring the name of a copy to the disk, without the list of its chunks. OSError."""
+    """Bring the name of a copy to the disk, without the list of its chunks. Raises OSError if the
+    flush fails."""
     with folder_of(copy.root) as (folder_fd, _):
         if copy.state is CopyState.PLACED:  # during a repair, a list is another process's
             remove_in(folder_fd, parts.claims_name(copy.root, copy.artifact))
@@ -205,7 +209,7 @@ def _flush_folder(copy: LocalCopy) -> None:
 
 def settle_at(catalogue: Catalogue, root: str, *, may_rename: bool = False) -> None:
     """Call `keeping.settle` for the versions at a target that were about to be replaced. The caller
-    holds `Catalogue.placing`. OSError."""
+    has locked `Catalogue.placing`. Raises OSError if a version cannot be moved."""
     for row in catalogue.index.rooted_at(root):
         if row.kept_name:
             keeping.settle(catalogue, row, may_rename=may_rename)
@@ -233,7 +237,8 @@ def copy_chunks(
     source: LocalCopy, copy: LocalCopy, is_over: Callable[[], bool] = lambda: False
 ) -> None:
     """Copy missing chunks from another place of the same artifact, as far as they are intact there.
-    DiskError; InterruptedError when `is_over` returns true."""
+    Raises DiskError if a chunk cannot be written, and InterruptedError if `is_over` returns
+    true."""
     for index in source.have.minus(copy.have):
         if is_over():
             raise InterruptedError
@@ -242,7 +247,7 @@ def copy_chunks(
 
 
 def require_all_chunks(copy: LocalCopy) -> None:
-    """UsageError if a copy lacks chunks."""
+    """Hash the unsure chunks of a copy. Raises UsageError if it lacks any chunk then."""
     copy.recheck_unsure()
     if missing := copy.have.size - copy.have.count:
         raise UsageError(

@@ -21,7 +21,7 @@ from strew.store.target import hidden, parts
 
 def settle(catalogue: Catalogue, row: IndexRow, *, may_rename: bool) -> None:
     """Record where a version with a `kept_name` is. `may_rename`: it has no files of a user, which
-    must not go into the store. OSError."""
+    must not go into the store. Raises OSError if it cannot be found or moved."""
     folder, target_name = os.path.split(row.root)
     inode = hidden.inode_in(row.kept_name)
     beside = os.path.join(folder, row.kept_name)
@@ -47,7 +47,8 @@ def settle(catalogue: Catalogue, row: IndexRow, *, may_rename: bool) -> None:
 
 
 def rename_into_store(beside: str, own: str) -> None:
-    """Rename a file or folder, even a read-only one, to its place in the store. OSError."""
+    """Rename a file or folder, even a read-only one, to its place in the store. Raises OSError if
+    the store is on another disk, or the rename fails."""
     collection.make_own_folder(own)
     with folder_of(beside) as (folder_fd, name), folder_of(own) as (own_fd, own_name):
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)

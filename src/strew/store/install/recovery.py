@@ -27,7 +27,8 @@ _log = Logger(__name__)
 
 
 def recover(catalogue: Catalogue) -> None:
-    """Called when a store is opened. OSError if its own folder cannot be read."""
+    """Make index and disk agree when a store is opened. Raises OSError if the store's own folder
+    cannot be read."""
     _resolve_roots(catalogue)
     _find_own(catalogue)
     _delete_provisional(catalogue)
@@ -44,8 +45,8 @@ def recover(catalogue: Catalogue) -> None:
 def clean_up(catalogue: Catalogue) -> list[DiskError]:
     """Remove entries whose files are gone, and files without an entry; also called by gc.
 
-    Returns errors for files beside targets, which are tried again the next time. OSError if the
-    store's own folder cannot be read."""
+    Returns errors for files beside targets, which are tried again the next time. Raises OSError if
+    the store's own folder cannot be read."""
     index, errors = catalogue.index, []
     folders = index.output_folders()
     for row in index.all():

@@ -34,14 +34,15 @@ the space of an earlier version that was deleted is free later."""
 
 def can_borrow(copy: LocalCopy) -> bool:
     """Whether a download may borrow. Writing to it later would clear capabilities and set-uid
-    bits."""
-    manifest = copy.manifest
+    bits. Space that is only promised (`room`) ends with the download, so it is taken at once."""
+    manifest, promise = copy.manifest, copy.placement.promise
     return (
         copy.state is CopyState.FILLING
         and _is_plain_own_file(copy)
         and manifest.size_bytes >= BORROWED_BYTES_MIN
         and manifest.root.owner is None
         and not manifest.root.attributes
+        and (promise is None or not promise.left_bytes)
     )
 
 
@@ -53,7 +54,7 @@ def _is_plain_own_file(copy: LocalCopy) -> bool:
 
 
 class Borrower:
-    """Borrows chunks for a download that `can_borrow`. Thread-safe."""
+    """Borrows chunks for a download that `can_borrow`. It is thread-safe."""
 
     def __init__(self, copy: LocalCopy) -> None:
         self._copy = copy
@@ -62,7 +63,7 @@ class Borrower:
         """The number of the link to each path; None if it cannot be linked."""
 
     def borrow(self, index: int, lender: LocalCopy, lender_index: int, buffer: memoryview) -> bool:
-        """Have a chunk without copying it; False if it must be copied. `buffer` has its length."""
+        """Add a chunk without copying it; False if it must be copied. `buffer` has its length."""
         if lender.state is not CopyState.COMPLETE or not _is_plain_own_file(lender):
             return False
         path, offset_bytes = lender.root, lender.manifest.offset(lender_index)
@@ -90,7 +91,7 @@ class Borrower:
 
 
 class Repayment:
-    """Copies borrowed chunks to their places. Thread-safe."""
+    """Copies borrowed chunks to their places. It is thread-safe."""
 
     def __init__(self, catalogue: Catalogue) -> None:
         self._catalogue = catalogue
@@ -119,13 +120,14 @@ class Repayment:
         return sum(size for (_, all_links, size), count in links.items() if count == all_links)
 
     def run_now(self) -> None:
-        """Copy all at once: their links may hold the space of deleted versions."""
+        """Copy all borrowed chunks at once: their links may occupy the space of deleted
+        versions."""
         for artifact in self._cancel():
             with contextlib.suppress(OSError, StrewError):
                 self._repay(artifact)
 
     def close(self) -> None:
-        """Leave all to the background jobs, which the store waits for."""
+        """Leave all copies to the background jobs, which the store waits for."""
         for artifact in self._cancel():
             self._catalogue.deletion.later(partial(self._repay, artifact, is_last_try=True))
 

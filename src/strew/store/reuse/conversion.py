@@ -31,7 +31,8 @@ class Converted(NamedTuple):
 
 
 class Conversion:
-    """The caller holds the locks of both artifacts. The provisional one can be read meanwhile."""
+    """Gives the chunks of a provisional artifact to the download of its final one. The caller has
+    locked both artifacts. The provisional one can be read meanwhile."""
 
     def __init__(self, catalogue: Catalogue, provisional: ProvisionalCopy, final: Manifest) -> None:
         self._catalogue = catalogue
@@ -57,8 +58,8 @@ class Conversion:
         return [index for index, good in compare(provisional.placement, final, written) if good]
 
     def move(self, root: str, kind: Kind, sharing: FileLinker | None) -> LocalCopy | None:
-        """Make the provisional `.part` that of a download to `root`; None if it cannot be.
-        OSError."""
+        """Make the provisional `.part` that of a download to `root`; None if it cannot be. Raises
+        OSError if the moved `.part` cannot be opened."""
         catalogue, provisional, final = self._catalogue, self._provisional, self._final
         if not self._fits or provisional.state is not CopyState.FILLING:
             return None
@@ -73,8 +74,13 @@ class Conversion:
         part = parts.take_over(catalogue.pool, provisional, final, root, sharing)
         return catalogue.open_download(final, part, root, kind, sharing, self._verified)
 
+    def release_space(self) -> None:
+        """Give up the space for the provisional artifact's missing chunks, which never come."""
+        self._provisional.placement.release_space()
+
     def copy_into(self, copy: LocalCopy) -> None:
-        """Copy chunks into a download that has other files. DiskError."""
+        """Copy chunks into a download that has other files. Raises DiskError if a chunk cannot be
+        written."""
         final, placement = self._final, self._provisional.placement
         buffer = memoryview(bytearray(max(final.lengths, default=0)))
         for index in self._verified:
@@ -86,7 +92,7 @@ class Conversion:
                     copy.put_verified(index, data)
 
     def result(self) -> Converted:
-        """What to remember."""
+        """What readers of the provisional artifact need after the conversion."""
         manifest, verified = self._provisional.manifest, set(self._verified)
         chunks = (
             (manifest.offset(index), manifest.lengths[index], digest)
@@ -108,7 +114,7 @@ def converting(
     on_converted: Callable[[ArtifactId, Converted], None],
 ) -> Iterator[Conversion | None]:
     """The conversion of a provisional artifact, if that is here. At the end it is deleted; after an
-    error only if it has lost its files. The caller holds the lock of the final one."""
+    error only if it has lost its files. The caller has locked the final one."""
     if provisional is None or provisional == final.id:
         yield None
         return

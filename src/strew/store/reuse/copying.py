@@ -30,7 +30,8 @@ OnChunk = Callable[[int], None]
 OpenCopy = Callable[[ArtifactId], LocalCopy]
 
 THREADS_MAX = 4
-"""Only one at a time can write to a file, which takes about half of the work."""
+"""The most threads that copy. Only one at a time can write to a file, which takes about half of the
+work."""
 
 SOURCES_TRIED_MAX = 3
 """Damaged copies of a chunk that are read before it is left to the download."""
@@ -47,7 +48,8 @@ class _Source(NamedTuple):
 def reuse(
     copy: LocalCopy, index: Index, open_copy: OpenCopy, on_chunk: OnChunk, *, borrows: bool
 ) -> int:
-    """See DiskStore.reuse."""
+    """Fill a download from other artifacts and from the old content of its target. Returns the
+    number of bytes; see `DiskStore.reuse`."""
     filling = _Filling(copy, on_chunk)
     if not copy.have.complete:
         filling.from_index(
@@ -60,7 +62,7 @@ def reuse(
 
 
 class _Filling:
-    """One run, with the missing chunks by digest."""
+    """Finds and copies the missing chunks of one download, which it looks up by digest."""
 
     def __init__(self, copy: LocalCopy, on_chunk: OnChunk) -> None:
         self._copy = copy
@@ -131,7 +133,8 @@ class _Filling:
         buffer: memoryview,
         borrower: Borrower | None,
     ) -> list[int]:
-        """Returns the chunks that it added. A source loses those that are damaged there."""
+        """Copy chunks, and return those that were added. A source loses the chunks that are damaged
+        there."""
         added = []
         damaged: dict[LocalCopy, list[int]] = {}
         for index in run:

@@ -21,7 +21,7 @@ OPEN_SAFELY = os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 OPEN_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC | os.O_NOFOLLOW
 
 _STEP = O_PATH | os.O_DIRECTORY | os.O_CLOEXEC | os.O_NOFOLLOW
-"""For parent folders, which may be searchable but not readable."""
+"""Flags for parent folders, which may be searchable but not readable."""
 
 _RENAME_EXCHANGE = 2
 
@@ -42,7 +42,8 @@ REMOVE_TRIES = 16
 
 
 def open_folder(path: str) -> int:
-    """Open a folder by an absolute path without links. OSError; ENOTDIR for a link."""
+    """Open a folder by an absolute path without links. Raises OSError if it cannot be opened, with
+    ENOTDIR for a link."""
     steps = [step for step in path.split("/") if step]
     fd = os.open("/", _STEP if steps else OPEN_FOLDER)
     for number, step in enumerate(steps, 1):
@@ -84,11 +85,11 @@ def walk(
     unlocks: bool = False,
     on_error: Callable[[str], None] | None = None,
 ) -> "Iterator[tuple[int, os.DirEntry[str], str]]":
-    """Open parent, entry and path of all below an open folder. The files of a folder come in a row,
-    a folder after all that is in it. The caller may delete them.
+    """Yield the open parent, entry and path of all that is below an open folder. The files of a
+    folder come in a row, and a folder after all that is in it. The caller may delete them.
 
-    `unlocks`: make folders writable. `on_error` gets the path of a folder that cannot be read;
-    without it the OSError passes."""
+    With `unlocks`, folders are made writable. `on_error` gets the path of a folder that cannot be
+    read; without it the OSError is raised."""
     with os.scandir(folder_fd) as listing:
         entries = list(listing)
     folders = []
@@ -118,8 +119,8 @@ def join(folder: str, name: str) -> str:
 
 
 class OpenFolders:
-    """Opens folders below an open one, and keeps those on the way to the last: entries in order
-    need few calls. OSErrors pass."""
+    """Opens folders below an open one, and keeps those on the way to the last, so that entries in
+    order need few calls. Its methods raise OSError if a folder cannot be opened."""
 
     def __init__(self, root_fd: int) -> None:
         """The caller keeps `root_fd`."""
@@ -155,7 +156,8 @@ class OpenFolders:
 
 @contextlib.contextmanager
 def folder_of(path: str) -> Iterator[tuple[int, str]]:
-    """The open parent folder of a path, and the name in it. OSError."""
+    """The open parent folder of a path, and the name in it. Raises OSError if the folder cannot be
+    opened."""
     parent, name = os.path.split(path)
     fd = open_folder(parent)
     try:
@@ -196,7 +198,8 @@ def give_time(fd: int, time_ns: int) -> bool:
 
 
 def is_kept(set_metadata: Callable[[], None]) -> bool:
-    """Set a mode, times, an owner or attributes; False if the file system keeps none. OSError."""
+    """Set a mode, times, an owner or attributes; False if the file system keeps none. Raises
+    OSError if the call fails for another reason."""
     try:
         set_metadata()
     except OSError as error:
@@ -207,7 +210,8 @@ def is_kept(set_metadata: Callable[[], None]) -> bool:
 
 
 def chmod_in(folder_fd: int, name: str, mode: int) -> None:
-    """Set the mode of a file or folder. ELOOP for a link, which chmod(2) would follow."""
+    """Set the mode of a file or folder. Raises OSError (ELOOP) if it is a link, which chmod(2)
+    would follow."""
     fd = os.open(name, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder_fd)
     try:
         if stat.S_ISLNK(os.fstat(fd).st_mode):
@@ -303,8 +307,8 @@ def move(folder_fd: int, old: str, new: str) -> None:
 def _move(
     from_fd: int, old: str, to_fd: int, new: str, made: list[str], *, back: bool = False
 ) -> None:
-    """`made`: gets the names of folders that it creates. `back`: merge into what is left of the
-    original folder."""
+    """Move a file or folder entry by entry. `made` gets the names of the folders that are created.
+    With `back`, entries are merged into what is left of the original folder."""
     try:
         os.rename(old, new, src_dir_fd=from_fd, dst_dir_fd=to_fd)
         return

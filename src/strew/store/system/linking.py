@@ -5,6 +5,8 @@ folders are on different mounts (EXDEV)."""
 
 import errno
 import os
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 
 from strew.store.system.folders import OPEN_SAFELY, give_open_mode, give_time
 from strew.store.system.linux import copy_file_range
@@ -21,22 +23,31 @@ _NO_COPY = (errno.EXDEV, errno.EINVAL, errno.ENOSYS, errno.EOPNOTSUPP, errno.EPE
 """Errors of copy_file_range(2) where the kernel or the file system does not support it."""
 
 
-def link_or_copy(from_fd: int | None, name: str, to_fd: int | None, new_name: str) -> bool:
+def link_or_copy(
+    from_fd: int | None,
+    name: str,
+    to_fd: int | None,
+    new_name: str,
+    admit_copy: Callable[[], AbstractContextManager[None]] = nullcontext,
+) -> bool:
     """Give a file another name; if the disk refuses that, for whatever reason, copy it with its
-    mode and times. Returns whether it is a link. Names are relative to the open folders, or paths.
-    FileExistsError; OSError if the copy fails."""
+    mode and times inside `admit_copy`. Returns whether it is a link. Names are relative to the open
+    folders, or paths. Raises FileExistsError if the name is taken, and OSError if the copy
+    fails."""
     try:
         os.link(name, new_name, src_dir_fd=from_fd, dst_dir_fd=to_fd, follow_symlinks=False)
         return True
     except FileExistsError:
         raise
     except OSError:
-        copy_file(from_fd, name, to_fd, new_name)
+        with admit_copy():
+            copy_file(from_fd, name, to_fd, new_name)
         return False
 
 
 def copy_file(from_fd: int | None, name: str, to_fd: int | None, new_name: str) -> None:
-    """Copy a file with its mode and time to a new name, and flush it. OSError."""
+    """Copy a file with its mode and time to a new name, and flush it. Raises OSError if the copy
+    fails."""
     source = os.open(name, os.O_RDONLY | OPEN_SAFELY, dir_fd=from_fd)
     try:
         status = os.fstat(source)
@@ -57,7 +68,8 @@ def copy_file(from_fd: int | None, name: str, to_fd: int | None, new_name: str) 
 
 
 def copy_range(source_fd: int, sink_fd: int, offset_bytes: int, length_bytes: int) -> None:
-    """Copy a part of a file to the same place in another; less if the file is shorter. OSError."""
+    """Copy a part of a file to the same place in another; less if the file is shorter. Raises
+    OSError if the copy fails."""
     end_bytes = offset_bytes + length_bytes
     try:
         while offset_bytes < end_bytes:
@@ -80,7 +92,7 @@ def copy_range(source_fd: int, sink_fd: int, offset_bytes: int, length_bytes: in
 
 
 def have_same_content(one_fd: int, other_fd: int) -> bool:
-    """Compare two open files. OSError."""
+    """Compare two open files. Raises OSError if one cannot be read."""
     if os.fstat(one_fd).st_size != os.fstat(other_fd).st_size:
         return False
     offset_bytes = 0

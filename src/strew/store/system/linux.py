@@ -17,7 +17,7 @@ SEEK_HOLE: Final = 4
 
 _MFD_CLOEXEC = 1
 _COUNT_MAX = 1 << 30
-"""Results are C ints here."""
+"""The most bytes for one call, because results are C ints here."""
 
 _NUMBERS = {
     ("memfd_create", "x86_64"): 319,
@@ -27,11 +27,12 @@ _NUMBERS = {
     ("renameat2", "x86_64"): 316,
     ("renameat2", "aarch64"): 276,
 }
-"""Of system calls in 64-bit processes, for C libraries without a function for them."""
+"""The numbers of system calls in 64-bit processes, for C libraries without a function for them."""
 
 
 def system_call(name: str, *words: Any) -> int:
-    """The result of a call of `_NUMBERS`. OSError; ENOSYS if it is unknown here."""
+    """Make a system call of `_NUMBERS`, and return its result. Raises OSError if it fails, with
+    ENOSYS if it is unknown here."""
     if hasattr(libc, name):
         result = getattr(libc, name)(*words)
     else:

@@ -13,7 +13,8 @@ from strew.store.system.linux import O_PATH
 _CAPABILITY = "security.capability"
 
 _KEPT_PREFIXES = ("user.", "trusted.", _CAPABILITY, "system.posix_acl_")
-"""Others belong to the machine, such as SELinux labels, or are set by other means."""
+"""The extended attributes that are published. Others belong to the machine, such as SELinux labels,
+or are set by other means."""
 
 _OURS = "user.strew"
 
@@ -48,7 +49,8 @@ def attributes_of(path: str) -> dict[str, bytes] | None:
 
 def give(folder_fd: int, name: str, entry: Entry) -> bool:
     """Give an entry its owner and attributes. A name that this machine knows counts more than its
-    number. False if the file system does not keep them. OSErrors pass."""
+    number. Returns False if the file system does not keep them. Raises OSError if a call fails for
+    another reason."""
     is_all_kept = True
     if entry.owner is not None:
         user = _user_id(entry.owner.user, entry.owner.user_id)

@@ -1,4 +1,4 @@
-"""Open files, few at a time: a tree has ten thousand, a process may hold a thousand."""
+"""Open files, few at a time: a tree has ten thousand, a process may open a thousand."""
 
 import errno
 import os
@@ -11,8 +11,8 @@ from itertools import islice
 from strew.store.system.writeback import STEP_BYTES, Writeback
 
 OPEN_FILES_MAX = 64
-"""Kept open beyond their use. Enough for the files that chunks in flight lie in; a larger number
-would take descriptors from connections (a node allows 512)."""
+"""The files that are kept open beyond their use. This is enough for the files that chunks in flight
+lie in; a larger number would take descriptors from connections (a node allows 512)."""
 
 _SHARE_OF_LIMIT = 8
 """At most this part (an eighth) of the process's limit of descriptors, should that be small."""
@@ -29,15 +29,15 @@ class OpenFile:
         self.users = 1
         self.doomed = False
         self.unwritten_bytes = 0
-        """Written to the file since the kernel was last told to start."""
+        """The bytes that were written to the file since the kernel was last told to write them
+        back."""
 
 
 class FilePool:
-    """Least recently used descriptors by (owner, key); thread-safe.
+    """Keeps recently used descriptors open, by owner and key. It is thread-safe.
 
     Every `acquire` must be followed by one `release`. Files in use are never closed, so with many
-    users at once the pool may exceed its size for that long.
-    """
+    users at once the pool may exceed its size for that long."""
 
     def __init__(self, size: int | None = None) -> None:
         if size is None:
@@ -49,7 +49,8 @@ class FilePool:
         self._writeback = Writeback()
 
     def acquire(self, owner: int, key: Hashable, open_file: Callable[[], int]) -> OpenFile:
-        """The file of that key, opened with `open_file` if it is not open. OSError passes."""
+        """The file of that key, opened with `open_file` if it is not open. Raises OSError if it
+        cannot be opened."""
         full_key = (owner, key)
         with self._lock:
             file = self._files.get(full_key)
@@ -85,7 +86,8 @@ class FilePool:
                 os.close(file.fd)
 
     def wrote(self, file: OpenFile, length_bytes: int) -> None:
-        """Count what was written to a file in use; now and then the kernel is told to start."""
+        """Count what was written to a file in use; now and then the kernel is told to write it
+        back."""
         with self._lock:
             file.unwritten_bytes += length_bytes
             if file.unwritten_bytes >= STEP_BYTES:

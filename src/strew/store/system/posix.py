@@ -47,8 +47,29 @@ _HINTS = {
 }
 
 
+class KeptFreeError(OSError):
+    """A write was refused because it would leave less space than the setting `keep-free` asks for.
+    `need_bytes` must be free for it to succeed, of which `kept_bytes` are those of the setting."""
+
+    def __init__(self, folder: str, need_bytes: int, kept_bytes: int, free_bytes: int) -> None:
+        super().__init__(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        self.folder = folder
+        self.need_bytes = need_bytes
+        self.kept_bytes = kept_bytes
+        self.free_bytes = free_bytes
+
+
 def disk_error(error: OSError, doing: str, path: str | os.PathLike[str]) -> DiskError:
     """Convert a failed system call to one line: action, file, reason and remedy."""
+    if isinstance(error, KeptFreeError):
+        return NoRoomError(
+            f"not enough space for {os.fspath(path)!r}: {format_size(error.need_bytes)} needed, "
+            f"including {format_size(error.kept_bytes)} for keep-free, "
+            f"{format_size(error.free_bytes)} free",
+            hint="free some space, lower --keep-free, or choose another folder",
+            need_bytes=error.need_bytes,
+            folder=error.folder,
+        )
     reason = os.strerror(error.errno) if error.errno else str(error)
     message = f"cannot {doing} {os.fspath(path)!r}: {reason}"
     if error.errno in _NO_ROOM:
@@ -77,9 +98,9 @@ def no_room_error(path: str, need_bytes: int, free_bytes: int) -> NoRoomError:
     )
 
 
-def is_no_room(error: OSError) -> bool:
-    """Whether a system call failed because of space or quota."""
-    return error.errno in _NO_ROOM
+def is_disk_full(error: OSError) -> bool:
+    """Whether a system call failed because of space or quota, and not for `keep-free`."""
+    return error.errno in _NO_ROOM and not isinstance(error, KeptFreeError)
 
 
 def free_bytes_at(path: str) -> int:
@@ -121,8 +142,8 @@ def can_send(fd: int) -> bool:
 
 
 def sync_folder(fd: int) -> bool:
-    """Flush an open folder; False if the file system does not support that (SMB, some FUSE).
-    OSError."""
+    """Flush an open folder; False if the file system does not support that (SMB, some FUSE). Raises
+    OSError if the flush fails."""
     try:
         os.fsync(fd)
     except OSError as error:
@@ -137,8 +158,8 @@ def write_whole(path: Path, content: bytes, *, durable: bool = True) -> None:
     takes 8 ms more on a typical disk; otherwise the file can be truncated then. It is readable only
     for the user whose process uses the folder (strew.store.system.private).
 
-    Only for one writer at a time; a partial file left by an earlier one is deleted. OSError.
-    """
+    Only for one writer at a time; a partial file left by an earlier one is deleted. Raises OSError
+    if the file cannot be written."""
     partial = path.with_name(f"{path.name}.new")
     partial.unlink(missing_ok=True)
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
@@ -163,7 +184,7 @@ def write_whole(path: Path, content: bytes, *, durable: bool = True) -> None:
 
 
 def call(number_returned: int) -> None:
-    """Raise OSError if a function of `libc` has failed."""
+    """Check the result of a function of `libc`. Raises OSError if the function has failed."""
     if number_returned != 0:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))
@@ -191,7 +212,7 @@ def is_in_memory(fd: int) -> bool:
 
 
 def is_folder_in_memory(path: str) -> bool:
-    """The same for a folder. OSError."""
+    """Whether a folder is on a tmpfs. Raises OSError if it cannot be opened."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         return is_in_memory(fd)

@@ -33,8 +33,8 @@ _NO_MODES = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EROFS)
 
 def keeper_of(folder: Path) -> tuple[int, int]:
     """User and group whose process uses a data folder: the owner of its lock file, or of the
-    folder. A lock that belongs to root is ignored, because commands may have created it.
-    OSError."""
+    folder. A lock that belongs to root is ignored, because commands may have created it. Raises
+    OSError if the folder cannot be read."""
     with contextlib.suppress(FileNotFoundError, PermissionError):
         lock = os.lstat(folder / LOCK_FILE)
         if lock.st_uid != 0:
@@ -44,9 +44,10 @@ def keeper_of(folder: Path) -> tuple[int, int]:
 
 
 def keep_private(fd: int, folder: Path) -> None:
-    """Give an open file to the user whose process uses the folder, with mode 0600. PermissionError
-    if that is not possible, because the process could not read it. If root may not change owners,
-    it runs in a container, and so does the process."""
+    """Give an open file to the user whose process uses the folder, with mode 0600.
+
+    Raises PermissionError if that is not possible, because the process could not read the file. If
+    root may not change owners, it runs in a container, and so does the process."""
     found = os.fstat(fd)
     if stat.S_IMODE(found.st_mode) != 0o600:
         _set_mode(fd, 0o600)
@@ -61,7 +62,8 @@ def keep_private(fd: int, folder: Path) -> None:
 
 def keep_database_private(path: Path) -> None:
     """Must be called before SQLite opens a file, as it would create it with the default umask. The
-    files beside it get the same mode. DiskError."""
+    files beside it get the same mode. Raises DiskError if the file cannot be created or made
+    private."""
     try:
         is_new = not path.exists()
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
@@ -80,7 +82,8 @@ def keep_database_private(path: Path) -> None:
 
 
 def make_private_folder(path: Path) -> None:
-    """Create a folder and its missing parents, each with the owner of its parent. OSError."""
+    """Create a folder and its missing parents, each with the owner of its parent. Raises OSError if
+    one cannot be created."""
     if path.is_dir():
         return
     above = path.parent
@@ -117,7 +120,7 @@ def make_private(path: Path) -> bool:
 
 def hand_back(folder: Path) -> None:
     """After root has worked in a data folder, give its files to the user whose process uses the
-    folder. OSError."""
+    folder. Raises OSError if an owner cannot be changed."""
     user, group = keeper_of(folder)
     if os.geteuid() != 0 or user == 0:
         return

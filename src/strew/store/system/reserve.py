@@ -26,7 +26,7 @@ _log = Logger(__name__)
 
 
 def use(folder: Path) -> None:
-    """Delete the file if its disk is full. OSError."""
+    """Delete the file if its disk is full. Raises OSError if the disk cannot be asked."""
     free_bytes = free_bytes_at(str(folder))
     if free_bytes >= RESERVE_BYTES:
         return

@@ -18,7 +18,8 @@ _MARKS = (
 
 
 def decode_text(raw: bytes) -> str:
-    """Decode a text file, and convert line ends to newlines. UnicodeDecodeError."""
+    """Decode a text file, and convert line ends to newlines. Raises UnicodeDecodeError if the bytes
+    are neither UTF-8 nor UTF-16."""
     mark, coding = next(
         ((mark, coding) for mark, coding in _MARKS if raw.startswith(mark)), (b"", _unmarked(raw))
     )
@@ -36,8 +37,8 @@ def _unmarked(raw: bytes) -> str:
 
 
 def expanded(text: str) -> Path:
-    """Replace a `~` or `$VARIABLE` at the start of a path, like a shell. UsageError if it is
-    unknown."""
+    """Replace a `~` or `$VARIABLE` at the start of a path, like a shell. Raises UsageError if the
+    user or variable is unknown."""
     variable = _VARIABLE.match(text)
     if variable is not None:
         name = variable[1] or variable[2]

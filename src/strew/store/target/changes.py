@@ -79,7 +79,7 @@ class Changes:
 
     def save(self, folder_fd: int, name: str) -> None:
         """Write what was learnt into the mark, for a process that finds the files after a kill.
-        OSError."""
+        Raises OSError if the mark cannot be written."""
         if self.mark is not self._found:
             self.mark.write(folder_fd, name, name)
         elif self._is_amended:
@@ -138,13 +138,15 @@ class Changes:
         return is_signed(signatures, entry_index, status)
 
     def is_ours(self, folder_fd: int, name: str, path: str) -> bool:
-        """Whether strew may delete what has this name in an open folder. OSError."""
+        """Whether strew may delete what has this name in an open folder. Raises OSError if the file
+        cannot be examined."""
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
         link_target = os.readlink(name, dir_fd=folder_fd) if stat.S_ISLNK(status.st_mode) else ""
         return self.judge(path, status, link_target) is Ownership.OURS
 
     def users_paths(self, folder_fd: int, name: str) -> list[str]:
-        """The paths of all that is not ours in an installed file or folder, sorted. OSError."""
+        """The paths of all that is not ours in an installed file or folder, sorted. Raises OSError
+        if the folder cannot be read."""
         if kind_in(folder_fd, name) != "dir":
             return [] if self.is_ours(folder_fd, name, "") else [""]
         paths = []

@@ -32,7 +32,8 @@ ABANDONED_S = 7 * 24 * 3600.0
 
 
 class Deletion:
-    """Thread-safe. `add_note`: saves a message for the user about a path."""
+    """Deletes old versions beside their targets, and runs the store's background jobs. It is
+    thread-safe. `add_note` saves a message for the user about a path."""
 
     def __init__(self, add_note: Callable[[str, str], None]) -> None:
         self._add_note = add_note
@@ -41,7 +42,7 @@ class Deletion:
         self._used: dict[tuple[str, str], None] = {}
         """(root, hidden name) of versions that are in use, in order."""
         self._pause_s = LOOK_FIRST_S
-        """Until the next look at these."""
+        """The time until the versions in use are looked at again."""
         self._thread: threading.Thread | None = None
         self._closing = False
         self._is_over = False

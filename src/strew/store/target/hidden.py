@@ -120,7 +120,8 @@ def target_of(old: str) -> str:
 
 
 def free_aside(folder_fd: int, name: str) -> str:
-    """The first of `asides` that is free in an open folder. OSError."""
+    """The first of `asides` that is free in an open folder. Raises OSError if the folder cannot be
+    read."""
     return next(aside for aside in asides(name) if not kind_in(folder_fd, aside))
 
 

@@ -1,7 +1,7 @@
 """Finds and deletes what ended processes left beside targets.
 
 A killed `strew get`, or a node whose data folder was lost, leaves a `.part` that is in no index. It
-is deleted if nobody holds the lock of its list of chunks, and another version took its place, or
+is deleted if nobody has the lock of its list of chunks, and another version took its place, or
 nothing was written to it for `ABANDONED_S`. Old versions and marks are found by `Deletion`."""
 
 import contextlib
@@ -36,7 +36,7 @@ _PROBE = re.compile(re.escape(hidden.PREFIX) + r"\d+\.new")
 
 
 class Leftovers:
-    """Thread-safe. It deletes in the background."""
+    """Deletes abandoned downloads beside targets, in the background. It is thread-safe."""
 
     def __init__(self, deletion: Deletion) -> None:
         self.cleaned: set[str] = set()
@@ -107,7 +107,7 @@ class Leftovers:
 def _remove_unused(folder_fd: int, target: str, name: str, idle_s: float) -> str:
     """Delete a `.part` and its list, unless a process uses them or has written to them within
     `idle_s`. If the old version has that name, after a kill during the swap, it gets a hidden name
-    of its own, which is returned. OSError."""
+    of its own, which is returned. Raises OSError if a file cannot be deleted."""
     claims = f"{name.removesuffix('.part')}.have"
     claims_fd = -1
     try:

@@ -118,8 +118,8 @@ class Mark:
         return position < len(self._stamps) and self._stamps[position] == stamp
 
     def write(self, folder_fd: int, name: str, target_name: str) -> None:
-        """Mark the file or folder `name`, which has or will have the name `target_name`. OSError
-        where nothing can be written."""
+        """Mark the file or folder `name`, which has or will have the name `target_name`. Raises
+        OSError if the mark cannot be written."""
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
         added = {*self._accepted, *([_root_stamp(status)] if self.needs_inodes else [])}
         words = self._stamps[:]
@@ -143,7 +143,7 @@ class Mark:
     @classmethod
     def read(cls, folder_fd: int, name: str, target_name: str) -> "Mark | None":
         """The mark of the file or folder `name`, which is or was installed as `target_name`; None
-        if there is none. OSError if it cannot be read."""
+        if there is none. Raises OSError if it cannot be read."""
         try:
             fd = os.open(name, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder_fd)
         except FileNotFoundError:
@@ -210,12 +210,13 @@ def _is_whole(manifest: Manifest, entry_index: int, have: Bitfield) -> bool:
 
 
 def _root_stamp(status: os.stat_result) -> int:
-    """Only in marks with inodes. A copy has the mark, but another inode."""
+    """The stamp of the root, which only marks with inodes have. A copy of the root has the mark,
+    but another inode."""
     return _stamp("root", "", str(status.st_ino))
 
 
 def _file_stamp(path: str, size_bytes: int, mtime_ns: int, inode: int = 0) -> int:
-    """`inode`: 0 for none."""
+    """The stamp of a file. `inode` is 0 if the mark has no inodes."""
     return _stamp("file", path, f"{size_bytes}/{mtime_ns}" + (f"/{inode}" if inode else ""))
 
 

@@ -4,6 +4,7 @@ Beside the target are `.strew-NAME-ID.part` (a file, or a folder for a tree) and
 `.strew-NAME-ID.have`. Both are hidden and private (mode 0600, 0700) until the swap.
 """
 
+import contextlib
 import errno
 import os
 import stat
@@ -29,12 +30,14 @@ from strew.store.system.folders import (
 )
 from strew.store.system.pool import FilePool
 from strew.store.system.posix import (
+    KeptFreeError,
     disk_error,
     free_bytes_at,
-    is_no_room,
+    is_disk_full,
     no_room_error,
     preallocate,
 )
+from strew.store.system.room import Room
 from strew.store.target import hidden, shape
 from strew.store.target.mark import Mark
 from strew.store.target.sharing import FileLinker
@@ -63,31 +66,42 @@ def claims_path(root: str, artifact: ArtifactId) -> str:
 
 def open_part(
     pool: FilePool,
+    room: Room,
     manifest: Manifest,
     root: str,
     sharing: FileLinker | None = None,
     *,
     is_cached: bool = False,
 ) -> Part:
-    """Create or resume the `.part` of a download to `root`; with files of `sharing`. A file that
-    `is_cached` takes its space at once also in memory: many are admitted by what is free.
+    """Create or resume the `.part` of a download to `root`, with the files of `sharing`. A file
+    that `is_cached` takes its space at once also in memory, because many are admitted by what is
+    free.
 
-    DiskError if there is not enough space (checked before writing if possible), no permission, or
-    if something else has the hidden name."""
+    Raises NoRoomError if there is not enough space, which is checked before writing if possible.
+    Raises DiskError if permission is missing, or if something else has the hidden name."""
     path = part_path(root, manifest.id)
+    placement = Placement(pool, path, manifest.is_tree)
+    placement.room = room
+    awaited = placement.awaited = bytearray(len(manifest.entries)) if manifest.is_tree else None
+
+    def is_written(index: int) -> bool:
+        return sharing is None or not sharing.expects(index) or bool(awaited and awaited[index])
+
     fresh = True
     try:
-        with folder_of(path) as (folder_fd, name):
+        with folder_of(path) as (folder_fd, name), contextlib.ExitStack() as on_error:
             claims = claims_name(root, manifest.id)
             hide_old(folder_fd, os.path.basename(root), name, claims)
             fresh = kind_in(folder_fd, name) == "" and not _restore_part(
                 folder_fd, os.path.basename(root), name, ClaimList.inode(folder_fd, claims)
             )
-            if fresh:
-                shared_bytes = sharing.size_bytes if sharing is not None else 0
-                _require_room(root, manifest.size_bytes - shared_bytes)
-            awaited = bytearray(len(manifest.entries)) if manifest.is_tree else None
-            loaded = _open_in(folder_fd, name, claims, manifest, sharing, awaited, is_cached)
+            with placement.admitting(manifest, is_written, is_new=fresh):
+                if fresh:
+                    shared_bytes = sharing.size_bytes if sharing is not None else 0
+                    _require_room(root, manifest.size_bytes - shared_bytes)
+                loaded = _open_in(folder_fd, name, claims, manifest, sharing, awaited, is_cached)
+                on_error.callback(loaded[1].close)
+            on_error.pop_all()
     except BlockingIOError:
         raise InUseError(
             f"another strew process is downloading the same artifact to {root!r}",
@@ -97,14 +111,17 @@ def open_part(
         if fresh:
             remove_part(root, manifest.id)
         raise
+    except KeptFreeError as error:
+        if fresh:
+            remove_part(root, manifest.id)
+        raise disk_error(error, "prepare", root) from None
     except OSError as error:
-        if is_no_room(error):
+        if is_disk_full(error):
             if fresh:
                 remove_part(root, manifest.id)
-            raise no_room_error(root, manifest.size_bytes, _free_bytes(root)) from None
+            need_bytes = manifest.size_bytes + room.keep_free_bytes(placement.folder)
+            raise no_room_error(root, need_bytes, _free_bytes(root)) from None
         raise disk_error(error, "prepare", path) from None
-    placement = Placement(pool, path, manifest.is_tree)
-    placement.awaited = awaited
     return Part(placement, *loaded)
 
 
@@ -143,9 +160,11 @@ def take_over(
     pool: FilePool, moved: LocalCopy, manifest: Manifest, root: str, sharing: FileLinker | None
 ) -> Part:
     """Open a `.part` after `move_part`, and replace files by those of `sharing`. Its list of chunks
-    is created last: a folder without one is begun anew. OSError."""
+    is created last: a folder without one is begun anew. Raises OSError if the `.part` cannot be
+    changed."""
     placement = Placement(pool, moved.placement.root, manifest.is_tree)
     awaited = placement.awaited = moved.placement.awaited
+    placement.promise, moved.placement.promise = moved.placement.promise, None
 
     def has_file(index: int, entry: Entry, parent_fd: int) -> bool:
         assert sharing is not None and awaited is not None
@@ -165,7 +184,8 @@ def take_over(
 
 
 def require_same_part(copy: LocalCopy) -> None:
-    """OSError unless the `.part` of a download is still the file or folder that was created."""
+    """Raises OSError if the `.part` of a download is no longer the file or folder that was
+    created."""
     if copy.placement.stat_root().st_ino != copy.part_inode:
         raise OSError(errno.ESTALE, os.strerror(errno.ESTALE))
 
@@ -380,7 +400,8 @@ def _foreign_file(name: str, what: str) -> DiskError:
 
 
 def old_names_in(folder: str) -> list[str]:
-    """Hidden names in a folder that may be those of old versions. OSError."""
+    """Hidden names in a folder that may be those of old versions. Raises OSError if the folder
+    cannot be read."""
     try:
         with folder_of(f"{folder}/") as (folder_fd, _):
             return [

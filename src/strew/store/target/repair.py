@@ -33,12 +33,21 @@ _TIME_NS_MAX = (1 << 63) - 1
 
 
 def begin(copy: LocalCopy) -> None:
-    """Make a complete copy writable, for chunks that are downloaded again. DiskError."""
+    """Make a complete copy writable, for chunks that are downloaded again. Raises DiskError if
+    there is no room, or a file cannot be written."""
     copy.placement.close_files()
     if copy.repair_lock < 0:  # a repair that goes on keeps its lock
         copy.repair_lock = lock(copy.root)
+    placement = copy.placement
+    # first: each attempt that is refused later would leave one more copy of the edited files
+    with as_disk_errors("repair", copy.root), placement.admitting(copy.manifest, copy.lacks):
+        pass
     if copy.state is not CopyState.REPAIRING:  # otherwise these are changes by the repair itself
-        _keep_edited(copy)
+        try:
+            _keep_edited(copy)
+        except DiskError:
+            placement.release_space()
+            raise
     created: dict[str, int] = {}
 
     def create_deleted(index: int, entry: Entry, folder_fd: int) -> bool:
@@ -51,14 +60,16 @@ def begin(copy: LocalCopy) -> None:
         return False
 
     with as_disk_errors("repair", copy.root):
-        copy.notes += shape.make_writable(copy.placement, copy.manifest, create_deleted)
+        copy.notes += shape.make_writable(placement, copy.manifest, create_deleted)
+        if placement.promise is not None:
+            placement.promise.left_bytes = placement.unallocated_bytes(copy.manifest, copy.lacks)
     _add_to_mark(copy, created)
     copy.advance(CopyEvent.REPAIR_BEGUN)
 
 
 def touch_rewritten(copy: LocalCopy) -> None:
     """Give repaired files a new time, and let them count as changed: users may have edited them
-    meanwhile. OSError."""
+    meanwhile. Raises OSError if a file cannot be opened."""
     for index in copy.rewritten:
         if copy.signatures is not None:
             doubt(copy.signatures, index)
@@ -70,8 +81,8 @@ def touch_rewritten(copy: LocalCopy) -> None:
 
 
 def require_unedited(copy: LocalCopy) -> None:
-    """Hash the files that changed during a repair. DiskError if users edited them: a copy of those
-    is kept, and their chunks are missing."""
+    """Hash the files that changed during a repair. Raises DiskError if users edited them: a copy of
+    those files is kept, and their chunks are missing."""
     if copy.recheck_changed_files():
         _keep_edited(copy)
         raise DiskError(
@@ -80,7 +91,7 @@ def require_unedited(copy: LocalCopy) -> None:
 
 
 def edited_files(copy: LocalCopy) -> tuple[str, ...]:
-    """See DiskStore.edited."""
+    """The paths of the installed files that users have edited; see `DiskStore.edited`."""
     if copy.kind == "held" or _is_locked(copy.root):
         return ()
     return tuple(
@@ -114,7 +125,8 @@ def _verdicts(copy: LocalCopy) -> Iterator[tuple[Entry, Ownership]]:
 
 def _keep_edited(copy: LocalCopy) -> None:
     """Keep files and links that users edited, before a repair overwrites them. What has another
-    type than was published is moved aside by `shape.make_writable`. DiskError."""
+    type than was published is moved aside by `shape.make_writable`. Raises DiskError if a copy
+    cannot be written."""
     if copy.kind == "held":
         return
     edited = [
@@ -122,6 +134,20 @@ def _keep_edited(copy: LocalCopy) -> None:
         for entry, verdict in _verdicts(copy)
         if verdict in (Ownership.USERS, Ownership.UNREADABLE) and not _is_second_name(copy, entry)
     ]
+    placement = copy.placement
+    with as_disk_errors("keep copies of the edits in", copy.root):
+        size_bytes = sum(placement.stat(entry.path).st_size for entry in edited)
+        with placement.room.taking(placement.folder, size_bytes):
+            _copy_aside(copy, edited)
+    copy.placement.close_files()
+    copy.lose_missing_files(entry.path for entry in edited if entry.kind == "file")
+    if copy.repair_lock >= 0 and not _is_lock_of(copy.repair_lock, copy.root):
+        os.close(copy.repair_lock)  # the locked file was moved aside
+        copy.repair_lock = -1
+        copy.repair_lock = lock(copy.root)
+
+
+def _copy_aside(copy: LocalCopy, edited: list[Entry]) -> None:
     for entry in edited:
         with (
             as_disk_errors("keep a copy of", f"{copy.root}/{entry.path}"),
@@ -137,12 +163,6 @@ def _keep_edited(copy: LocalCopy) -> None:
                     f"{entry.path!r} was edited here: the edited file was moved to {aside!r} next "
                     "to it"
                 )
-    copy.placement.close_files()
-    copy.lose_missing_files(entry.path for entry in edited if entry.kind == "file")
-    if copy.repair_lock >= 0 and not _is_lock_of(copy.repair_lock, copy.root):
-        os.close(copy.repair_lock)  # the locked file was moved aside
-        copy.repair_lock = -1
-        copy.repair_lock = lock(copy.root)
 
 
 def _is_second_name(copy: LocalCopy, entry: Entry) -> bool:
@@ -214,8 +234,8 @@ def _add_to_mark(copy: LocalCopy, created: dict[str, int]) -> None:
 
 
 def lock(root: str) -> int:
-    """Lock the file or folder at `root` until the returned descriptor is closed. DiskError if
-    another process repairs it; -1 if the file system has no locks."""
+    """Lock the file or folder at `root` until the returned descriptor is closed. Returns -1 if the
+    file system has no locks. Raises InUseError if another process repairs it."""
     while True:
         try:
             with folder_of(root) as (folder_fd, name):
@@ -240,7 +260,7 @@ def lock(root: str) -> int:
 @contextlib.contextmanager
 def excluded(root: str, wait_s: float) -> Iterator[None]:
     """Wait until no other process repairs the file or folder at `root`, and let none begin until
-    the context ends. DiskError after `wait_s`."""
+    the context ends. Raises InUseError if a repair still runs after `wait_s`."""
     end_s = time.monotonic() + wait_s
     while True:
         try:

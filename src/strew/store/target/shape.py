@@ -10,6 +10,7 @@ import errno
 import os
 import stat
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 
 from strew.content.listing import Entry
@@ -93,8 +94,10 @@ def create_files(
 ) -> None:
     """Make a tree's folders and files of full length; those that are there stay. `has_file` may put
     a file there itself, given its entry and open folder. In a `.part` that `is_resumed`, files that
-    also have another name are replaced: it may be that of an old version. UsageError if the disk
-    cannot have an entry, such as a link on FAT; OSErrors pass."""
+    also have another name are replaced: it may be that of an old version.
+
+    Raises UsageError if the disk cannot have an entry, such as a link on FAT, and OSError if one
+    cannot be created."""
     has_links = False
     folders = OpenFolders(root_fd)
     try:
@@ -143,8 +146,8 @@ def apply_metadata(
     placement: Placement, manifest: Manifest, *, keeps_owners: bool = False
 ) -> set[str]:
     """Set what would prevent writing, or changes with it: links, modes, times, and owners and
-    attributes if this machine `keeps_owners`. Returns what the file system does not keep. OSErrors
-    pass."""
+    attributes if this machine `keeps_owners`. Returns what the file system does not keep. Raises
+    OSError if a call fails for another reason."""
     not_kept: set[str] = set()
     if placement.is_tree:
         root_fd = placement.open_folder("")
@@ -160,7 +163,7 @@ def apply_metadata(
                 if entry.kind == "link":
                     _make_link(folder_fd, name, entry.target)
                 elif entry.kind == "hard":
-                    if _make_hard_link(root_fd, folder_fd, name, entry.target):
+                    if _make_hard_link(placement, root_fd, folder_fd, name, entry.target):
                         continue
                     entry = manifest.entries[manifest.find(entry.target)]  # of which it is a copy
                 not_kept |= _apply_metadata(folder_fd, name, entry, keeps_owners)
@@ -197,7 +200,9 @@ def _apply_metadata(folder_fd: int, name: str, entry: Entry, keeps_owners: bool)
     return not_kept
 
 
-def _make_hard_link(root_fd: int, folder_fd: int, name: str, target: str) -> bool:
+def _make_hard_link(
+    placement: Placement, root_fd: int, folder_fd: int, name: str, target: str
+) -> bool:
     """Give a file another name; False if the disk refuses that, and it is a copy."""
     parent, _, target_name = target.rpartition("/")
     with opened_folder(root_fd, parent) as target_fd:
@@ -206,14 +211,15 @@ def _make_hard_link(root_fd: int, folder_fd: int, name: str, target: str) -> boo
             if os.path.samestat(os.stat(name, dir_fd=folder_fd, follow_symlinks=False), file):
                 return True
             os.unlink(name, dir_fd=folder_fd)
-        return link_or_copy(target_fd, target_name, folder_fd, name)
+        admit_copy = partial(placement.room.taking, placement.folder, file.st_size)
+        return link_or_copy(target_fd, target_name, folder_fd, name, admit_copy)
 
 
 def make_writable(
     placement: Placement, manifest: Manifest, has_file: HasFile | None = None
 ) -> list[str]:
     """Make a complete copy writable for its owner, and create missing files; see `create_files`.
-    OSError.
+    Raises OSError if a file cannot be created or changed.
 
     If something has another type than the entry, it belongs to a user: it is moved aside. Returns
     messages about that."""
@@ -238,7 +244,8 @@ def make_writable(
 
 
 def unshare(placement: Placement, manifest: Manifest, entry_indexes: Iterable[int]) -> None:
-    """Replace shared files of a complete `.part` by copies. OSError."""
+    """Replace shared files of a complete `.part` by copies. Raises OSError if a copy cannot be
+    written."""
     make_writable(placement, manifest)
     for index in entry_indexes:
         placement.copy_shared(manifest, index)
@@ -271,7 +278,7 @@ def flush(placement: Placement, manifest: Manifest) -> bool:
 
 
 def flush_folder_at(path: str) -> None:
-    """Flush the names in a folder. OSError."""
+    """Flush the names in a folder. Raises OSError if the flush fails."""
     fd = open_folder(path)
     try:
         sync_folder(fd)

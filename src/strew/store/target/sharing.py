@@ -33,7 +33,8 @@ class FileLinker:
     `signatures`: those of the shared files, and zeros for all others."""
 
     def __init__(self, old: LocalCopy, new: Manifest) -> None:
-        """`old` must have all its chunks for sure. OSError."""
+        """`old` must have all its chunks for sure. Raises OSError if its folder cannot be
+        opened."""
         self.old_artifact = old.artifact
         self._old = old.manifest
         self._compared = Comparison(self._old, new)
@@ -74,9 +75,13 @@ class FileLinker:
             self._missing.append(index)
         return False
 
+    def expects(self, index: int) -> bool:
+        """Whether a file will be linked, unless it was edited or the disk refuses that."""
+        return bool(self._changes) and self._compared.files[index] > 0
+
     @property
     def size_bytes(self) -> int:
-        """What need not be written again."""
+        """The bytes that need not be written again."""
         chunks = self._compared.chunks if self._changes else ()
         return sum(self._manifest.lengths[index] for index in chunks)
 
@@ -110,7 +115,7 @@ class FileLinker:
 
 
 def _replace(old_fd: int, name: str, folder_fd: int, status: os.stat_result) -> bool:
-    """In one step: the file is being read."""
+    """Replace a file by a link in one step, because it may be read meanwhile."""
     os.link(name, _NEW_NAME, src_dir_fd=old_fd, dst_dir_fd=folder_fd, follow_symlinks=False)
     try:
         os.rename(_NEW_NAME, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)

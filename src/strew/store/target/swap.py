@@ -44,7 +44,7 @@ def take_place(
     copy: LocalCopy, former: LocalCopy | None, keep: Callable[[str], None] | None = None
 ) -> OldVersion | None:
     """Give a finished download the name of its place, and note what was moved aside. Returns the
-    old version if it has a hidden name now. OSError.
+    old version if it has a hidden name now. Raises OSError if the swap fails.
 
     `former`: what is at the place according to the index. `keep` is given if that is to be kept. It
     is called with the hidden name before the swap, and no file of a user remains there."""
@@ -103,8 +103,8 @@ def delete_old(
     """Delete an old version beside `root`. Files that users added since are transferred to the
     current version, or moved aside. Returns messages about files that have another name now.
 
-    BlockingIOError while a program or a container uses it; InterruptedError when `is_over` returns
-    true. OSError."""
+    Raises BlockingIOError if a program or a container uses the version, InterruptedError if
+    `is_over` returns true, and OSError if a file cannot be deleted."""
     notes: list[str] = []
     with (
         contextlib.suppress(FileNotFoundError, NotADirectoryError),

@@ -51,12 +51,13 @@ class UserFiles:
         """Modes that folders of the new version get after a pass."""
 
     def link(self, changes: Changes, *, has_shared: bool) -> None:
-        """The pass before the swap. `has_shared`: the versions have files in common. OSError."""
+        """Link the user's files into the next version, before the swap. `has_shared` says that the
+        versions have files in common. Raises OSError if the old folder cannot be read."""
         self._transfer_all(changes, has_shared=has_shared)
 
     def move(self, changes: Changes) -> None:
         """A pass after the swap, for what came meanwhile or cannot be linked. It ends with
-        `unlink_transferred`. OSError."""
+        `unlink_transferred`. Raises OSError if the old folder cannot be changed."""
         self._is_moving = True
         for _ in range(2):  # a disk may answer at the second try
             try:
@@ -68,7 +69,8 @@ class UserFiles:
         self.unlink_transferred(changes)
 
     def unlink_transferred(self, changes: Changes) -> None:
-        """Remove from the old folder what is in the new one now. OSError."""
+        """Remove from the old folder what is in the new one now. Raises OSError if a file cannot be
+        deleted."""
         if len(self._folders) == 1 and not self._transferred:
             return
         for folder_fd, entry, path in walk(self._old_fd, unlocks=True):
@@ -189,8 +191,9 @@ def delete_ours(
 ) -> None:
     """Delete strew's files from an open folder, and its folders that are empty then.
 
-    `shared`: sorted inodes of files that the next version has too, with all edits; they are deleted
-    without a look. OSError; InterruptedError when `is_over` returns true."""
+    `shared` has the sorted inodes of files that the next version has too, with all edits; they are
+    deleted without a look. Raises OSError if a file cannot be deleted, and InterruptedError if
+    `is_over` returns true."""
     for parent_fd, entry, path in walk(folder_fd, unlocks=True):
         if is_over():
             raise InterruptedError
@@ -204,7 +207,7 @@ def delete_ours(
 
 def delete_installed(folder_fd: int, name: str, changes: Changes) -> tuple[str, ...]:
     """Delete an installed file or folder, except what is a user's. Returns the paths of that.
-    OSError."""
+    Raises OSError if a file cannot be deleted."""
     inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
     left = changes.users_paths(folder_fd, name)  # first: chunks span files
     if changes:
@@ -216,7 +219,8 @@ def delete_installed(folder_fd: int, name: str, changes: Changes) -> tuple[str, 
 
 
 def delete_ours_at(folder_fd: int, name: str, changes: Changes) -> None:
-    """Delete a file if it is strew's, or a folder as far as it is. OSError."""
+    """Delete a file if it is strew's, or a folder as far as it is. Raises OSError if a file cannot
+    be deleted."""
     if kind_in(folder_fd, name) == "dir":
         with opened_folder(folder_fd, name) as root_fd:
             delete_ours(root_fd, changes)
@@ -227,7 +231,7 @@ def delete_ours_at(folder_fd: int, name: str, changes: Changes) -> None:
 
 def delete_links_in_part(part_fd: int, manifest: Manifest) -> None:
     """Delete what an earlier attempt to swap has linked into a download. Users may have replaced or
-    deleted these files since. OSError."""
+    deleted these files since. Raises OSError if a file cannot be deleted."""
     for parent_fd, entry, path in walk(part_fd, unlocks=True):
         if not _has_path(manifest, path):
             remove = os.rmdir if entry.is_dir(follow_symlinks=False) else os.unlink
@@ -236,7 +240,8 @@ def delete_links_in_part(part_fd: int, manifest: Manifest) -> None:
 
 def has_other_version(root: str, manifest: Manifest, former: Manifest | None) -> bool:
     """Whether strew installed something in the folder at `root` that is not in this artifact.
-    `former`: what is installed there according to the index. OSError."""
+    `former`: what is installed there according to the index. Raises OSError if the folder cannot be
+    read."""
     changes = Changes(mark_at(root))
     if not changes or not manifest.is_tree:
         return False
