@@ -9,8 +9,7 @@ import msgspec
 import pytest
 
 from strew.agent.data_folder import open_tracker
-from strew.agent.trust import trusting as module
-from strew.agent.trust.trusting import Trusting, open_trusting, trusting_of
+from strew.agent.trust.trusting import LOOK_EVERY_S, Trusting, open_trusting, trusting_of
 from strew.content.digest import artifact_id_of
 from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, DiskError, IntegrityError
@@ -178,8 +177,8 @@ def test_signatures_over_a_manifest_are_kept_if_one_is_by_a_trusted_key(node: Tr
 async def test_a_running_process_takes_up_changes_and_survives_bad_ones(
     tmp_path: Path, node: Trusting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert module.LOOK_EVERY_S <= 1.0, "changes count within 2 s"
-    monkeypatch.setattr(module, "LOOK_EVERY_S", 0.01)
+    assert LOOK_EVERY_S <= 1.0, "changes count within 2 s"
+    monkeypatch.setattr("strew.agent.trust.trusting.LOOK_EVERY_S", 0.01)
     changes: list[int] = []
     watching = asyncio.create_task(node.watch(lambda: changes.append(1)))
     file = TrustFile(tmp_path)

@@ -154,13 +154,13 @@ async def test_a_stream_ends_with_the_token_that_opened_it(tmp_path: Path, by: s
         async with asyncio.timeout(90.0), stream(token) as its, stream(other) as others:
             await opened.wait()
             if by == "revoked":
-                the_gate.end_held(record.id)
+                the_gate.end_streams(record.id)
             with pytest.raises(aiohttp.ClientPayloadError):
                 await its.read()
             with pytest.raises(TimeoutError):
                 async with asyncio.timeout(0.05):
                     await others.read()
-    assert record.id not in the_gate._held
+    assert record.id not in the_gate._open
 
 
 @pytest.mark.parametrize("error", [RuntimeError("a bug"), UnavailableError("it stops")])

@@ -202,7 +202,7 @@ async def test_the_route_that_revokes_ends_the_streams(tmp_path: Path) -> None:
         reader = await issuer.admin.make("read")
         with pytest.MonkeyPatch.context() as patched:
             ended: list[str] = []
-            patched.setattr(gate.Gate, "end_held", lambda _, token_id: ended.append(token_id))
+            patched.setattr(gate.Gate, "end_streams", lambda _, token_id: ended.append(token_id))
             await issuer.admin.revoke(reader.id)
         assert ended == [reader.id]
 

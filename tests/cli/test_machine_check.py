@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.cli.checks import machine as machine_check
+from strew.cli.checks import machine
 from strew.cli.checks.machine import Finding, check_machine
 from strew.cli.checks.node import check_node
 from strew.cli.main import main
@@ -102,7 +102,7 @@ def test_a_port_that_only_udp_lacks_is_seen() -> None:
 
 def test_loopback_is_enough_for_a_tracker_on_loopback() -> None:
     assert findings("port", settings_with(join="127.0.0.1:1"))[0].level == "ok"
-    (finding,) = machine_check._port(settings_with(join="192.0.2.1:7300"))
+    (finding,) = machine._port(settings_with(join="192.0.2.1:7300"))
     assert finding.level == "warning" and "only this machine" in finding.detail
 
 
@@ -134,14 +134,14 @@ def test_few_descriptors_are_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_clock_that_was_never_set_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine_check.time, "time", lambda: 0.0)
+    monkeypatch.setattr(machine.time, "time", lambda: 0.0)
     assert findings("clock", settings_with())[0].level == "failed"
 
 
 def test_a_full_disk_is_seen(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for free_bytes, level in ((1 << 20, "failed"), (1 << 28, "warning"), (1 << 40, "ok")):
         usage = type("Usage", (), {"free": free_bytes})
-        monkeypatch.setattr(machine_check.shutil, "disk_usage", lambda _, usage=usage: usage)
+        monkeypatch.setattr(machine.shutil, "disk_usage", lambda _, usage=usage: usage)
         assert findings("store", settings_with(data=str(tmp_path)))[0].level == level
 
 

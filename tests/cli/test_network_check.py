@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.cli.checks import network as network_check
+from strew.cli.checks import network
 from strew.security.access.signing import REPLAY_NONCE
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
@@ -91,7 +91,7 @@ def test_a_port_that_only_udp_cannot_have_is_seen_by_the_other_side(fleet: Fleet
 def test_another_version_is_a_warning(
     version: str, behind: str, fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(network_check, "__version__", version)
+    monkeypatch.setattr(network, "__version__", version)
     findings = doctor(fleet)
     assert levels(findings, "version", "reached") == ["warning", "ok"]
     assert version in findings["version"]["detail"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from strew.cli.views import report as report_text
+from strew.cli.views.report import comparison, report_lines
 from strew.telemetry.protocol import Downlink
 from strew.telemetry.recorder import Recorder
 from strew.telemetry.report import report_of
@@ -14,7 +14,7 @@ REPORT = report_of(recorded_fleet().snapshot().recording())
 
 
 def test_it_says_what_was_lost_to_what_within_eighty_columns() -> None:
-    lines = report_text.lines(REPORT)
+    lines = report_lines(REPORT)
     assert all(len(line) <= 80 for line in lines), [line for line in lines if len(line) > 80]
     text = "\n".join(lines)
     assert text.startswith("app:1: 1000 B in 4 chunks to 2 machines, published ")
@@ -29,7 +29,7 @@ def test_it_says_what_was_lost_to_what_within_eighty_columns() -> None:
 
 def test_it_says_what_is_missing() -> None:
     nothing = report_of(Recorder(SPREAD).snapshot("it is still under way").recording())
-    lines = report_text.lines(nothing)
+    lines = report_lines(nothing)
     assert lines[-2:] == [
         "no machine has reported its download time",
         "incomplete: it is still under way",
@@ -37,16 +37,16 @@ def test_it_says_what_is_missing() -> None:
     failed = Recorder(SPREAD)
     swarm = done([Downlink.RECEIVING] * 2, (1, 1), failed=True)
     failed.add(address_of(1), telemetry_of(1, swarm), swarm, PUBLISHED + 2.0)
-    assert "1 machine failed" in report_text.lines(report_of(failed.snapshot().recording()))
+    assert "1 machine failed" in report_lines(report_of(failed.snapshot().recording()))
 
 
 def test_a_simulated_one_has_no_date() -> None:
-    assert "published" not in report_text.lines(msgspec.structs.replace(REPORT, kind="sim"))[0]
+    assert "published" not in report_lines(msgspec.structs.replace(REPORT, kind="sim"))[0]
 
 
 def test_two_reports_stand_side_by_side() -> None:
     other = msgspec.structs.replace(REPORT, seconds_last=11.0, causes=REPORT.causes[:1])
-    rows = report_text.compared(REPORT, other)
+    rows = comparison(REPORT, other)
     assert rows[0] == ("", "recorded", "simulated")
     assert ("seconds last", "13.000 s", "11.000 s") in rows
     assert ("  first-copies", "2.000 s", "2.000 s") in rows

@@ -65,7 +65,9 @@ async def open_guard(settings: Settings, database: Database | None = None) -> As
         await in_thread(vault.own_admin_token)
         rule = host_rule(*settings.allow_host)
         yield Guard(
-            *(rule, vault, audit),
+            rule,
+            vault,
+            audit,
             strict=asks_for_token(settings),
             signed_only=asks_for_signatures(settings),
         )
@@ -110,7 +112,10 @@ async def open_tracker(
     rng = random.Random(secrets.randbits(64))
     try:
         tracker = Tracker(
-            *(state, key, clock, rng),
+            state,
+            key,
+            clock,
+            rng,
             guard=guard,
             keys=trusting,
             files=files,
@@ -133,8 +138,9 @@ async def open_tracker(
 
 
 def peer_id_in(folder: Path) -> PeerId:
-    """The id of this node, created at the first start and kept in its data folder. DiskError if it
-    cannot be read: with another one this machine would be a new member of its fleet."""
+    """The id of this node, created at the first start and kept in its data folder. Raises DiskError
+    if it cannot be read, because with another id this machine would be a new member of its
+    fleet."""
     path = folder / PEER_ID_FILE
     try:
         text = path.read_text("ascii", "replace").strip().lower()

@@ -35,7 +35,7 @@ class ServiceManager:
             self.watchdog_every_s = int(period) / US_PER_S / NOTIFICATIONS_PER_WATCHDOG
 
     def notify(self, *lines: str) -> None:
-        """One message, such as `READY=1`."""
+        """Send one message, such as `READY=1`."""
         if not self._address.startswith(("/", "@")):
             return
         address = self._address

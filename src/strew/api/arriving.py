@@ -18,7 +18,7 @@ SILENCE_S = 10.0
 class Arriving:
     """The manifest of one download. It may be requested several times until it is complete.
 
-    The end is held back until the digest of the whole is right: nobody gets a complete wrong
+    The end is withheld until the digest of the whole is right: nobody gets a complete wrong
     manifest from here."""
 
     def __init__(self) -> None:
@@ -59,8 +59,8 @@ class Arriving:
         pieces, given = self._pieces, 0
         while pieces is self._pieces:
             changed = self._changed
-            held_back = 0 if self._is_verified or self._left_bytes else 1
-            ready = pieces[given : len(pieces) - held_back]
+            withheld = 0 if self._is_verified or self._left_bytes else 1
+            ready = pieces[given : len(pieces) - withheld]
             for piece in ready:
                 yield piece
             given += len(ready)

@@ -18,7 +18,7 @@ from strew.errors import DeniedError, ProtocolError, UnavailableError, UsageErro
 
 BODY_WITHIN_S = 30.0
 """A request's body must be here in this time. Lower: a slow publisher of a large manifest fails;
-higher: drips hold connections longer."""
+higher: drips keep connections open longer."""
 
 BODIES_BYTES_MAX = 64 << 20
 """Memory for large request bodies at one time: four manifests of the largest size. Lower:

@@ -358,7 +358,9 @@ class NodeClient(Connection):
 
     async def _content(self, path: str, headers: dict[str, str], size_bytes: int) -> bytes:
         return await self._exchange(
-            *("GET", path, headers),
+            "GET",
+            path,
+            headers,
             limit_bytes=size_bytes,
             content_type="application/octet-stream",
             within_s=CHUNK_WITHIN_S,
@@ -427,7 +429,7 @@ class NodeClient(Connection):
 
     async def publish(self, name: Name, artifact: ArtifactId, upload_s: float = 0.0) -> Publication:
         """Give an artifact a name, signed by the process asked. UnavailableError while that does
-        not know the manifest or a live node that holds all of it: announce that, then ask again.
+        not know the manifest or a live node that stores all of it: announce that, then ask again.
         `upload_s`, see PublishRequest, is for a process that has taken a notice."""
         return await self._publish(name, PublishRequest(artifact, upload_s=upload_s or None))
 
@@ -522,7 +524,7 @@ class NodeClient(Connection):
         body = msgspec.json.encode(TokenRequest(role, scope, seconds))
         timeout = aiohttp.ClientTimeout(total=ANSWER_WITHIN_S)
         async with self._answer(
-            *("POST", "/api/v1/tokens", headers, body, timeout, "application/json")
+            "POST", "/api/v1/tokens", headers, body, timeout, "application/json"
         ) as answer:
             report = self._decode(await self._body(answer, CONTROL_BODY_BYTES_MAX), TokenReport)
             if report.sealed:
@@ -598,7 +600,9 @@ class Clients:
         if self._security is not None:
             tls = self._security.for_named if named else self._security.for_met
         return NodeClient(
-            *(self.session, address, self._key),
+            self.session,
+            address,
+            self._key,
             tls=tls,
             signed_only=self._signed_only,
             servers=self._servers,

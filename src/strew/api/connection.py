@@ -112,7 +112,9 @@ class Connection:
         servers: Servers | None = None,
     ) -> None:
         self._prover = Prover(
-            *(session, address, key or witness),
+            session,
+            address,
+            key or witness,
             is_tls=tls is not None,
             signed_only=signed_only,
             servers=servers,

@@ -385,7 +385,7 @@ def _is_about(artifact: str, wanted: str) -> bool:
 
 
 FRAME_WITHIN_S = 30.0
-"""A subscriber that does not take one event in this time is cut off: it holds a place."""
+"""A subscriber that does not take one event in this time is cut off: it takes a place."""
 
 ACKNOWLEDGED_WITHIN_S: Final = 60
 """Timeout for a machine that does not acknowledge what it was sent, as without power. Linux would

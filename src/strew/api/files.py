@@ -277,7 +277,7 @@ async def _turn(bucket: ByteRate) -> None:
 
 
 def _cut(spans: list[tuple[int, int, int]], low: int, high: int) -> Iterator[tuple[int, int, int]]:
-    """The parts of `spans` that hold bytes low..high of the chunk."""
+    """The parts of `spans` that contain bytes low..high of the chunk."""
     position = 0
     for fd, offset, length in spans:
         first, end = max(low, position), min(high, position + length)

@@ -41,7 +41,7 @@ from strew.telemetry.report import report_of
 from strew.telemetry.steps import Steps
 
 PIECE_WITHIN_S = 30.0
-"""A node that does not take a piece of a manifest in this time is cut off: it holds memory."""
+"""A node that does not take a piece of a manifest in this time is cut off: it uses memory."""
 
 REASON_ROUNDS = 3
 """How often a report is made again for the reasons of members that have failed meanwhile."""

@@ -193,7 +193,7 @@ class Gate:
         self.lacking: Callable[[bool], str] = lambda with_database: ""
         """Why clients should ask another process, if they should; with true, also if this one has
         no database, even if others have none."""
-        self._held: dict[str, set[asyncio.Timeout]] = {}
+        self._open: dict[str, set[asyncio.Timeout]] = {}
         """The ends of answers that stay open, by the token that they were opened with."""
 
     def routes(self, handlers: Mapping[str, Handler]) -> list[web.RouteDef]:
@@ -223,7 +223,9 @@ class Gate:
             shown = _proved.get()
             digest = shown.signed.digest if shown is not None and shown.signed is not None else None
             with with_room(request, self._bodies, self._check_again, digest):
-                response = await (self._hold(handler, request) if row.held else handler(request))
+                response = await (
+                    self._while_valid(handler, request) if row.held else handler(request)
+                )
             _cut(row, response)
         except HttpRefusal as refusal:
             response = self._refuse(request, row.op, refusal)
@@ -248,15 +250,15 @@ class Gate:
             response.headers["X-Content-Type-Options"] = "nosniff"
         return response
 
-    async def _hold(self, handler: Handler, request: web.Request) -> web.StreamResponse:
+    async def _while_valid(self, handler: Handler, request: web.Request) -> web.StreamResponse:
         """Have an answer that may stay open end with the token that it was opened with."""
         record = self._record_shown()
         if record is None or self.guard.vault is None:
             return await handler(request)
         left_s = record.expires_s - self.guard.vault.now() if record.expires_s else None
         end = asyncio.timeout(left_s)
-        held = self._held.setdefault(record.id, set())
-        held.add(end)
+        ends = self._open.setdefault(record.id, set())
+        ends.add(end)
         try:
             async with end:
                 return await handler(request)
@@ -265,9 +267,9 @@ class Gate:
                 raise ConnectionResetError("its token was revoked or has expired") from None
             raise
         finally:
-            held.discard(end)
-            if not held:
-                self._held.pop(record.id, None)
+            ends.discard(end)
+            if not ends:
+                self._open.pop(record.id, None)
 
     def _check_again(self) -> None:
         """Refuse what was asked for with a token that has ended while the body came."""
@@ -286,9 +288,9 @@ class Gate:
         shown, vault = _proved.get(), self.guard.vault
         return vault.record(shown.grant.by) if shown is not None and vault is not None else None
 
-    def end_held(self, token_id: str) -> None:
+    def end_streams(self, token_id: str) -> None:
         """A token was revoked: close the streams that were opened with it."""
-        for end in self._held.pop(token_id, ()):
+        for end in self._open.pop(token_id, ()):
             if not end.expired():
                 end.reschedule(asyncio.get_running_loop().time())
 

@@ -197,11 +197,13 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "certify": DescribedOperation("Renew the certificate of this connection.", PEM, BYTES),
     "reading": DescribedOperation(
         "Which node reads a content from outside for the fleet, and which nodes have it.",
-        *(ReadingReport, ReadingRequest),
+        ReadingReport,
+        ReadingRequest,
     ),
     "lease": DescribedOperation(
         "For nodes of earlier releases: which reads a content, and from which to copy it.",
-        *(LeaseReport, LeaseRequest),
+        LeaseReport,
+        LeaseRequest,
     ),
     "copy": DescribedOperation(
         "A content from outside, as it arrives at this node.", BYTES, CopyRequest
@@ -215,19 +217,28 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "upload": DescribedOperation("Give the tracker a manifest.", Schema, BYTES, also=(201,)),
     "take": DescribedOperation(
         "Have this node download an artifact from the caller, and become its origin.",
-        *(TransferReport, BYTES, 200, (PORT,), True),
+        TransferReport,
+        BYTES,
+        query=(PORT,),
+        needs_query=True,
     ),
     "import": DescribedOperation(
         "Have this process read what is at an address, to be published.",
-        *(ImportReport, ImportRequest, 200, ("name",)),
+        ImportReport,
+        ImportRequest,
+        query=("name",),
     ),
     "import-model": DescribedOperation(
         "Have this process read a public model of the hub.",
-        *(ImportReport, ImportRequest, 200, (DIRECT,)),
+        ImportReport,
+        ImportRequest,
+        query=(DIRECT,),
     ),
     "priority": DescribedOperation(
         "Have the transfers of an artifact yield to other traffic, or no longer.",
-        *(PriorityRequest, PriorityRequest, 200, ("name",)),
+        PriorityRequest,
+        PriorityRequest,
+        query=("name",),
     ),
     "notice": DescribedOperation(
         "Have machines download an artifact while it is uploaded.", Publication, NoticeRequest

@@ -1,7 +1,7 @@
 """Redirects requests for a manifest to nodes that have it already, if many ask at once.
 
 strew.discovery.announce.redirects decides. Only a caller that says `?port=N`, where it can be asked
-in turn, is redirected. The Location asks the other node for what it holds itself, so there is never
+in turn, is redirected. The Location asks the other node for what it has itself, so there is never
 a second redirect.
 """
 

@@ -118,7 +118,7 @@ class TokenHandlers:
         else:
             ended = await in_thread(self._vault.revoke_all, token_id)
         for record in ended:
-            self._gate.end_held(record.id)
+            self._gate.end_streams(record.id)
             self._gate.note(request, "token-revoked", id=record.id, made=record.role)
         report = _report(ended[0], self._vault.now())
         return json_response(

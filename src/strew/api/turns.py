@@ -27,7 +27,7 @@ SENT_AT_ONCE: Final = 1 << 20
 """Answers up to this size are sent without parts."""
 
 PART_WITHIN_S: Final = 30.0
-"""A client that does not take a part of an answer in this time is cut off: it holds memory."""
+"""A client that does not take a part of an answer in this time is cut off: it uses memory."""
 
 FULL_COLLECTION_AFTER: Final = 5000
 """Python searches all objects for cyclic garbage after so many searches among younger ones, by

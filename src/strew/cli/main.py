@@ -249,7 +249,7 @@ def _interrupted(tokens: Sequence[str]) -> int:
 
 
 def _end_at_once_from_now() -> None:
-    """Only threads are left to wait for: another Ctrl-C ends the process, without a traceback."""
+    """Let another Ctrl-C end the process without a traceback. Only threads are left to wait for."""
     while True:
         try:
             import signal

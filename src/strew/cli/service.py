@@ -38,7 +38,7 @@ class TransferReports:
         self.done = 0
 
     def on_transfer(self, transfer: Transfer) -> None:
-        """To be called by the agent when a transfer starts."""
+        """Watch a transfer. The agent calls this when the transfer starts."""
         transfer.finished.add_done_callback(lambda future: self._ended(transfer, future))
 
     def _ended(self, transfer: Transfer, future: "asyncio.Future[Path | None]") -> None:
@@ -78,8 +78,9 @@ class TransferReports:
 async def stop_or_failure(
     stopped: asyncio.Future[signal.Signals], agent: Process
 ) -> signal.Signals:
-    """Wait for a signal to stop. DeniedError if the fleet rejects this machine; StrewError if the
-    process is of no use any more, so that a service manager starts another one."""
+    """Wait for a signal to stop. Raises DeniedError if the fleet rejects this machine. Raises
+    StrewError if the process is of no use any more, so that a service manager starts another
+    one."""
     refused, broken = agent.trackers.refused, agent.driver.broken
     await asyncio.wait((stopped, refused, broken), return_when=asyncio.FIRST_COMPLETED)
     if stopped.done():

@@ -66,7 +66,10 @@ async def connected(
     async with _session() as session:
         clients = [
             NodeClient(
-                *(session, address, key, settings.token or ""),
+                session,
+                address,
+                key,
+                settings.token or "",
                 tls=tls,
                 signed_only=settings.signed_requests,
             )
@@ -103,7 +106,10 @@ async def connected_to(
     whether full-size packets pass. ConfigurationError if the profile's certificates are missing."""
     async with _session(large=large) as session:
         yield NodeClient(
-            *(session, address, key, token),
+            session,
+            address,
+            key,
+            token,
             tls=_tls(settings),
             signed_only=settings.signed_requests,
         )
@@ -116,7 +122,10 @@ async def connected_by_token(
     """A client for the process at `address` that authenticates with a token, or joins with one."""
     async with _session() as session:
         yield NodeClient(
-            *(session, address, None, token),
+            session,
+            address,
+            None,
+            token,
             tls=_tls(settings),
             signed_only=settings.signed_requests,
             witness=_known_key(settings, address) if token else None,

@@ -64,7 +64,9 @@ def candidates_of(
                 found.append((node, address, is_here))
     holders = [
         NearbyPeer(
-            *(address, is_here, node.origin),
+            address,
+            is_here,
+            node.origin,
             is_near=node.site in own_sites or (bool(zone) and node.zone == zone),
             shared_levels=shared_levels(zone, node.zone),
             wider_levels=shared_levels(parent_of(zone), node.zone),
@@ -79,8 +81,11 @@ def candidates_of(
     def rank(holder: NearbyPeer) -> tuple[bool, bool, int, int, int]:
         turns[holder.site] += 1
         return (
-            *(not holder.is_here, not holder.is_near, -holder.shared_levels),
-            *(turns[holder.site], -_shared_bits(own_host, holder.address.host)),
+            not holder.is_here,
+            not holder.is_near,
+            -holder.shared_levels,
+            turns[holder.site],
+            -_shared_bits(own_host, holder.address.host),
         )
 
     return sorted(holders, key=rank)[:HOLDERS_MAX]
@@ -96,8 +101,13 @@ def in_order(
     def rank(holder: NearbyPeer) -> tuple[bool, bool, int, bool, bool, int, float]:
         is_quick = round_trips_s.get(holder.address, math.inf) <= quick_s
         return (
-            *(not holder.is_here, not holder.is_near, -holder.wider_levels, not is_quick),
-            *(holder.is_origin, -holder.shared_levels, chance.random()),
+            not holder.is_here,
+            not holder.is_near,
+            -holder.wider_levels,
+            not is_quick,
+            holder.is_origin,
+            -holder.shared_levels,
+            chance.random(),
         )
 
     return [holder.address for holder in sorted(holders, key=rank)]

@@ -24,7 +24,7 @@ _T = TypeVar("_T")
 
 
 class HandedOver(NamedTuple):
-    """What a tracker holds now. `new_bytes` were sent to it, or read by it."""
+    """What a tracker stores now. `new_bytes` were sent to it, or read by it."""
 
     artifact: ArtifactId
     raw: bytes
@@ -34,7 +34,7 @@ class HandedOver(NamedTuple):
 
 @dataclass(slots=True)
 class Pushing:
-    """One push. `hand_over` has a tracker hold what is published, and may give notice."""
+    """One push. `hand_over` has a tracker store what is published, and may give notice."""
 
     tracker: NodeClient
     settings: Settings
@@ -60,7 +60,7 @@ class Pushing:
     """When the first notice was given, by the event loop's clock."""
 
     async def at_tracker(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
-        """The result of `work` at a tracker that knows and holds what was published."""
+        """The result of `work` at a tracker that knows and stores what was published."""
         while True:
             try:
                 return await work(bound(self.tracker))
@@ -109,7 +109,7 @@ class Pushing:
                 await publish(tracker, self.second_name, artifact, raw, self.signatory, self.out)
             begun_s = self.begun_s if notice.given_s is not None else None
             published = await publish(
-                *(tracker, self.name, artifact, raw, self.signatory, self.out, begun_s)
+                tracker, self.name, artifact, raw, self.signatory, self.out, begun_s
             )
             self.published, self.new_bytes = published, new_bytes
         await notice.give_priority(artifact)  # it may have been pushed in the background before
@@ -118,7 +118,7 @@ class Pushing:
             checked = await check(tracker, self.name, Path(self.name.name), 0, self.signatory)
             if checked.may_activate:
                 self.activation = await activate_pushed(
-                    *(tracker, self.settings, self.name, artifact, self.out)
+                    tracker, self.settings, self.name, artifact, self.out
                 )
             if self.activation is not None:
                 self.activation.rollout.client = self.tracker

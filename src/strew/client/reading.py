@@ -110,7 +110,7 @@ class _Memory:
                 self._size_bytes -= len(self.chunks.popitem(last=False)[1])
 
     def unlock(self) -> None:
-        """After a fork: the thread that may have held the lock is gone."""
+        """After a fork: the thread that may have taken the lock is gone."""
         self.lock = threading.Lock()
 
 

@@ -10,8 +10,7 @@ from urllib.parse import unquote
 from strew.api.client import NodeClient
 from strew.api.mirror_values import ImportReport, ImportRequest
 from strew.api.problem import error_kind
-from strew.client.listener import TransferListener
-from strew.client.listener import TransferState as Row
+from strew.client.listener import TransferListener, TransferState
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.paths import broken_name_rule, display_name
@@ -101,7 +100,7 @@ class Import:
         self.report = report
         if progress is not None:
             note = f"{report.stage}, at the origin"
-            row = Row(report.have_bytes, report.size_bytes, note=note, stage="reading")
+            row = TransferState(report.have_bytes, report.size_bytes, note=note, stage="reading")
             progress.update(self._shown, row)
 
     async def finish(self, progress: TransferListener | None = None) -> ArtifactId:

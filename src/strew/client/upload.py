@@ -22,8 +22,7 @@ from strew.api.values import CheckReport, CheckRequest, ProbeRequest, TransferRe
 from strew.client import waiting
 from strew.client.connection import listen_towards
 from strew.client.fleetkey import fleet_key
-from strew.client.listener import Listener, TransferListener, run_with_progress
-from strew.client.listener import TransferState as Row
+from strew.client.listener import Listener, TransferListener, TransferState, run_with_progress
 from strew.client.loading import without_collection
 from strew.client.notice import UploadNotice
 from strew.content.manifest import Manifest
@@ -221,12 +220,14 @@ async def _wait_for_origin(
             raise await _stalled(client, report, agent.address[1])
         done = report.have_chunks / manifest.chunk_count if manifest.chunk_count else 0.0
         note = f"to the origin, {report.stage}" if report.stage != "fetching" else "to the origin"
-        row = Row(
+        row = TransferState(
             int(done * manifest.size_bytes), manifest.size_bytes, note=note, stage="uploading"
         )
         progress.update(manifest.name, row)
         report = await anext(reports)
-    whole = Row(manifest.size_bytes, manifest.size_bytes, note="at the origin", stage="uploading")
+    whole = TransferState(
+        manifest.size_bytes, manifest.size_bytes, note="at the origin", stage="uploading"
+    )
     progress.update(manifest.name, whole)
     return report.fetched_bytes
 

@@ -36,7 +36,7 @@ CHANNEL: Final = "strew"
 """The channel of LISTEN and NOTIFY."""
 
 LOCK: Final = 0x73747277
-"""Advisory lock that a tracker holds while it makes or changes the tables."""
+"""Advisory lock that a tracker takes while it makes or changes the tables."""
 
 CONNECT_WITHIN_S: Final = 5
 SILENT_S: Final = 5.0
@@ -51,7 +51,7 @@ QUIET_S: Final = 2.0
 statement looks like an outage; higher: more threads are missing when the server freezes."""
 
 IDLE_TRANSACTION_S: Final = 20
-"""The server ends a transaction whose tracker says nothing for so long, as it may hold a lock:
+"""The server ends a transaction whose tracker says nothing for so long, as it may have a lock:
 that machine has frozen, or lost its power."""
 
 AWAY_S: Final = 1.0

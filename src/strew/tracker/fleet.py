@@ -89,7 +89,7 @@ class GossipView(Protocol):
     def publisher(self, artifact: ArtifactId) -> PeerId | None:
         """The member that gave an artifact its name."""
 
-    def is_held(self, artifact: ArtifactId) -> bool:
+    def is_stored(self, artifact: ArtifactId) -> bool:
         """Whether this node or a living member has all of an artifact."""
 
     def open_artifacts(self) -> list[ArtifactId]:
@@ -279,10 +279,10 @@ class FleetView:
         facts = self._artifact_facts(artifact, names, added_s)
         if facts is None:
             return None
-        is_held = self._state.has_complete(artifact) or (
-            self.gossip is not None and self.gossip.is_held(artifact)
+        is_stored = self._state.has_complete(artifact) or (
+            self.gossip is not None and self.gossip.is_stored(artifact)
         )
-        return artifact_report(facts, names, is_held=is_held)
+        return artifact_report(facts, names, is_stored=is_stored)
 
     def _artifact_facts(
         self, artifact: ArtifactId, names: Sequence[Publication], added_s: float

@@ -45,7 +45,10 @@ class FleetSites:
         """Set all members that do not announce."""
         members = {
             node.id: SiteMember(
-                *(node.id, node.host, node.port, node.zone),
+                node.id,
+                node.host,
+                node.port,
+                node.zone,
                 host_name=node.machine.name if node.machine is not None else "",
                 follows=bool(node.follows),
                 links=links,

@@ -195,7 +195,7 @@ class SampledSet:
 
 
 class Roster:
-    """The members of one swarm: by zone, those that hold everything, how often each was listed."""
+    """The members of one swarm: by zone, those that have everything, how often each was listed."""
 
     __slots__ = ("_everyone", "_handed", "_holders", "_zone_of", "_zones")
 
@@ -211,7 +211,7 @@ class Roster:
 
     @property
     def has_holder(self) -> bool:
-        """Whether some member holds all."""
+        """Whether some member has all chunks."""
         return len(self._holders) > 0
 
     def put(self, peer: PeerId, zone: str, *, complete: bool) -> None:

@@ -24,7 +24,7 @@ def has_ended(record: NodeRecord, state: MemberState) -> bool:
     the cause to be found and reported."""
     if state != MemberState.DEAD:
         return state == MemberState.LEFT
-    complete = {artifact for artifact, held in record.holdings.items() if held.holding.complete}
+    complete = {artifact for artifact, own in record.holdings.items() if own.holding.complete}
     return bool(record.stream) and record.swarms <= complete
 
 

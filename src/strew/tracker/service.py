@@ -466,7 +466,7 @@ class Tracker:
 
     def revoked_elsewhere(self, token_id: str) -> None:
         """Another tracker has revoked a token."""
-        self.gate.end_held(token_id)
+        self.gate.end_streams(token_id)
 
     # --- names -----------------------------------------------------------------------------------
 

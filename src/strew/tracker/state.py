@@ -72,7 +72,7 @@ class StateStore(RegistryView, Protocol):
         swarm of; returns them."""
 
     def close(self) -> None:
-        """Release what the backend holds. Nothing may be called afterwards."""
+        """Release what the backend has open. Nothing may be called afterwards."""
 
 
 class MemoryState:
@@ -81,9 +81,9 @@ class MemoryState:
 
     def __init__(self) -> None:
         self._lock = RLock()
-        """Held over the working copy in memory; never while a disk is written."""
+        """Locks the working copy in memory; never while a disk is written."""
         self._catalogue_lock: AbstractContextManager[object] = RLock()
-        """Held over a change of the catalogue, disk included; taken before the other."""
+        """Locks a change of the catalogue, disk included; taken before the other."""
         self._leases = NodeLeases()
         self._facts: dict[ArtifactId, ArtifactFacts] = {}
         self._raw: dict[ArtifactId, bytes] = {}

@@ -45,7 +45,7 @@ under 10 MB."""
 
 
 def artifact_report(
-    facts: ArtifactFacts, names: Iterable[Publication], *, is_held: bool = True
+    facts: ArtifactFacts, names: Iterable[Publication], *, is_stored: bool = True
 ) -> ArtifactReport:
     """The report of one artifact; `names` are those that name it."""
     return ArtifactReport(
@@ -57,7 +57,7 @@ def artifact_report(
         manifest_bytes=facts.manifest_bytes,
         added_s=facts.added_s,
         references=tuple(p.reference for p in names),
-        held=is_held,
+        held=is_stored,
     )
 
 

@@ -19,7 +19,7 @@ from strew.tasks import Tasks
 from strew.transfer.limits import Buckets
 from strew.transfer.payload_loops import DataLoop, PayloadLoops, ThreadLoop
 from strew.transfer.receiving import ChunkReceiver, SliceBuffer
-from strew.transfer.secured import HELD_BYTES_MAX, SecuredTransport
+from strew.transfer.secured import BUFFERED_BYTES_MAX, SecuredTransport
 from strew.transfer.secured_sending import SecuredChunkSender
 from strew.transfer.sending import ChunkSender, RateLimits
 from strew.transfer.turns import Outgoing
@@ -82,8 +82,8 @@ class DataConnection:
             self._sender = ChunkSender(
                 loop, transport.get_extra_info("socket"), buckets, sent, lost
             )
-        held_bytes = HELD_BYTES_MAX if isinstance(transport, SecuredTransport) else 0
-        self._window = Window(self._sender.socket, buckets, self._loops, held_bytes)
+        buffered_bytes = BUFFERED_BYTES_MAX if isinstance(transport, SecuredTransport) else 0
+        self._window = Window(self._sender.socket, buckets, self._loops, buffered_bytes)
         self._window.fix_buffer(rtt_s)
         self._receiver = ChunkReceiver(self.data_loop.pool, buckets.down, self, self._window)
         self._receiver.before_chunk = lambda header: self._consider_move(header, receives=True)

@@ -33,7 +33,7 @@ used where the limit needs more in two round trips."""
 class ByteRate:
     """A rate limit in bytes/s; None is unlimited. The balance may be negative, then callers wait.
 
-    The bucket holds QUANTUM_S at most, so there is no burst after a pause. Without a limit
+    The bucket stores QUANTUM_S at most, so there is no burst after a pause. Without a limit
     several threads may use it.
     """
 
@@ -142,7 +142,7 @@ LOST_AFTER_S = 20.0
 STANDS_STILL_S = 120.0
 """How long a receiver may accept no data, for example because its disk hangs. Linux applies
 TCP_USER_TIMEOUT also to a closed window, although the receiver answers probes. Lower: links to
-working machines end; higher: such receivers hold upload slots longer."""
+working machines end; higher: such receivers keep upload slots longer."""
 
 
 def keep_alive(sock: socket.socket, user_timeout_s: float = STANDS_STILL_S) -> None:

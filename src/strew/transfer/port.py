@@ -238,7 +238,14 @@ class Port:
     def _hello(self, session: str, channel: str, nonce: bytes) -> Hello:
         me = self._identity
         return Hello(
-            *(PROTOCOL_VERSION, me.node, me.epoch, session, channel, self.port, me.zone, nonce),
+            PROTOCOL_VERSION,
+            me.node,
+            me.epoch,
+            session,
+            channel,
+            self.port,
+            me.zone,
+            nonce,
             signed_http=True,
         )
 

@@ -1,6 +1,6 @@
-"""Closes connections that hold a receive buffer but deliver almost nothing.
+"""Closes connections that use a receive buffer but deliver almost nothing.
 
-Each incoming chunk holds one of a limited number of buffers (strew.transfer.receiving), so forty
+Each incoming chunk uses one of a limited number of buffers (strew.transfer.receiving), so forty
 peers that send a byte now and then would block all others. Every few seconds the progress of each
 connection is checked. A slow one is closed if no buffer is free, or if another connection is
 faster, which shows that this machine's own link is not the cause. For peers that are only a little
@@ -14,11 +14,11 @@ from typing import Protocol
 
 PROGRESS_S = 5.0
 """Interval between checks. A slow connection is closed after one to two intervals. Lower: a single
-lost packet can make a peer look slow; higher: it holds its buffer longer."""
+lost packet can make a peer look slow; higher: it keeps its buffer longer."""
 
 PROGRESS_BYTES_MIN = 64 << 10
 """Minimum progress of a connection per interval while others wait for a buffer: 13 kB/s. Lower:
-fewer slow peers can hold all buffers; higher: machines on slow links are cut off."""
+fewer slow peers can take all buffers; higher: machines on slow links are cut off."""
 
 IDLE_BUFFERS_RATIO = 8
 """If nobody waits for a buffer, an eighth of the minimum is enough. Even less counts as slow only

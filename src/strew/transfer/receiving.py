@@ -187,7 +187,7 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         return self.received_bytes + (self._window.unread_bytes if self._window else 0)
 
     def close_as_too_slow(self) -> None:
-        """The peer holds a buffer and sends almost nothing."""
+        """The peer uses a buffer and sends almost nothing."""
         self._end("peer sends chunks too slowly", PeerFault.TOO_SLOW)
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -39,7 +39,7 @@ NETWORK_BYTES = 256 << 10
 RECORD_BYTES_MAX = 16 << 10
 """Maximum plaintext of one record (RFC 8446, section 5.1)."""
 
-HELD_BYTES_MAX = RECORD_BYTES_MAX + 512
+BUFFERED_BYTES_MAX = RECORD_BYTES_MAX + 512
 """Bytes that TLS may have read and cannot decrypt yet: most of a record (RFC 8446, section 5.2)."""
 
 

@@ -20,15 +20,15 @@ HEAD_BYTES_MAX = 16 << 10
 
 HEAD_WITHIN_S = 10.0
 """Timeout for receiving complete request headers. Lower: requests on a bad mobile connection fail;
-higher: slow clients hold their connections longer."""
+higher: slow clients keep their connections longer."""
 
 IDLE_S = 60.0
 """Timeout of an idle connection. Lower: clients reconnect more often; higher: dead or hostile
-clients hold their connections longer."""
+clients keep their connections longer."""
 
 UNREAD_WITHIN_S = 5.0
 UNREAD_BYTES_MIN = 64 << 10
-"""Minimum progress of a response, as for chunks. Lower: a client that reads slowly holds a
+"""Minimum progress of a response, as for chunks. Lower: a client that reads slowly keeps a
 connection and its memory; higher: clients on slow links are cut off. The first hundreds of
 kilobytes fit into the kernel's buffer and do not count."""
 

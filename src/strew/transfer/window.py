@@ -5,7 +5,7 @@ them uses. So the receiver divides the data in flight among them (as in H. Wu et
 Congestion Control for TCP", CoNEXT 2010). Senders write whole chunks to the socket, so the kernels
 keep the link busy while the processes wait for a CPU.
 
-No window is less than twice what its connection delivered in a round trip, so that it never holds a
+No window is less than twice what its connection delivered in a round trip, so that it never keeps a
 distant sender below the rate of the path. The windows of far links are left to the kernel.
 
 The process sleeps until much of a slice has arrived (SO_RCVLOWAT). Else a link that is slower than
@@ -110,11 +110,11 @@ class Window:
     kernel widens the window again whenever segments grow."""
 
     def __init__(
-        self, sock: socket.socket, buckets: Buckets, senders: Senders, held_bytes: int = 0
+        self, sock: socket.socket, buckets: Buckets, senders: Senders, buffered_bytes: int = 0
     ) -> None:
-        """`held_bytes`: how much may have left the socket without reaching the receiver."""
+        """`buffered_bytes`: how much may have left the socket without reaching the receiver."""
         self._sock = sock
-        self._held_bytes = held_bytes
+        self._buffered_bytes = buffered_bytes
         self._low_watermark = 1
         self._low_watermark_max = 1
         self._buckets = buckets
@@ -146,7 +146,7 @@ class Window:
     def expect(self, missing_bytes: int) -> None:
         """At least so many more bytes are sure to come: be woken for no fewer, as far as the buffer
         allows. Must be called after each read."""
-        low_watermark = max(1, min(missing_bytes - self._held_bytes, self._low_watermark_max))
+        low_watermark = max(1, min(missing_bytes - self._buffered_bytes, self._low_watermark_max))
         if low_watermark != self._low_watermark:
             self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, low_watermark)
             self._low_watermark = low_watermark

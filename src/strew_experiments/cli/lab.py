@@ -12,7 +12,7 @@ from strew.cli.call import command_app
 from strew.cli.inputs.flags import Text, flag, read_flag
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
-from strew.cli.views import report as report_text
+from strew.cli.views.report import report_lines
 from strew.errors import UnavailableError, UsageError
 from strew.settings.keys import RATE_BOTH
 from strew.settings.quantity import (
@@ -486,7 +486,7 @@ def _print_results(results: list[LabResult], out: Output) -> int:
     for result in results:
         if result.report is not None:
             out.line()
-            for line in report_text.lines(result.report):
+            for line in report_lines(result.report):
                 out.line(line)
     facts = [msgspec.to_builtins(result) for result in results]
     if len(facts) == 1:

@@ -17,7 +17,7 @@ from strew.cli.call import command_app
 from strew.cli.inputs.flags import ClientFlags, Text, configuration, flag, read_flag
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.screen import TERMINAL_INTERVAL_S
-from strew.cli.views import report as report_text
+from strew.cli.views.report import comparison, report_lines
 from strew.client.connection import connected, resolve
 from strew.client.listener import TransferState
 from strew.content.reference import parse_reference
@@ -389,9 +389,9 @@ def _simulate_like(text: str, client: ClientFlags, seed: int, out: Output) -> in
     assert outcome.recording is not None
     was, made = report_of(recording), report_of(outcome.recording)
     out.line()
-    for line in report_text.lines(made):
+    for line in report_lines(made):
         out.line(line)
-    print_table(report_text.compared(was, made), out, right=frozenset((1, 2)))
+    print_table(comparison(was, made), out, right=frozenset((1, 2)))
     facts = msgspec.to_builtins(outcome.result)
     out.result(**facts, report=msgspec.to_builtins(made), recorded=msgspec.to_builtins(was))
     return 0
@@ -486,7 +486,7 @@ def _print_results(outcomes: list[Outcome], out: Output, *, is_list: bool) -> No
             made = report_of(outcome.recording)
             shown["report"] = msgspec.to_builtins(made)
             out.line()
-            for line in report_text.lines(made):
+            for line in report_lines(made):
                 out.line(line)
     if is_list:
         out.result(runs=facts)

@@ -74,7 +74,7 @@ def make_source(folder: Path, size_bytes: int, step: Step = unstopped) -> Source
 
 
 @asynccontextmanager
-async def held_source(
+async def temporary_source(
     what: str, size_bytes: int, copies: int, *, mark: str = ""
 ) -> AsyncIterator[SourceFile]:
     """The file, in a temporary folder `strew-WHAT-MARK...`, which is deleted at the end. DiskError

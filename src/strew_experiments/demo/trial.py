@@ -30,7 +30,7 @@ from strew_experiments.demo.source import (
     SourceFile,
     check_limits,
     cut,
-    held_source,
+    temporary_source,
 )
 from strew_experiments.demo.strategies import (
     DemoTransfer,
@@ -106,7 +106,7 @@ async def demo_source(config: DemoConfig) -> AsyncIterator[SourceFile]:
     """The file, in a temporary folder that is deleted at the end. UsageError, DiskError,
     OSError."""
     config.check()
-    async with held_source("demo", config.size_bytes, config.nodes) as source:
+    async with temporary_source("demo", config.size_bytes, config.nodes) as source:
         yield source
 
 

@@ -57,7 +57,14 @@ async def joined(routers: Sequence[str], sites: Sites) -> AsyncIterator[None]:
         taps = [_open_uplink(router, opened) for router in routers]
         process = await asyncio.create_subprocess_exec(
             # in a namespace of the lab, like every process that the next lab may have to remove
-            *("ip", "netns", "exec", routers[0], sys.executable, "-I", "-S", delay_line.__file__),
+            "ip",
+            "netns",
+            "exec",
+            routers[0],
+            sys.executable,
+            "-I",
+            "-S",
+            delay_line.__file__,
             *map(str, (sites.rtt_s / 2, sites.loss, *taps)),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,

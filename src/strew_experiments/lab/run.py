@@ -13,7 +13,7 @@ from pathlib import Path
 
 from strew.errors import ConfigurationError, DeniedError, UnavailableError, UsageError
 from strew.tasks import stoppable
-from strew_experiments.demo.source import SourceFile, held_source
+from strew_experiments.demo.source import SourceFile, temporary_source
 from strew_experiments.lab.bystanders import observed
 from strew_experiments.lab.config import SITE_MTU_BYTES, LabConfig, goodput, site_goodput
 from strew_experiments.lab.contender import Contender, FinishedTransfer
@@ -59,7 +59,7 @@ async def lab_source(config: LabConfig) -> AsyncIterator[SourceFile]:
     await sweep()
     mark = f"{os.getpid()}-"
     copies = config.nodes * config.way.copies if config.on_disk else 0
-    async with held_source(WHAT, config.size_bytes, copies, mark=mark) as source:
+    async with temporary_source(WHAT, config.size_bytes, copies, mark=mark) as source:
         yield source
 
 

@@ -7,7 +7,13 @@ from pathlib import Path
 import pytest
 from blake3 import blake3
 
-from strew_experiments.demo.source import STEP_BYTES, cut, digest_of_files, held_source, make_source
+from strew_experiments.demo.source import (
+    STEP_BYTES,
+    cut,
+    digest_of_files,
+    make_source,
+    temporary_source,
+)
 
 SIZE_BYTES = 2 * STEP_BYTES + 12_345
 
@@ -32,11 +38,11 @@ def test_parts_make_the_whole(tmp_path: Path, count: int) -> None:
     assert count == 1 or digest_of_files(parts[::-1]) != source.digest
 
 
-async def test_a_held_source_goes_with_all_beside_it(
+async def test_a_temporary_source_goes_with_all_beside_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    async with held_source("lab", SIZE_BYTES, 1, mark="7-") as source:
+    async with temporary_source("lab", SIZE_BYTES, 1, mark="7-") as source:
         assert source.path.parent.name.startswith("strew-lab-7-")
         assert digest_of_files([source.path]) == source.digest
         (source.path.parent / "copy").write_text("x")

@@ -37,8 +37,9 @@ _encoder = msgspec.json.Encoder()
 
 
 class GossipEvents:
-    """`observer` answers the requests for the progress of transfers. `clock` is that of `fleet`;
-    it follows the system's date while this runs."""
+    """Sends events about what this node learns by gossip. `observer` answers the requests for the
+    progress of transfers. `clock` is the clock of `fleet`, and follows the system's date while this
+    runs."""
 
     def __init__(self, fleet: FleetView, clock: SteadyClock, telemetry: LocalTelemetry) -> None:
         self._fleet = fleet

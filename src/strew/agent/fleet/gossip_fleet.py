@@ -39,8 +39,9 @@ HOLDERS_TRIED_MAX = 3
 
 
 class NodeGossip:
-    """strew.tracker.fleet.GossipView. `manifests` are those of open swarms, live; `find_manifest`
-    waits for one that is on its way to this node."""
+    """The fleet as this node knows it by gossip (strew.tracker.fleet.GossipView). `manifests` is a
+    live view of the manifests of open swarms. `find_manifest` waits for a manifest that is on its
+    way to this node."""
 
     def __init__(
         self,
@@ -109,7 +110,7 @@ class NodeGossip:
 
     # --- artifacts -------------------------------------------------------------------------------
 
-    def is_held(self, artifact: ArtifactId) -> bool:
+    def is_stored(self, artifact: ArtifactId) -> bool:
         part = self._driver.participation(swarm_key_of(artifact))
         if part is not None and part.swarm.have.complete:
             return True
@@ -147,7 +148,8 @@ class NodeGossip:
         raise NotFoundError(f"no known member has the manifest of {artifact}")
 
     async def envelope(self, artifact: ArtifactId) -> dsse.ParsedEnvelope:
-        """A manifest with its signatures, from another member. NotFoundError."""
+        """Get a manifest with its signatures from another member. Raises NotFoundError if no member
+        sends it."""
         for client in self._some_holders(artifact):
             with contextlib.suppress(StrewError):
                 return await client.held_envelope(artifact)

@@ -83,7 +83,8 @@ def kinds(*, dht_open: bool) -> Sequence[Kind[protocol.Message] | Kind[krpc.Krpc
 
 
 def _decode_datagram(decode: Callable[[bytes], M], data: bytes, *, sealed: bool) -> M:
-    """Decode a datagram. ProtocolError, also if it should be sealed and is not."""
+    """Decode a datagram. Raises ProtocolError if it is malformed, or should be sealed and is
+    not."""
     message = decode(data)
     if not in_datagram(message, sealed=sealed):
         raise ProtocolError(f"{type(message).__name__} is not accepted unsealed")
@@ -160,7 +161,7 @@ class Gossiping:
     # --- actions ---------------------------------------------------------------------------------
 
     def handlers(self) -> dict[type, Callable[[Any], None]]:
-        """What carries out each type of action."""
+        """The function that carries out each type of action."""
         return {SendDatagram: self.send, Exchange: self.exchange, AnswerExchange: self.answer}
 
     def send(self, action: SendDatagram) -> None:
@@ -196,9 +197,9 @@ class Gossiping:
         self._driver.tell(event)
 
     async def respond(self, body: bytes, transport: asyncio.BaseTransport | None) -> bytes:
-        """Answer an exchange that another node sent over HTTP. ProtocolError; DeniedError if the
-        certificate is not the sender's; UnavailableError if there are too many, or this node is
-        leaving."""
+        """Answer an exchange that another node sent over HTTP. Raises ProtocolError if it is
+        malformed, DeniedError if the certificate is not the sender's, and UnavailableError if there
+        are too many exchanges or this node is leaving."""
         message = await _decode_exchange(body)
         require_certified(transport, message.sender.id)
         self._note_exchange(message)
@@ -242,7 +243,8 @@ class Gossiping:
 
 
 async def _decode_exchange(body: bytes) -> protocol.ExchangeMessage:
-    """Decode an exchange message; a large one in a thread. ProtocolError."""
+    """Decode an exchange message, in a thread if it is large. Raises ProtocolError if it is
+    malformed."""
     if len(body) <= DECODED_AT_ONCE_BYTES:
         return protocol.decode_exchange(body)
     return await in_thread(protocol.decode_exchange, body)

@@ -73,7 +73,7 @@ class KnownNames:
             self._heard.remove(self._heard.placed_since(0, 1)[0][1].reference)
 
     def keep_trusted(self, admits: Admits) -> None:
-        """Forget what was heard and is no longer trusted."""
+        """Forget the names that trackers told of and that are no longer trusted."""
         for record in self._heard.records():
             if not admits(record):
                 self._heard.remove(record.reference)
@@ -91,8 +91,8 @@ class KnownNames:
 async def run_checks(
     check: Callable[[], Awaitable[None]], due: asyncio.Event, every_s: float
 ) -> Never:
-    """Call `check` whenever `due` is set, and every `every_s`. Errors are logged, each once; for
-    bugs there is the supervisor of the task (strew.tasks)."""
+    """Call `check` whenever `due` is set, and every `every_s`. Each error is logged once. A bug
+    ends the task, which strew.tasks starts again."""
     logged = ""
     while True:
         due.clear()

@@ -35,8 +35,9 @@ from strew.tracker.fleet import FleetView
 
 
 class GossipPublisher:
-    """strew.api.names.Publisher of a node. `manifests` are those of open swarms and
-    `transfers` those of the agent, live; `saved_names` is None in a process that keeps none."""
+    """Publishes names by gossip (strew.api.names.Publisher). `manifests` and `transfers` are live
+    views of the manifests of open swarms and of the agent's transfers. `saved_names` is None in a
+    process that saves no names."""
 
     def __init__(
         self,
@@ -57,14 +58,13 @@ class GossipPublisher:
         self._retention = retention
 
     async def put_manifest(self, artifact: ArtifactId, raw: bytes) -> tuple[ArtifactReport, bool]:
-        """As Publisher.put_manifest. The manifest came with the upload of the artifact; any other
-        is refused."""
+        """Accept a manifest that came with the upload of its artifact, and refuse any other."""
         return self._fleet.artifact(artifact), False
 
     async def publish(
         self, reference: str, request: PublishRequest, on_change: OnChange
     ) -> Publication:
-        """As Publisher.publish, for an artifact of which this node has all chunks."""
+        """Publish a name for an artifact of which this node has all chunks."""
         record = request.record
         if record is not None and is_withdrawn(record):
             withdrawn = self._spread_record(record, None)

@@ -27,7 +27,7 @@ if all members are killed at once."""
 
 
 class SavedNames:
-    """The file is in `folder`."""
+    """Saves the names that gossip knows to a file in `folder`, for the next start."""
 
     def __init__(self, driver: Driver, trusting: Trusting, folder: Path) -> None:
         self._driver = driver

@@ -23,7 +23,8 @@ is right sooner, and a fleet that starts announces more often."""
 
 
 class SiteReporter:
-    """`links` are the open ones, live. `site_rate` is the setting."""
+    """Tells trackers of this node's links to other sites. `links` is a live view of the open links,
+    and `site_rate` is the setting of that name."""
 
     def __init__(
         self,
@@ -57,7 +58,7 @@ class SiteReporter:
         return replace(links, rate_bytes_per_s=self._site_rate)
 
     def added_to(self, announce: Announce) -> Announce:
-        """An announce that is about to be sent, with the report."""
+        """Add the report to an announce that is about to be sent."""
         self._announced = self.site_links()
         holdings = tuple(map(self._with_entered, announce.holdings))
         return replace(announce, site_links=self._announced, holdings=holdings)
@@ -75,7 +76,8 @@ class SiteReporter:
                 self._driver.tell(Nudge(pause_s))
 
     def has_news(self) -> bool:
-        """Whether the last report is wrong or lacks something essential. Never in one site."""
+        """Whether the last report is wrong or lacks something essential. It never is in a fleet
+        with one site."""
         before, now, node = self._announced, self.site_links(), self._driver.node
         if node is None or not (before.far or now.far):
             return False

@@ -25,7 +25,7 @@ AT_ONCE: Final = 4
 
 
 class TrackerCopies:
-    """`run` is to be spawned in the process of a tracker."""
+    """Downloads every named artifact to a tracker. The tracker's process starts `run` as a task."""
 
     def __init__(
         self, names: KnownNames, store: ChunkStore, fetches: Fetches, retention: Retention
@@ -39,11 +39,11 @@ class TrackerCopies:
         self._is_behind = False
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Check for missing artifacts until cancelled."""
         await run_checks(self.check, asyncio.Event(), CHECK_EVERY_S)
 
     async def check(self) -> None:
-        """Fetch what has a name and is not here."""
+        """Fetch the artifacts that have a name and are not stored here."""
         self._checks += 1
         version = self._names.last_version()
         if version == self._seen and not self._is_behind and self._checks % RETRY_EVERY:

@@ -159,7 +159,8 @@ class Trackers:
         self._denial_logged_s = -DENIAL_LOG_INTERVAL_S
 
     def add(self, address: tuple[str, int]) -> None:
-        """The tracker in this very process, known once its port is open; before `start`."""
+        """Add the tracker that runs in this process, once its port is open. Call this before
+        `start`."""
         host = {ALL_V4: "127.0.0.1", ALL_V6: "::1"}.get(address[0], address[0])
         self._own = Address(host, address[1])
         self.addresses = (self._own, *self.addresses)
@@ -348,7 +349,8 @@ class Trackers:
     # --- certificates ----------------------------------------------------------------------------
 
     async def certificate(self, request: bytes) -> bytes:
-        """A new certificate from the first tracker that issues one; else the last StrewError."""
+        """Get a new certificate from the first tracker that issues one. Raises the last tracker's
+        error if none does."""
         last_error: StrewError = NotFoundError(
             "no known tracker issues certificates",
             hint="issue it by hand: strew key issue NAME --ca DIR",
@@ -363,10 +365,9 @@ class Trackers:
     # --- manifests -------------------------------------------------------------------------------
 
     async def manifest(self, transfer: Transfer) -> bytes:
-        """The exact bytes of a transfer's manifest, from the first machine that has it.
-
-        The last error after MANIFEST_ROUNDS; DeniedError at once if all deny.
-        """
+        """Get the exact bytes of a transfer's manifest from the first machine that has it. Raises
+        the last error after MANIFEST_ROUNDS rounds, and DeniedError at once if all machines deny
+        the request."""
         last_error: StrewError = UnavailableError(
             f"no known tracker or peer has the manifest of {transfer.artifact}",
             hint="name one with --at or --join",

@@ -40,7 +40,7 @@ _log = Logger(__name__)
 
 
 class Activator:
-    """One for each node with the layout `releases`."""
+    """Points the link of each NAME to its active version, on a node with the layout `releases`."""
 
     def __init__(
         self,
@@ -72,7 +72,7 @@ class Activator:
         self._locks: dict[str, asyncio.Lock] = {}
 
     def on_name(self, record: Publication, names: NameIndex) -> None:
-        """A name came that says what is active: do it at once. `names` has all names."""
+        """Activate at once the version that a new record makes active. `names` has all names."""
         self._names = names
         if not applies(record.reference, self._wave, self._number):
             return
@@ -109,7 +109,7 @@ class Activator:
             await self._activate(name)
 
     def _moved(self, done: Mapping[str, Publication]) -> list[str]:
-        """The NAMEs whose link was deleted or changed. To be called in a thread."""
+        """The NAMEs whose link was deleted or changed. Call this in a thread."""
         return [
             name
             for name, activation in done.items()
@@ -187,7 +187,7 @@ class Activator:
         return link, os.path.relpath(folder, link.parent)
 
     def _link(self, name: str, path: Path) -> None:
-        """Replace the link of a NAME. DiskError."""
+        """Replace the link of a NAME. Raises DiskError if it cannot be written."""
         link, target = self._link_to(name, path)
         try:
             if link.exists() and not link.is_symlink():
@@ -203,7 +203,7 @@ class Activator:
             raise disk_error(error, "link", link) from None
 
     def _flush(self, name: str) -> None:
-        """Wait until the link of a NAME is on disk. DiskError."""
+        """Wait until the link of a NAME is on disk. Raises DiskError if it cannot be flushed."""
         folder = Path(os.path.realpath(self._into), name)
         try:
             folder_fd = os.open(folder, OPEN_FOLDER)

@@ -110,9 +110,9 @@ class Installed(NamedTuple):
 
 
 class Hooks:
-    """At most one command runs for each NAME. What is installed and how its command ended is
-    reported to the fleet, also without commands. `notes` are the store's messages about an
-    installed artifact."""
+    """Runs the user's command for each installed version, at most one at a time for each NAME. It
+    reports to the fleet what is installed, also without commands, and how each command ended.
+    `notes` gives the store's messages about an installed artifact."""
 
     def __init__(
         self,
@@ -203,7 +203,7 @@ class Hooks:
             self.installed(place, installed.name, newest, installed.path, pushed=record)
 
     def refused(self, place: str, name: Name, record: Publication, reason: str) -> None:
-        """A version cannot be put into its place."""
+        """Report that a version cannot be put into its place."""
         self._report(place, Installed(name, record, Path(), record), "failed", reason, urgent=True)
 
     async def _run(self, place: str) -> None:
@@ -312,7 +312,9 @@ class Hooks:
             # a file, because a program that it leaves running would die of a closed pipe
             with tempfile.TemporaryFile("a+b") as output:
                 process = await asyncio.create_subprocess_exec(
-                    *(SHELL, "-c", command),
+                    SHELL,
+                    "-c",
+                    command,
                     stdin=asyncio.subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
@@ -370,8 +372,8 @@ def _failure_text(ended: Ended) -> str:
 
 
 def _signal(process: asyncio.subprocess.Process, number: int) -> bool:
-    """Send a signal to a command and all that it started. False if none of them is left, or only
-    processes of other users, as after sudo."""
+    """Send a signal to a command and all that it started. Returns False if none of these processes
+    is left, or only those of other users, as after sudo."""
     try:
         os.killpg(process.pid, number)
     except (ProcessLookupError, PermissionError):

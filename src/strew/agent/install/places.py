@@ -31,10 +31,10 @@ DIGEST_CHARS = 8
 
 
 class Places(Protocol):
-    """One layout of the folder."""
+    """Decides where versions are installed. Each layout of the folder has a subclass."""
 
     def place_of(self, record: Publication) -> str:
-        """The place of what a name names."""
+        """The place of the version that a name refers to."""
 
     def names_at(self, place: str, names: NameIndex) -> Iterable[Publication]:
         """The followed names of what may be at a place, the one that counts first."""
@@ -46,11 +46,11 @@ class Places(Protocol):
         self, publications: Collection[Publication], under_way: Collection[str]
     ) -> list[Followed]:
         """Where to install what trusted names name. `under_way` are artifacts that are being
-        fetched. To be called in a thread."""
+        fetched. Call this in a thread."""
 
     def upcoming(self, notice: Publication) -> Followed:
-        """Where `targets` will most likely install what a notice names. The place is not reserved.
-        To be called in a thread."""
+        """Where `targets` will most likely install the version that a notice names. The place is
+        not reserved. Call this in a thread."""
 
     def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
         """Whether another artifact has the name under which this one was installed beside it."""
@@ -101,7 +101,7 @@ class VersionPlaces:
         self._begun: dict[tuple[ArtifactId, Path], Path] = {}
         """The folder of an artifact, by it and the folder of all its versions."""
         self._under_way: Collection[str] = ()
-        """Artifacts that are being fetched by name. Other incomplete ones hold no folder."""
+        """Artifacts that are being fetched by name. Other incomplete ones have no folder."""
 
     def place_of(self, record: Publication) -> str:
         return record.artifact
@@ -152,9 +152,9 @@ class VersionPlaces:
             tag = digest[:DIGEST_CHARS]
         folder = root / name / RELEASES / tag
         begun = self._begun.get((artifact, folder.parent))
-        if begun is not None and self._holder_of(begun) == artifact:
+        if begun is not None and self._occupant_of(begun) == artifact:
             return begun
-        if self._holder_of(folder) not in (None, artifact):
+        if self._occupant_of(folder) not in (None, artifact):
             folder = _with_digest(folder, artifact)
         self._take(folder, artifact)
         return folder
@@ -164,8 +164,8 @@ class VersionPlaces:
         self._folders[folder] = artifact
         self._begun[artifact, folder.parent] = folder
 
-    def _holder_of(self, folder: Path) -> ArtifactId | None:
-        """The artifact that is installed in a folder, or will be. Others are forgotten."""
+    def _occupant_of(self, folder: Path) -> ArtifactId | None:
+        """The artifact that is installed in a folder, or will be. Other artifacts are forgotten."""
         assert self._folders is not None
         artifact = self._folders.get(folder)
         if artifact is None:
@@ -209,7 +209,7 @@ def release_folder(path: Path, into: Path) -> Path | None:
 
 
 def _release_below(root: Path, path: Path) -> Path | None:
-    """As `release_folder`, for a `root` without links."""
+    """Like `release_folder`, for a `root` without links."""
     for folder in (path, path.parent):
         if folder.parent.name == RELEASES and folder.parent.parent.is_relative_to(root):
             return folder if folder.parent.parent != root else None

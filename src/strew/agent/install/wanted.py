@@ -23,7 +23,8 @@ class Earlier(NamedTuple):
 
 
 class Wanted:
-    """`by_place` is valid after each `update`."""
+    """Keeps track of the version that belongs in each place. `by_place` is valid after each
+    `update`."""
 
     def __init__(self, places: Places) -> None:
         self._places = places
@@ -45,7 +46,7 @@ class Wanted:
         return artifact in self._by_artifact
 
     def places_of(self, artifacts: Iterable[str]) -> set[str]:
-        """Where these artifacts belong, if they do."""
+        """The places of those of these artifacts that belong in one."""
         return {self._by_artifact[artifact] for artifact in artifacts if artifact in self}
 
     def set_earlier(self, earlier: Mapping[str, Earlier]) -> None:

@@ -74,14 +74,16 @@ class Arrival:
 
 
 class Claimed:
-    """Chunks that payload loops are receiving, until the node knows how each ended. Thread-safe."""
+    """The chunks that payload loops are receiving, until the node knows how each ended. This class
+    is thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._links: dict[tuple[int, int], int] = {}
 
     def take(self, swarm: int, index: int, *, again: bool) -> bool:
-        """Claim a chunk for one link; False if another one has it, unless `again`."""
+        """Claim a chunk for one link. Returns False if another link has claimed it, unless `again`
+        is set."""
         with self._lock:
             links = self._links.get((swarm, index), 0)
             if links and not again:
@@ -97,7 +99,9 @@ class Claimed:
 
 
 class Arrivals:
-    """A link receives one chunk of a swarm at a time; the node is told how each ended.
+    """Receives the chunks that arrive on links, and tells the node how each ended.
+
+    A link receives one chunk of a swarm at a time.
 
     A chunk is received, verified and written on the event loop of its connection. The node decides
     on the main loop whether it wants the chunk. A connection on another loop does not wait for the
@@ -105,9 +109,8 @@ class Arrivals:
     node says so later.
 
     `manifests` are those of open swarms, live. `on_disk_error` is called when the store cannot
-    write a chunk, `on_stored` when the node knows of a new one, `on_unknown_seal` for one
-    of a reader that was not accepted.
-    """
+    write a chunk, `on_stored` when the node knows of a new one, `on_unknown_seal` for one of a
+    reader that was not accepted."""
 
     def __init__(
         self,
@@ -121,7 +124,7 @@ class Arrivals:
         on_stored: Callable[[ArtifactId], None] = lambda artifact: None,
         on_unknown_seal: Callable[[ArtifactId], None] = lambda artifact: None,
     ) -> None:
-        """`thread` is that of the main loop."""
+        """`thread` writes the chunks that arrive on the main loop."""
         self._driver = driver
         self._store = store
         self._thread = thread
@@ -145,8 +148,8 @@ class Arrivals:
     # --- main loop -------------------------------------------------------------------------------
 
     def give_up(self, link: PeerLink) -> bool:
-        """A link is gone: drop its unfinished chunks without telling the node. Whether there were
-        any."""
+        """Drop the unfinished chunks of a link that is gone, without telling the node. Returns
+        whether it had any."""
         is_unfinished = link in self._by_link
         link.data_loop.run(self._drop_all, link)
         return is_unfinished
@@ -169,7 +172,7 @@ class Arrivals:
     # --- the link's loop -------------------------------------------------------------------------
 
     def begins(self, link: PeerLink, header: ChunkHeader) -> bool:
-        """Whether a chunk is wanted. ProtocolError if there is no such chunk."""
+        """Return whether a chunk is wanted. Raises ProtocolError if there is no such chunk."""
         manifest = self._manifests.get(header.swarm)
         index = header.chunk
         if manifest is None or self._driver.node is None:
@@ -230,7 +233,7 @@ class Arrivals:
         return arrival
 
     def _thread_of(self, link: PeerLink) -> StoreThread:
-        """What writes for the loop of a link."""
+        """The store thread that writes for the event loop of a link."""
         if link.data_loop.is_main:
             return self._thread
         thread = self._threads.get(link.data_loop)
@@ -266,7 +269,8 @@ class Arrivals:
     def _store_slice(
         self, arrival: Arrival, data: memoryview, last: bool, total_bytes: int
     ) -> None:
-        """In the store's thread: a chunk, or a slice of one, timed."""
+        """Write a chunk, or a slice of one, and measure the time. This runs in the store's
+        thread."""
         began_s = time.perf_counter()
         try:
             with self._chunk_locks[arrival.index % CHUNK_LOCKS]:
@@ -278,7 +282,7 @@ class Arrivals:
             arrival.store_s += time.perf_counter() - began_s
 
     def _write_slice(self, arrival: Arrival, data: memoryview, last: bool) -> None:
-        """One slice of a chunk that has several."""
+        """Write one slice of a chunk that has several."""
         if arrival.writer is None:
             arrival.writer = self._store.open_writer(arrival.artifact, arrival.index)
         arrival.writer.write(data)

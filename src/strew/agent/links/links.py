@@ -111,7 +111,7 @@ class Links:
         )
 
     def handlers(self) -> dict[type, Callable[[Any], None]]:
-        """What carries out each type of action."""
+        """The function that carries out each type of action."""
         return {
             Send: self._send,
             SendChunk: self._send_chunk,

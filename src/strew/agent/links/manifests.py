@@ -31,7 +31,8 @@ _log = Logger(__name__)
 
 
 class LinkManifests:
-    """One for each agent. `links` and `manifests`, those of open swarms by key, are live."""
+    """Requests and serves manifests over links. `links` and `manifests` are live views of the open
+    links and of the manifests of open swarms, by key."""
 
     def __init__(
         self, driver: Driver, links: Mapping[PeerId, PeerLink], manifests: Mapping[int, Manifest]
@@ -49,8 +50,9 @@ class LinkManifests:
         return [self._links[peer] for peer in hidden if peer in self._links]
 
     async def from_inviter(self, artifact: ArtifactId, *, only_hidden: bool) -> bytes:
-        """The manifest from a far peer that has joined its swarm before this node; empty if there
-        is none, or it does not give it. With `only_hidden` from one that HTTP cannot reach."""
+        """Get the manifest from a far peer that joined its swarm before this node. Returns no bytes
+        if there is no such peer, or if it does not send the manifest. With `only_hidden`, only a
+        peer that HTTP cannot reach is asked."""
         node = self._driver.node
         peers = node.joined_early(swarm_key_of(artifact)) if node is not None else []
         links = [self._links[peer] for peer in peers if peer in self._links]
@@ -67,7 +69,9 @@ class LinkManifests:
     async def manifest(
         self, link: PeerLink, artifact: ArtifactId, bytes_max: int = MANIFEST_BYTES_MAX
     ) -> bytes:
-        """The exact bytes of a manifest. NotFoundError, UnavailableError, IntegrityError."""
+        """Get the exact bytes of a manifest. Raises NotFoundError if the peer lacks it,
+        UnavailableError if the peer does not answer, and IntegrityError if the bytes do not match
+        the id."""
         raw = bytearray()
         while True:
             part = await self._part(link, ManifestWanted(swarm_key_of(artifact), len(raw)))
@@ -97,7 +101,7 @@ class LinkManifests:
                 del self._awaited[key]
 
     def on_message(self, link: PeerLink, message: ManifestWanted | ManifestPart) -> None:
-        """Answer a request, or pass an answer on to those who wait for it."""
+        """Answer a request, or pass an answer on to the tasks that wait for it."""
         if isinstance(message, ManifestWanted):
             manifest, offset = self._manifests.get(message.swarm), message.offset
             raw = manifest.raw if manifest is not None and offset >= 0 else b""

@@ -49,8 +49,8 @@ class StoreThread:
         self._thread: threading.Thread | None = None
 
     def submit(self, work: Work, done: Done, *, apart: bool = False) -> None:
-        """Run or queue work, on the event loop; `apart`: in the thread in any case. The queue is
-        bounded by the number of receive buffers."""
+        """Run or queue work; call this on the event loop. With `apart`, the work always runs in the
+        thread. The queue is bounded by the number of receive buffers."""
         now = self._loop.time()
         if apart or self._outstanding or now < self._threaded_until_s:
             if self._thread is None:
@@ -105,7 +105,7 @@ def _switches() -> tuple[int, int]:
 
 
 def _attempt(work: Work) -> tuple[Any, BaseException | None]:
-    """The result and the exception, one of them None."""
+    """Call the work, and return its result and its exception, one of which is None."""
     try:
         return work(), None
     except Exception as error:

@@ -17,7 +17,8 @@ NOTED_EVERY_S: Final = 1.0
 
 
 class LinkBytes:
-    """`links` are the open ones, live; `gone` must be called for each that closes."""
+    """Counts the bytes that links move. `links` is a live view of the open links, and `on_close`
+    must be called for each link that closes."""
 
     def __init__(self, links: Mapping[PeerId, PeerLink]) -> None:
         self._links = links
@@ -31,8 +32,8 @@ class LinkBytes:
         self._gone_sent_bytes += link.sent_bytes
 
     def totals(self, now: float) -> tuple[int, int]:
-        """Bytes received and sent since the process began. To be called regularly: `recent`
-        compares with what the links had moved then."""
+        """The bytes received and sent since the process began. Call it regularly, because `recent`
+        compares with the counts of earlier calls."""
         received, sent = self._gone_received_bytes, self._gone_sent_bytes
         for link in self._links.values():
             received += link.received_bytes
@@ -70,7 +71,7 @@ class EnteredBytes:
         self.total_bytes = 0
 
     def on_chunk(self, link: PeerLink, artifact: ArtifactId, received_bytes: int) -> None:
-        """A chunk began on a far link, when that had received so many bytes."""
+        """Note that a chunk began on a far link, which had received this many bytes by then."""
         self._counted[link] = (artifact, self._count(link, received_bytes))
 
     def update(self) -> None:

@@ -15,7 +15,7 @@ LINE_CHARS_MAX: Final = 256
 
 
 class Line(NamedTuple):
-    """`number` counts up from 1; `at_s` is by the node's clock."""
+    """A line of the event log. `number` counts up from 1, and `at_s` is by the node's clock."""
 
     number: int
     at_s: float

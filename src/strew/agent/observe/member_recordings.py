@@ -52,8 +52,8 @@ async def recording_of(
     members: list[Member],
     clients: Clients,
 ) -> Recording:
-    """The timelines of the last transfer of an artifact with these names: `own` of this node, and
-    those that members have. NotFoundError if there are none."""
+    """Collect the timelines of the last transfer of an artifact with these names: this node's
+    `own`, and those that members have. Raises NotFoundError if there are none."""
     turns = asyncio.Semaphore(REQUESTS_AT_ONCE)
     reports: list[_MemberReport] = []
 

@@ -56,7 +56,8 @@ _log = Logger(__name__)
 
 
 class AgentMetrics:
-    """One registry for each agent. Labels never hold ids or addresses."""
+    """The Prometheus metrics of an agent, in a registry of its own. Labels never contain ids or
+    addresses."""
 
     def __init__(self) -> None:
         registry = self.registry = CollectorRegistry()
@@ -143,7 +144,7 @@ class AgentMetrics:
         self._received[source].inc(length_bytes)
 
     def watch_tracker(self, tracker: Tracker) -> None:
-        """Add what only a process that is a tracker has."""
+        """Add the metrics that only a tracker has."""
         about = "Nodes that left before they had the newest version of a name they follow"
         missing = Gauge("strew_tracker_nodes_missing", about, registry=self.registry)
         missing.set_function(tracker.observer.nodes_missing)

@@ -60,7 +60,8 @@ _log = Logger(__name__)
 
 
 class PendingTelemetry(NamedTuple):
-    """`last_line` and `ended` are what the receiver knows once it has the telemetry."""
+    """Telemetry that is about to be sent. `last_line` and `ended` are what the receiver knows once
+    it has arrived."""
 
     telemetry: Telemetry
     last_line: int
@@ -68,7 +69,8 @@ class PendingTelemetry(NamedTuple):
 
 
 class Sampler:
-    """One for each agent; not thread-safe. `transfers` are those of the agent, live."""
+    """Records what the transfers of an agent do over time. `transfers` is a live view of them. This
+    class is not thread-safe."""
 
     def __init__(
         self,
@@ -195,7 +197,7 @@ class Sampler:
     def _sample_one(
         self, stats: TransferStats, transfer: Transfer | None, now: float, limited: bool
     ) -> bool:
-        """Sample one artifact. Whether it is being sent."""
+        """Sample one artifact. Returns whether it is being sent."""
         part = self._part(ArtifactId(stats.artifact))
         if part is not None:
             duplicate_bytes = part.swarm.traffic()["duplicate_bytes"]
@@ -424,12 +426,13 @@ def _urgency(stats: TransferStats) -> tuple[bool, bool, float]:
 
 
 def _is_sampled(transfer: Transfer) -> bool:
-    """Cached artifacts are not: they are so many that they would push out all others."""
+    """Whether an artifact is sampled. Cached artifacts are not, because they are so many that they
+    would push out all others."""
     return not (transfer.finished.done() or transfer.is_cached)
 
 
 def _is_lacked(part: Participation) -> bool:
-    """Whether a peer lacks some of it."""
+    """Whether a peer lacks some chunks of the artifact."""
     return any(not neighbour.have.complete for neighbour in part.swarm.neighbours.values())
 
 

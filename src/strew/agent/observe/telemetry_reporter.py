@@ -42,7 +42,8 @@ _log = Logger(__name__)
 
 
 class TelemetryReporter:
-    """`keep` runs until it is cancelled, in each agent that announces."""
+    """Sends this node's telemetry to its trackers. Each agent that announces runs `keep` until it
+    is cancelled."""
 
     def __init__(self, sampler: Sampler, trackers: Trackers) -> None:
         self._sampler = sampler
@@ -101,7 +102,7 @@ class TelemetryReporter:
         self._next_s = RETRY.pause_s(self._failures)
 
     async def finish(self) -> None:
-        """Before the process ends: report ended transfers that were not reported yet."""
+        """Report the ended transfers that were not reported yet, before the process ends."""
         if self._sampler.has_news and self._trackers.answering is not None:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(LAST_WITHIN_S):

@@ -19,7 +19,8 @@ _ODD: Final = re.compile(r"[^A-Za-z0-9._+-]", re.ASCII)
 
 
 class ThisMachine:
-    """`facts` never waits for a disk: they are read again in a thread, for the next call."""
+    """Describes this machine. `facts` never waits for a disk: it has the disks read again in a
+    thread, for the next call."""
 
     def __init__(self, settings: Settings) -> None:
         self._folders = (settings.data, settings.into if settings.follow else None)

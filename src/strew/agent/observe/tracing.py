@@ -43,20 +43,23 @@ _log = Logger(__name__)
 
 
 def trace_id_of(artifact: ArtifactId, version: int) -> int:
-    """The trace id of a transfer, equal on all machines. Version 0: not fetched by name."""
+    """The trace id of a transfer, equal on all machines. The version is 0 if the artifact was not
+    fetched by name."""
     text = f"strew trace\0{artifact}\0{version}".encode()
     return int.from_bytes(hashlib.sha256(text).digest()[:TRACE_ID_BYTES], "big")
 
 
 def tracing_of(settings: Settings, node: PeerId) -> Tracing | None:
-    """None if no endpoint is set. ConfigurationError."""
+    """Set up tracing, or return None if no endpoint is set. Raises ConfigurationError if tracing
+    cannot be set up."""
     if settings.otlp_endpoint is None:
         return None
     return Tracing(settings.otlp_endpoint, node, settings.zone)
 
 
 class Tracing:
-    """ConfigurationError if the extra is not installed."""
+    """Exports the spans of transfers. Raises ConfigurationError if the extra for tracing is not
+    installed."""
 
     def __init__(self, endpoint: str, node: str, zone: str) -> None:
         try:
@@ -145,7 +148,8 @@ class _OneLine(logging.Handler):
 
 
 def _quieten() -> None:
-    """The packages log with tracebacks to the standard library's logging."""
+    """Shorten the messages of the exporter's packages, which log tracebacks through the standard
+    library."""
     theirs = logging.getLogger("opentelemetry")
     if not any(isinstance(handler, _OneLine) for handler in theirs.handlers):
         theirs.addHandler(_OneLine())

@@ -49,7 +49,8 @@ _log = Logger(__name__)
 
 
 class CertificateEviction:
-    """Profile strict: a signed record revokes the certificate on all members."""
+    """Evicts a machine in profile strict: a signed record revokes its certificate on all
+    members."""
 
     def __init__(
         self,
@@ -100,8 +101,8 @@ class CertificateEviction:
 
 
 class FleetKeyReplacement:
-    """Profile lab: this process restarts with a new fleet key. `forget`: the machine of this id or
-    name is not expected back."""
+    """Evicts a machine in profile lab: this process restarts with a new fleet key. `forget` is told
+    the id or name of the machine, which is not expected back."""
 
     def __init__(
         self,

@@ -60,7 +60,7 @@ _log = Logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """Always has the context of the present certificate."""
+    """Gives clients the TLS context of the present certificate."""
 
     security: Security
     is_named: bool
@@ -75,7 +75,7 @@ class Security:
     """The certificate of a process, and its TLS contexts."""
 
     def __init__(self, files: TlsFiles, authority: Authority | None) -> None:
-        """ConfigurationError if the files are not valid."""
+        """Raises ConfigurationError if the files are not valid."""
         self.files = files
         self.authority = authority
         self._evictions = Evictions()
@@ -94,7 +94,8 @@ class Security:
 
     @classmethod
     def from_settings(cls, settings: Settings) -> Security | None:
-        """None in profile lab. ConfigurationError if a setting is missing, or set but not used."""
+        """Load the certificate that the settings name, or return None in profile lab. Raises
+        ConfigurationError if a setting is missing, or is set but not used."""
         named = {
             "tls-ca": settings.tls_ca,
             "tls-cert": settings.tls_cert,
@@ -163,8 +164,8 @@ class Security:
     # --- issuing ---------------------------------------------------------------------------------
 
     def reissue(self, request: bytes, transport: asyncio.BaseTransport) -> RenewedCertificate:
-        """Renew the client certificate of a connection. DeniedError, UsageError; NotFoundError if
-        this process issues no certificates."""
+        """Renew the client certificate of a connection. Raises DeniedError or UsageError if the
+        request is refused, and NotFoundError if this process issues no certificates."""
         if self.authority is None:
             raise NotFoundError(
                 "this process issues no certificates", hint="start it with --tls-issuer DIR"
@@ -224,7 +225,8 @@ class Security:
         )
 
     def _save(self, certificate: bytes) -> None:
-        """Save a new certificate if it is valid. ConfigurationError, DiskError."""
+        """Save a new certificate. Raises ConfigurationError if it is not valid, and DiskError if it
+        cannot be written."""
         files = self.files
         beside = files.certificate.with_name(f"{files.certificate.name}.new")
         write_public(beside, certificate)
@@ -253,7 +255,8 @@ class Security:
         self._credentials, self._stamp = self._checked(self.files), stamp
 
     def _checked(self, files: TlsFiles) -> TlsCredentials:
-        """Load files that may replace those in use. ConfigurationError."""
+        """Load files that may replace those in use. Raises ConfigurationError if they are not
+        valid."""
         new = load(files, _utc(), self._evictions)
         if new.certified != self._credentials.certified:
             raise ConfigurationError(
@@ -264,9 +267,9 @@ class Security:
 
 
 def require_valid_today(settings: Settings) -> None:
-    """UnavailableError if the certificate of this machine, or its CA, is not valid by the date that
-    the machine has now. When it boots, that may be wrong for a while; so a service ends with a code
-    after which it is started again."""
+    """Raises UnavailableError if the certificate of this machine, or its CA, is not valid at the
+    machine's present date. The date may be wrong for a while after booting, so a service ends with
+    an exit code after which it is started again."""
     if settings.profile != "strict" or settings.tls_cert is None or settings.tls_ca is None:
         return
     now = _utc()

@@ -40,7 +40,8 @@ _log = Logger(__name__)
 
 
 class Trusting:
-    """`records` is None in a process that runs for one transfer."""
+    """Decides which names and manifests this process trusts. `records` is None in a process that
+    runs for one transfer."""
 
     def __init__(
         self,
@@ -69,7 +70,7 @@ class Trusting:
     # --- names -----------------------------------------------------------------------------------
 
     def admits(self, publication: Publication) -> bool:
-        """Whether a publication is trusted; as strew.protocol.publication.Admits."""
+        """Whether a publication is trusted (strew.protocol.publication.Admits)."""
         refusal = self.trust.refusal(publication)
         if refusal is not None:
             self._report_refusal(publication, refusal)
@@ -92,10 +93,9 @@ class Trusting:
         return self.trust.notice_refusal(notice) or self.expiry(notice, now_s)
 
     async def begin(self, publications: Sequence[Publication], now_s: float) -> list[Publication]:
-        """The publications that may be downloaded at this unix time. When this returns, their
-        minimum versions are on disk, also those of withdrawn names. On a DiskError, no download may
-        begin.
-        """
+        """Return the publications that may be downloaded at this unix time. Their minimum versions
+        are on disk by then, and so are those of withdrawn names. Raises DiskError if these cannot
+        be saved; no download may begin then."""
         good, floors = self._select(publications, now_s)
         if floors and self.records is not None:
             await in_thread(self.records.keep_floors, floors)
@@ -122,7 +122,8 @@ class Trusting:
         return good, [floor for record in accepted for floor in self.trust.floors_of(record)]
 
     def require(self, publication: Publication, now_s: float) -> None:
-        """Accept one publication like `begin`, but blocking. IntegrityError if it is refused."""
+        """Accept one publication like `begin`, but blocking. Raises IntegrityError if it is
+        refused."""
         good, floors = self._select([publication], now_s)
         if floors and self.records is not None:
             self.records.keep_floors(floors)
@@ -148,8 +149,8 @@ class Trusting:
         return [anchor for anchor in anchors if anchor.key.id not in self.trust.revoked]
 
     def adopt(self, publication: Publication) -> Publication:
-        """Sign a saved name that has no signature, as old versions of strew wrote them, if that of
-        any member suffices. All members make the same signature."""
+        """Sign a saved name that has no signature, as old versions of strew wrote them, if the
+        signature of any member suffices. All members make the same signature."""
         if publication.signatures or self.trust.anchors:
             return publication
         return self.signatory.sign(publication, publication.published_s)
@@ -159,8 +160,8 @@ class Trusting:
     def witness(
         self, artifact: ArtifactId, manifest: bytes, signatures: tuple[Signature, ...] = ()
     ) -> None:
-        """Save the signatures of a manifest; without any, those of this process. IntegrityError if
-        none is by a trusted key."""
+        """Save the signatures of a manifest, or those of this process if it has none. Raises
+        IntegrityError if no signature is by a trusted key."""
         if self.records is None:
             return
         if not signatures:
@@ -230,8 +231,8 @@ def trusting_of(
     publisher: SigningKey | None = None,
     records: SignedRecords | None = None,
 ) -> Trusting:
-    """`publisher` is the key of this process. ConfigurationError if the trust file is invalid or,
-    in profile strict, no key is trusted."""
+    """Build the trust of a process whose own key is `publisher`. Raises ConfigurationError if the
+    trust file is invalid or, in profile strict, no key is trusted."""
     if publisher is None and settings.sign_with is not None:
         publisher = read_signing_key(settings.sign_with)
     own = (publisher.public,) if publisher is not None else ()
@@ -257,7 +258,7 @@ def trusting_of(
 
 
 def trust_nobody() -> Trusting:
-    """Trust no key; for a process that transfers one artifact by its id."""
+    """Trust no key. This is for a process that transfers one artifact by its id."""
     return Trusting(Trust(), UNSIGNED)
 
 

@@ -134,7 +134,7 @@ def _libraries(_: Settings) -> Iterator[Finding]:
 
 
 def _certificate(settings: Settings) -> Iterator[Finding]:
-    """Profile strict only: the certificate files, and whether renewal works."""
+    """In profile strict, check the certificate files and whether renewal works."""
     try:
         security = Security.from_settings(settings)
     except ConfigurationError as error:
@@ -239,7 +239,8 @@ def _disk_speed(settings: Settings) -> Iterator[Finding]:
 
 
 def _timed_write(folder: Path) -> float:
-    """Bytes per second when writing an unnamed temporary file. OSError."""
+    """Write an unnamed temporary file, and return the bytes per second. Raises OSError if it cannot
+    be written."""
     piece = os.urandom(MIB)
     free_bytes = shutil.disk_usage(folder).free
     wanted_bytes = min(DISK_SAMPLE_BYTES, max(MIB, free_bytes // 4))

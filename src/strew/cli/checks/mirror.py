@@ -68,7 +68,8 @@ class _Errors(msgspec.Struct):
 def check_images(
     found: Configuration, image: Image | None = None, root: Path = Path("/")
 ) -> Iterator[Finding]:
-    """No finding and no connection if neither the node nor a runtime has the mirror."""
+    """Check the mirror of images. If neither the node nor a runtime has the mirror, there is no
+    finding and no connection is made."""
     uses, unreadable = _uses(root)
     running = listening_processes()
     known = (*(address for _, address in running), from_this_machine(found.settings.listen))
@@ -120,7 +121,7 @@ def _uses(root: Path) -> tuple[list[_Use], list[Finding]]:
 
 
 def _without_node(name: str, named: LocalMirror, serving: LocalMirror | None) -> Finding:
-    """For a runtime that names an address at which nothing serves images."""
+    """The finding for a runtime that names an address at which nothing serves images."""
     assert named.problem is not None
     if serving is not None:
         detail = f"it asks {named.address}, but the node is at {serving.address}"
@@ -157,7 +158,8 @@ def _check_runtime(runtime: Runtime, node: LocalMirror, image: Image | None) -> 
 def _check_pull(
     name: str, client: Client | None, node: LocalMirror, image: Image, within_s: float
 ) -> Finding:
-    """The node's counts show whether the client has fallen back to the registry. StrewError."""
+    """Pull an image, and see by the node's counts whether the client fell back to the registry.
+    Raises StrewError if the node cannot be asked."""
     repository = image.repository
     answer = _manifest(node, image)
     if answer.status == http.client.OK:  # by digest, a pull moves no tag of this machine
@@ -199,7 +201,7 @@ _NEEDS = {
 
 
 def _check_registries(node: LocalMirror) -> Iterator[Finding]:
-    """Any answer of a registry about an image shows that the node reaches it."""
+    """Check that the node reaches the registries. Any answer about an image shows that it does."""
     registries = _most_used(list(node.for_runtimes().registries))[:REGISTRIES_MAX]
     with ThreadPoolExecutor(len(registries)) as pool:
         reasons = dict(zip(registries, pool.map(partial(_outage, node), registries), strict=True))
@@ -221,7 +223,7 @@ def _outage(node: LocalMirror, registry: str) -> str:
 
 
 def _most_used(registries: list[str]) -> list[str]:
-    """Those that the user has listed; without any, Docker Hub. A network may reach no other."""
+    """The registries that the user has listed, or else Docker Hub. A network may reach no other."""
     listed = [registry for registry in registries if registry not in PUBLIC_REGISTRIES]
     return listed or ([DOCKER_HUB] if DOCKER_HUB in registries else registries[:1])
 

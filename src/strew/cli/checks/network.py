@@ -70,8 +70,8 @@ async def _findings(settings: Settings, address: Address, key: FleetKey) -> list
 
 
 class _Listener(asyncio.DatagramProtocol):
-    """Listener on this machine's port during the test. `is_port_taken`: another process uses the
-    port."""
+    """Listens on this machine's port during the test. `is_port_taken` says that another process
+    uses the port."""
 
     def __init__(self) -> None:
         self.port = 0

@@ -180,7 +180,8 @@ def _names(before: list[str]) -> Iterable[str]:
 
 
 def _first_answer(addresses: tuple[Address, ...], token: str) -> bytes:
-    """The list of names from the first of these trackers that answers. OSError."""
+    """The list of names from the first of these trackers that answers. Raises OSError if none
+    does."""
     for address in addresses:
         request = urllib.request.Request(
             f"http://{address}/api/v1/names", headers={"Authorization": f"Bearer {token}"}

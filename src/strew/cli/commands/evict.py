@@ -156,7 +156,7 @@ class _Target(NamedTuple):
 def _target_of(
     settings: Settings, node: str, nodes: Sequence[NodeReport], *, is_user: bool
 ) -> _Target:
-    """Find the machine that the argument names. UsageError if it is ambiguous."""
+    """Find the machine that the argument names. Raises UsageError if it is ambiguous."""
     ids = [
         report.id
         for report in nodes
@@ -208,7 +208,8 @@ async def _revoke_certificate(client: NodeClient, target: _Target, out: Output) 
 
 async def _tokens_after(found: Configuration, before: str, count: int) -> list[str]:
     """Wait until the process has restarted with a new admin token, which replaces the one `before`,
-    then create `count` join tokens, or as many as it accepts. UnavailableError after a timeout."""
+    then create `count` join tokens, or as many as it accepts. Raises UnavailableError if it does
+    not restart in time."""
     again = msgspec.structs.replace(found.settings, token=None)
     found = dataclasses.replace(found, settings=again)
     try:

@@ -20,6 +20,7 @@ from strew.store.disk import DiskStore, in_use
 from strew.store.index.database import IndexRow
 from strew.store.inspection import StoreInspection
 from strew.store.store import CacheUsage
+from strew.store.system.room import KeepFree
 
 app = command_app(
     "gc",
@@ -93,7 +94,13 @@ def gc(
                 raise in_use(survey.folder)
             going, surplus_bytes = {}, 0  # the running process cleans up its store
         if (going or surplus_bytes) and not dry_run:
-            left = _drop(survey.folder, limit_bytes, room_bytes, [row.artifact for row in ours])
+            left = _drop(
+                survey.folder,
+                limit_bytes,
+                room_bytes,
+                [row.artifact for row in ours],
+                found.settings.keep_free,
+            )
             surplus_bytes = survey.cached.size_bytes - left.size_bytes
         mirrored = Mirrored(
             mirrored.freed_bytes + surplus_bytes,
@@ -121,16 +128,21 @@ def gc(
 def _room_for_mirrored(survey: StoreInspection, limit_bytes: int | None, own: int | None) -> int:
     """How much of what came through mirrors may stay: what other artifacts leave of the limit, at
     most its `own` limit."""
-    held_bytes = sum(row.size_bytes for row in survey.rows if row.kind == "held")
-    left_bytes = None if limit_bytes is None else max(0, limit_bytes - held_bytes)
+    stored_bytes = sum(row.size_bytes for row in survey.rows if row.kind == "held")
+    left_bytes = None if limit_bytes is None else max(0, limit_bytes - stored_bytes)
     return min(size for size in (survey.cached.size_bytes, left_bytes, own) if size is not None)
 
 
 def _drop(
-    folder: Path, limit_bytes: int | None, room_bytes: int, named: list[ArtifactId]
+    folder: Path,
+    limit_bytes: int | None,
+    room_bytes: int,
+    named: list[ArtifactId],
+    keep_free: KeepFree,
 ) -> CacheUsage:
-    """Delete artifacts; returns what is left in the cache. DiskError if the folder is in use."""
-    store = DiskStore(folder)
+    """Delete artifacts; returns what is left in the cache. Raises DiskError if the folder is in
+    use."""
+    store = DiskStore(folder, keep_free=keep_free)
     try:
         store.gc(limit_bytes=limit_bytes, dry_run=False, cache_limit_bytes=room_bytes)
         remaining = {stored.artifact for stored in store.artifacts()}

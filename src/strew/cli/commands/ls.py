@@ -41,8 +41,8 @@ async def ls(
         out.lines(table(rows, right=("SIZE", "CHUNKS", "AGE")))
         if unnamed:
             out.note("rows with - have no name: uploads in progress, or old versions")
-    held = {report.artifact: report.held for report in artifacts}
-    lost = [record.reference for record in publications if not held.get(record.artifact, True)]
+    stored = {report.artifact: report.held for report in artifacts}
+    lost = [record.reference for record in publications if not stored.get(record.artifact, True)]
     if lost:
         out.note(
             f"no connected node has all of {', '.join(lost)}: push again, or withdraw the name "
@@ -50,7 +50,7 @@ async def ls(
         )
     out.result(
         names=[
-            _named(record) | {"held": held.get(record.artifact, True)} for record in publications
+            _named(record) | {"held": stored.get(record.artifact, True)} for record in publications
         ],
         unnamed=[_unnamed(report) for report in unnamed],
     )

@@ -106,7 +106,7 @@ def remove(
 
 
 class _Target:
-    """The runtime that a command line names. UsageError."""
+    """The runtime that a command line names. Raises UsageError if the arguments do not fit it."""
 
     def __init__(self, name: str, root: str | None, hosts_dir: str | None) -> None:
         self.name = RUNTIMES.get(name.strip().lower(), "")
@@ -164,7 +164,8 @@ class _Target:
 
 
 def _mirror_in(found: Configuration, warn: Callable[[str], None]) -> Mirror:
-    """The node, which need not run yet. ConfigurationError if runtimes could not use it."""
+    """The mirror of the node, which need not run yet. Raises ConfigurationError if runtimes could
+    not use it."""
     nodes = looked_at(found)
     if not nodes:
         raise ConfigurationError(
@@ -183,7 +184,8 @@ def _mirror_in(found: Configuration, warn: Callable[[str], None]) -> Mirror:
 
 
 def _require_admission(found: Configuration, address: Address) -> None:
-    """A runtime that connects to another address of this machine comes from that address."""
+    """Check that the node admits the runtime. One that connects to another address of this machine
+    comes from that address."""
     networks = map(ipaddress.ip_network, found.settings.mirror_allow)
     host = address.host
     if is_loopback(address) or parse_ip(host) is None:
@@ -196,7 +198,8 @@ def _require_admission(found: Configuration, address: Address) -> None:
 
 
 async def _watch(target: _Target, found: Configuration, out: Output) -> int:
-    """Errors are only reported, once: a supervisor would restart this process in vain."""
+    """Keep the runtime's files in step with the node until a signal comes. Each error is only
+    reported, once, because a supervisor would restart this process in vain."""
     applied: list[Mirror | None] = []
     reported = ""
 

@@ -88,7 +88,7 @@ class FileFlags:
     ] = False
 
     def kept(self) -> KeptAttributes:
-        """These flags as the store takes them. UsageError."""
+        """These flags as the store takes them. Raises UsageError if one is invalid."""
         return KeptAttributes(
             times_of(self.times), self.keep_owners, self.follow_links, self.any_name
         )

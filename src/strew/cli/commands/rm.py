@@ -97,8 +97,8 @@ async def rm(
 
 
 async def _present(process: NodeClient, name: Name, *, again: bool) -> Publication:
-    """The current record of a name. NotFoundError. With `again`, a name that was withdrawn with
-    another key is accepted, for machines that do not trust that key."""
+    """The current record of a name. Raises NotFoundError if there is none. With `again`, a name
+    that was withdrawn with another key is accepted, for machines that do not trust that key."""
     try:
         return await process.resolve(name)
     except NotFoundError as unknown:

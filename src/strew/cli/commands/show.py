@@ -19,7 +19,7 @@ from strew.cli.inputs.flags import (
 )
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
-from strew.cli.views import report as report_text
+from strew.cli.views.report import report_lines
 from strew.cli.views.signers import (
     ShownSignature,
     facts_of,
@@ -116,7 +116,7 @@ async def _show_report(
                 f"--recording {into!r}: {error.strerror}", hint="choose a writable file"
             ) from None
     report = report_of(recording)
-    out.lines(report_text.lines(report))
+    out.lines(report_lines(report))
     out.result(**msgspec.to_builtins(report))
 
 

@@ -46,8 +46,8 @@ def copy(
 
 
 def _place(text: str) -> str:
-    """A URL or a path. UsageError for what is neither, such as a URL without its colon: as the name
-    of a folder, it would show its password."""
+    """Parse a URL or a path. Raises UsageError if the text is neither, such as a URL without its
+    colon, which as the name of a folder would show its password."""
     if "://" in text:
         return parse_database(text.strip())
     path = expanded(text)

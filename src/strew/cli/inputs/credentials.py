@@ -28,9 +28,8 @@ async def joining_key(found: Configuration) -> FleetKey:
     or a new one in exchange for the join token, which is then saved.
 
     A join token can be used only once, so it is used only without a key, or if all processes that
-    answer reject the key. DeniedError if the token is rejected, UnavailableError if no process
-    answers, DiskError if the key cannot be saved.
-    """
+    answer reject the key. Raises DeniedError if the token is rejected, UnavailableError if no
+    process answers, and DiskError if the key cannot be saved."""
     settings = found.settings
     configured = found.origins["fleet_key"].source > Precedence.DEFAULT
     if settings.fleet_key is not None and configured:
@@ -66,8 +65,8 @@ async def _is_outdated(settings: Settings, key: FleetKey) -> bool:
 
 
 def _keep_anchors(folder: Path, texts: tuple[str, ...]) -> None:
-    """Trust the publishers that the fleet trusts. ProtocolError if their keys are invalid,
-    DiskError if they cannot be saved."""
+    """Trust the publishers that the fleet trusts. Raises ProtocolError if their keys are invalid,
+    and DiskError if they cannot be saved."""
     try:
         anchors = [parse_anchor(text) for text in texts]
     except UsageError as error:
@@ -92,7 +91,7 @@ async def _welcomed(settings: Settings, token: str) -> Welcome:
 
 def admin_token(found: Configuration) -> str:
     """The token to manage tokens with: --token, or the one in the folder given by --data, or that
-    of the process on this machine at --at. ConfigurationError if there is none."""
+    of the process on this machine at --at. Raises ConfigurationError if there is none."""
     settings = found.settings
     address = settings.at[0]
     if settings.token is not None:

@@ -46,14 +46,15 @@ REGISTRIES_MAX = 1000
 
 
 class NodeAnswer(NamedTuple):
-    """`body` ends after MANIFEST_BYTES_MAX."""
+    """The node's answer to a request. `body` is cut off after MANIFEST_BYTES_MAX bytes."""
 
     status: int
     body: bytes
 
 
 class LocalMirror:
-    """The routes below /v2/ at an address. ConfigurationError if certificates are missing."""
+    """A client of the routes below /v2/ at an address. Raises ConfigurationError if certificates
+    are missing."""
 
     def __init__(self, settings: Settings, address: Address) -> None:
         self.address = address
@@ -65,7 +66,7 @@ class LocalMirror:
         if the mirror is off, DeniedError, or ConfigurationError if something else has the port."""
 
     def look(self) -> None:
-        """Set `report` or `problem`."""
+        """Ask the node, and set `report` or `problem`."""
         try:
             self.report = self.ask()
         except StrewError as error:
@@ -122,7 +123,8 @@ class LocalMirror:
         return UnavailableError(f"no node answers at {self.address}", hint=hint)
 
     def for_runtimes(self) -> Mirror:
-        """The registries are those of the running node, if there is one, and of the settings."""
+        """The mirror as runtimes are told of it. Its registries are those of the running node, if
+        there is one, and of the settings."""
         registries = registry_urls(self._settings.mirror_upstream)
         registries |= self.report.registries if self.report else {}
         if self._security is None:
@@ -133,8 +135,9 @@ class LocalMirror:
 
 
 def _report_in(body: bytes) -> ImageMirror:
-    """Any user can take the port of a stopped node, and root makes paths, settings and arguments of
-    commands from the report. Raises DecodeError for a report that no node would send."""
+    """Decode a node's report. Raises DecodeError for a report that no node would send: any user can
+    take the port of a stopped node, and root makes paths, settings and arguments of commands from
+    the report."""
     report = msgspec.json.decode(body, type=ImageMirror)
     if not (
         is_digest(report.check_digest)

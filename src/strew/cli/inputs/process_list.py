@@ -10,8 +10,8 @@ _ARG_END = 49
 
 
 def hide_arguments(secrets: Iterable[str]) -> None:
-    """Overwrite these in the memory that the kernel shows as this process's command line. Python
-    has copies of its own. Does nothing where that is not possible."""
+    """Overwrite these arguments in the memory that the kernel shows as this process's command line.
+    Python has copies of its own. Nothing happens where that is not possible."""
     hidden = [secret.encode("utf-8", "surrogateescape") for secret in secrets if secret]
     if not hidden:
         return

@@ -122,7 +122,8 @@ class Output:
     async def watch(
         self, client: "NodeClient", artifact: "ArtifactId", name: str, expected: int
     ) -> AsyncIterator[Watch]:
-        """See Listener: events with --json, else a view of all machines."""
+        """Show a transfer, as `Listener` asks: by events with --json, else in a view of all
+        machines."""
         from strew.cli.views.live import live_view  # takes long to import
 
         watch = Watch(self.progress() if self.json else ProgressLines())

@@ -83,7 +83,7 @@ class BackgroundWriter:
                 self._on_lost(self._name, lost, reason or "its reader is too slow")
 
     def _write(self, data: bytes) -> str:
-        """Write all of it, however long that takes. Returns the last error on the way."""
+        """Write all of the data, however long that takes. Returns the last error on the way."""
         reason, left = "", memoryview(data)
         while left:
             try:
@@ -145,7 +145,8 @@ def write_in_background(on_lost: OnLost) -> None:
 
 
 def finish_writing() -> None:
-    """Before the process ends, or runs another program."""
+    """Wait until the output is written. Call this before the process ends or runs another
+    program."""
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, ServiceStream):
             stream.writer.finish()

@@ -22,7 +22,20 @@ from strew.api.client import NodeClient
 from strew.cli.terminal.text import Line, padded
 from strew.cli.top.chunkmap import COLOURS, Colour, pixels
 from strew.cli.top.listing import STYLES, Listing
-from strew.cli.views import transfer as transfer_text
+from strew.cli.views.transfer import (
+    duration,
+    figures,
+    name_of,
+    rate,
+    reason_of,
+    size,
+    state_of,
+    stragglers,
+    transfer_table,
+    urgent_first,
+    where_of,
+    word_of,
+)
 from strew.client.addresses import label_of
 from strew.client.board_stream import fetch_board, follow_board
 from strew.client.text import clean, counted, one_line
@@ -63,7 +76,8 @@ def text_of(lines: Sequence[Line]) -> Text:
 
 
 class Top(App[StrewError | None]):
-    """Starts with the list, or with the given transfer. Exits with an error if following fails."""
+    """The application of `strew top`. It starts with the list, or with the given transfer, and
+    exits with an error if it cannot follow the fleet."""
 
     TITLE = "strew top"
     ENABLE_COMMAND_PALETTE = False
@@ -125,21 +139,21 @@ class TransfersScreen(Screen[None]):
         except StrewError as error:
             head.update(Text(one_line(error.message), "red"))
             return
-        self._found = transfer_text.urgent_first(self._found)
+        self._found = urgent_first(self._found)
         count = len(self._found)
         head.update(f"{counted(count, 'transfer')}, newest first; enter opens one")
         columns = max(20, self.size.width - 3)
-        titles, *self._lines = transfer_text.transfer_table(self._found, columns)
+        titles, *self._lines = transfer_table(self._found, columns)
         self.query_one("#titles", Static).update(Text(titles))
         self.query_one(Listing).show(count, self._line)
 
     def _line(self, number: int) -> Line:
-        _, style = transfer_text.state_of(self._found[number])
+        _, style = state_of(self._found[number])
         return ((self._lines[number], "" if style == "good" else style),)
 
     def on_listing_chosen(self, event: Listing.Chosen) -> None:
         transfer = self._found[event.number]
-        shown = transfer_text.name_of(transfer)
+        shown = name_of(transfer)
         self.app.push_screen(TransferScreen(self._client, transfer.artifact, shown))
 
 
@@ -215,7 +229,7 @@ class TransferScreen(Screen[None]):
         self._changed = False
         head = self.query_one("#head", Static)
         columns = max(20, head.content_size.width)
-        head.update(text_of(transfer_text.figures(board, self._shown, columns)))
+        head.update(text_of(figures(board, self._shown, columns)))
         self.query_one(Listing).refresh()
         self._show_reason()
 
@@ -226,9 +240,9 @@ class TransferScreen(Screen[None]):
         if board is None:
             return
         listing = self.query_one(Listing)
-        selected = self._selected() if listing.held else None
+        selected = self._selected() if listing.is_moved else None
         if self._only_lagging:
-            self.order = transfer_text.stragglers(board)
+            self.order = stragglers(board)
         else:
             _, key = SORTINGS[self._sorting]
             self.order = [row for row in board.machines if row.state != "gone"]
@@ -260,17 +274,17 @@ class TransferScreen(Screen[None]):
         row, board = self.order[number], self._board
         assert board is not None
         ratio = row.have_chunks / max(1, board.chunk_count)
-        where = transfer_text.where_of(board, row)
+        where = where_of(board, row)
         name = padded(where, self._name_columns)
         if row.is_origin:
             return ((name, ""), ("   origin", "accent"))
-        done = "-" if row.done_s is None else transfer_text.duration(row.done_s)
-        sent = transfer_text.rate(row.sent_bytes_per_s)
-        word = transfer_text.word_of(row)
+        done = "-" if row.done_s is None else duration(row.done_s)
+        sent = rate(row.sent_bytes_per_s)
+        word = word_of(row)
         return (
             (name, ""),
             (f"{100 * ratio:7.1f} %", "good" if row.state == "seeding" else ""),
-            (f"{transfer_text.rate(row.received_bytes_per_s):>13}", ""),
+            (f"{rate(row.received_bytes_per_s):>13}", ""),
             (f"{sent:>13}{done:>10}" if self._is_wide else "", "dim"),
             (
                 f"  {'' if word == 'fetching' else word}",
@@ -286,15 +300,15 @@ class TransferScreen(Screen[None]):
         row = self._selected()
         lines: list[Line] = []
         if row is not None and not row.is_origin:
-            received = transfer_text.size(row.received_bytes)
-            sent = transfer_text.size(row.sent_bytes)
+            received = size(row.received_bytes)
+            sent = size(row.sent_bytes)
             lines.append((
                 (f"{label_of(row)}, node {row.id[:12]}: {row.state}, ", ""),
                 (f"{row.neighbours} neighbours, received ", ""),
                 (f"{received}, sent {sent}", ""),
             ))  # fmt: skip
             if row.cause or row.state in ("paused", "failed"):
-                lines.append(((transfer_text.reason_of(row), "warn"),))
+                lines.append(((reason_of(row), "warn"),))
         self.query_one("#why", Static).update(text_of(lines))
 
     def on_listing_moved(self) -> None:

@@ -60,7 +60,7 @@ class Listing(ScrollView, can_focus=True):
 
     def __init__(self, *, id: str | None = None) -> None:
         super().__init__(id=id)
-        self.held = False
+        self.is_moved = False
         """Whether the user has moved the cursor, which then follows its entry."""
         self._count = 0
         self._draw: Draw = lambda number: ()
@@ -90,16 +90,16 @@ class Listing(ScrollView, can_focus=True):
         self.refresh()
 
     def action_move(self, by: int) -> None:
-        self._hold(min(max(0, self.cursor + by), max(0, self._count - 1)))
+        self._move_to(min(max(0, self.cursor + by), max(0, self._count - 1)))
 
     def action_page(self, by: int) -> None:
         self.action_move(by * max(1, self.size.height - 1))
 
     def action_go(self, number: int) -> None:
-        self._hold(max(0, self._count - 1) if number < 0 else 0)
+        self._move_to(max(0, self._count - 1) if number < 0 else 0)
 
-    def _hold(self, number: int) -> None:
-        self.held, self.cursor = True, number
+    def _move_to(self, number: int) -> None:
+        self.is_moved, self.cursor = True, number
 
     def action_choose(self) -> None:
         if self._count:
@@ -109,6 +109,6 @@ class Listing(ScrollView, can_focus=True):
         """Select with a click, open with a double click."""
         number = event.y + round(self.scroll_y)
         if 0 <= number < self._count:
-            self._hold(number)
+            self._move_to(number)
             if event.chain == 2:
                 self.action_choose()

@@ -23,19 +23,19 @@ _FOLLOWING = "--follow '*' --into DIR"
 
 
 def join_command(key: FleetKey, address: Address, trusting: Trusting) -> str:
-    """Join through the process at `address`. Contains the fleet key, and the trusted publishers of
-    this process."""
+    """The command that joins through the process at `address`. It contains the fleet key and the
+    trusted publishers of this process."""
     trust = "".join(f" --trust {shlex.quote(str(key_id))}" for key_id in trusting.shared_anchors())
     return f"{_secret(key)} {_join(address)}{trust} {_FOLLOWING}"
 
 
 def join_by_token_command(token: str, address: Address) -> str:
-    """Join with a one-time token instead of the fleet key."""
+    """The command that joins with a one-time token instead of the fleet key."""
     return f"STREW_JOIN_TOKEN={token} {_join(address)} {_FOLLOWING}"
 
 
 def push_command(key: FleetKey, address: Address) -> str:
-    """Publish to the process at `address`. Contains the fleet key."""
+    """The command that publishes to the process at `address`. It contains the fleet key."""
     return f"{_secret(key)} strew push PATH NAME:TAG --at {reachable(address)}"
 
 
@@ -47,7 +47,8 @@ def dashboard_address(settings: Settings, address: Address, token: str) -> str:
 
 
 def token_command(settings: Settings, address: Address) -> str:
-    """Create a join token on this machine, for the process with these settings."""
+    """The command that creates a join token on this machine, for the process with these
+    settings."""
     every = address.host in ALL_INTERFACES
     target = (
         Address("::1" if ":" in address.host else "127.0.0.1", address.port) if every else address
@@ -69,5 +70,6 @@ def _secret(key: FleetKey) -> str:
 
 
 def reachable(address: Address) -> Address:
-    """The address for other machines: with the outgoing interface's host if it listens on all."""
+    """The address for other machines. If the process listens on all interfaces, the host is that of
+    the outgoing one."""
     return Address(first_host(address, ()), address.port)

@@ -10,7 +10,7 @@ import msgspec
 from strew.api.client import NodeClient
 from strew.cli.terminal.screen import TERMINAL_INTERVAL_S, Screen
 from strew.cli.terminal.text import Line
-from strew.cli.views import transfer as transfer_text
+from strew.cli.views import transfer
 from strew.client.board_stream import fetch_board, follow_board
 from strew.client.text import one_line
 from strew.content.digest import ArtifactId
@@ -53,7 +53,8 @@ class LiveView:
             self.draw(self._latest)
 
     async def _draw_regularly(self) -> None:
-        """A timer rather than a drawing per update, so that the last update of a burst is drawn."""
+        """Draw on a timer rather than at each update, so that the last update of a burst is
+        drawn."""
         while True:
             latest = self._latest
             if latest is not None and self._changed:
@@ -68,9 +69,9 @@ class LiveView:
         board = _with_expected(board, self._expected)
         if self._screen.live:
             columns, lines = self._screen.size
-            self._screen.draw(transfer_text.block(board, self._name, columns, lines))
+            self._screen.draw(transfer.block(board, self._name, columns, lines))
         else:
-            line = transfer_text.line(board, self._name)
+            line = transfer.line(board, self._name)
             if line != self._last_line:
                 self._last_line = line
                 self._screen.draw([line])

@@ -18,7 +18,7 @@ LEAST_SHARE: Final = 0.005
 """Causes with a smaller share of the lost time are left out."""
 
 
-def lines(report: Report) -> list[str]:
+def report_lines(report: Report) -> list[str]:
     """The whole report."""
     lines = [_head(report)]
     if report.seconds_last is None or report.line_seconds is None or report.last is None:
@@ -95,7 +95,7 @@ def _with_caveats(lines: list[str], report: Report) -> list[str]:
     return lines
 
 
-def compared(recorded: Report, simulated: Report) -> list[tuple[str, ...]]:
+def comparison(recorded: Report, simulated: Report) -> list[tuple[str, ...]]:
     """A table of a recorded transfer beside its simulation."""
     rows: list[tuple[str, ...]] = [("", "recorded", "simulated")]
     for name in ("seconds_last", "seconds_median", "line_seconds", "bound_seconds", "lost_seconds"):

@@ -15,9 +15,9 @@ from strew.security.trust.keys import KeyId, member_key
 
 
 class ShownSignature(msgspec.Struct, frozen=True):
-    """A signature. `trusted`: it is valid, and its key trusted here; otherwise only the key's id is
-    known, which could be forged. `member`: made with the key that all members of the fleet
-    share."""
+    """A signature as commands show it. It is `trusted` if it is valid and its key is trusted here;
+    otherwise only the key's id is known, which could be forged. `member` says that it was made with
+    the key that all members of the fleet share."""
 
     key: KeyId
     trusted: bool

@@ -105,7 +105,7 @@ def problems(numbers: Numbers) -> list[tuple[int, str, Style]]:
 
 
 def done_of(numbers: Numbers, what: str = "") -> str:
-    """`5 of 6, 1 paused`; `what` follows the first two numbers."""
+    """A count such as `5 of 6, 1 paused`, with `what` after the first two numbers."""
     parts = [f"{numbers.done} of {numbers.total}{what}"] if numbers.total else []
     parts += [f"{count} {word}" for count, word, _ in problems(numbers)]
     return ", ".join(parts) or "no machine follows it"
@@ -125,8 +125,9 @@ def state_of(transfer: TransferSummary) -> tuple[str, Style]:
 
 
 def urgent_first(transfers: Iterable[TransferSummary]) -> list[TransferSummary]:
-    """Transfers with a machine that has failed or cannot write come first. Of old ones, whose
-    machines are not watched any more, only the numbers at their end are known."""
+    """Sort transfers so that those with a machine that has failed or cannot write come first. Of
+    old transfers, whose machines are not watched any more, only the numbers at their end are
+    known."""
 
     def needs_action(transfer: TransferSummary) -> bool:
         is_stuck = transfer.failed > transfer.missing or transfer.paused > 0
@@ -159,7 +160,7 @@ def transfer_table(transfers: Iterable[TransferSummary], columns: int | None = N
 
 
 def name_of(transfer: TransferSummary) -> str:
-    """Its name; without one, the beginning of its id."""
+    """The name of a transfer, or the beginning of its id if it has no name."""
     return one_line(transfer.reference) or short_id(transfer.artifact)
 
 
@@ -215,7 +216,8 @@ def figures(board: BoardCopy, shown: str, columns: int) -> list[Line]:
 
 
 def _is_image(board: BoardCopy) -> bool:
-    """Machines report neither chunks nor rates of a container image."""
+    """Whether the transfer is of a container image, for which machines report neither chunks nor
+    rates."""
     return any(map(is_image_name, board.references))
 
 
