@@ -163,8 +163,12 @@ async def test_a_spool_is_closed_only_after_its_write_has_returned(
         write(spool, data)
         calls.append("written")
 
+    def noted_close(spool: Spool) -> None:
+        calls.append("closed")
+        close(spool)
+
     monkeypatch.setattr(Spool, "write", slow_write)
-    monkeypatch.setattr(Spool, "close", lambda spool: (calls.append("closed"), close(spool)))
+    monkeypatch.setattr(Spool, "close", noted_close)
     async with engine(host) as contents:
         with contents.open(File("a", 1)) as content:
             await until(lambda: "writing" in calls)

@@ -1,1 +1,5 @@
-"""Mirrors: other programs download through the fleet, by a content's public address."""
+"""Mirrors: other programs download through the fleet, by a content's public address.
+
+`service` creates the parts and admits requests. `hub` and `oci` turn a request into a location,
+`engine` brings its content, and `serving` sends it. `host` is all that they know of the process.
+"""

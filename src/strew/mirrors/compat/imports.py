@@ -12,7 +12,7 @@ import msgspec
 from strew.content.digest import ArtifactId
 from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.errors import StrewError
-from strew.mirrors.engine.stored import look_up
+from strew.mirrors.engine.stored import is_undamaged, look_up
 from strew.mirrors.host import Hold, Host
 from strew.mirrors.sources.remote import Remote
 from strew.store.store import CacheEntry, ChunkStore, StoredArtifact
@@ -44,6 +44,8 @@ async def find(host: Host, address: str, remote: Remote, hf_cache: bool) -> Hold
         return None
 
     def has_same_files(_: CacheEntry, stored: StoredArtifact) -> bool | None:
+        if not is_undamaged(stored):
+            return None
         expected = Manifest.provisional(remote.root, remote.entries, bytes(READER_KEY_BYTES))
         return host.store.manifest(stored.artifact).has_files_of(expected) or None
 

@@ -19,7 +19,7 @@ _T = TypeVar("_T")
 async def look_up(
     host: Host, key: str, accept: Callable[[CacheEntry, StoredArtifact], _T | None]
 ) -> tuple[Hold, _T] | None:
-    """Hold the artifact that a key names, and then check that the store has all of it.
+    """Hold the artifact that a key names, and then check that it is complete in the store.
 
     `accept` is called in a thread, and returns what the caller needs, or None to refuse the
     artifact. The caller releases the hold. Raises DiskError if the index cannot be read."""
@@ -29,9 +29,7 @@ async def look_up(
 
     def check() -> _T | None:
         stored = host.store.find(entry.artifact)
-        if stored is None or stored.state != "complete" or stored.have_chunks != stored.chunk_count:
-            return None
-        return accept(entry, stored)
+        return accept(entry, stored) if stored is not None and stored.state == "complete" else None
 
     with ExitStack() as unless_found:
         hold = unless_found.enter_context(host.hold(entry.artifact))
@@ -40,6 +38,11 @@ async def look_up(
             return None
         unless_found.pop_all()
         return hold, found
+
+
+def is_undamaged(stored: StoredArtifact) -> bool:
+    """Whether a complete artifact has lost no chunk."""
+    return stored.have_chunks == stored.chunk_count
 
 
 class StoredContent(NamedTuple):
@@ -65,7 +68,11 @@ class StoredContents:
 
     async def find(self, key: str) -> StoredContent | None:
         """The content under a key, which counts as used. The caller releases its hold."""
-        found = await look_up(self._host, key, lambda entry, _: _saved_in(entry))
+        found = await look_up(
+            self._host,
+            key,
+            lambda entry, stored: _saved_in(entry) if is_undamaged(stored) else None,
+        )
         if found is None:
             return None
         hold, saved = found
