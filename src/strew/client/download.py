@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,8 +16,7 @@ import msgspec
 from strew.client.connection import connected, listen_towards
 from strew.client.datafolders import is_local
 from strew.client.download_folder import download_folder, place_for, turn_at
-from strew.client.listener import Listener, TransferListener
-from strew.client.listener import TransferState as Row
+from strew.client.listener import Listener, TransferListener, TransferState
 from strew.client.remote_sources import Import
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -25,7 +24,7 @@ from strew.content.reference import Address
 from strew.errors import IntegrityError, InUseError, StrewError, UnavailableError
 from strew.fleet import FleetKey
 from strew.settings.settings import Settings
-from strew.tasks import uninterrupted
+from strew.tasks import Tasks, in_thread, uninterrupted
 
 if TYPE_CHECKING:
     from strew.agent.artifacts.transfer import Transfer
@@ -88,20 +87,24 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
     from strew.store.disk import DiskStore
 
     place = place_for(job.settings, job.target, job.manifest.id)
-    async with AsyncExitStack() as held:
-        holding = held.enter_context(ExitStack())
+    async with AsyncExitStack() as stack:
+        renewals = await stack.enter_async_context(Tasks())
         if job.model is not None:
-            holding.callback(asyncio.create_task(job.model.hold()).cancel)
-        turn = await held.enter_async_context(turn_at(place, out, waits=job.target is not None))
+            renewals.start(job.model.hold())
+        turn = await stack.enter_async_context(turn_at(place, out, waits=job.target is not None))
         need_bytes = job.manifest.size_bytes if job.target is None else 0
+        keep_free = job.settings.keep_free
         own = place if turn.is_ours else None
-        folder = held.enter_context(
-            download_folder(own, job.settings.data, need_bytes, resumes=job.resumes)
+        folder = stack.enter_context(
+            download_folder(
+                own, job.settings.data, need_bytes, resumes=job.resumes, keep_free=keep_free
+            )
         )
-        store = DiskStore(folder)  # not in a thread: a cancellation would leave it open
+        # not in a thread: a cancellation would leave it open
+        store = DiskStore(folder, keep_free=keep_free)
         transfer: Transfer | None = None
         try:
-            await asyncio.to_thread(_abandon_others, store, job.manifest.id)
+            await in_thread(_abandon_others, store, job.manifest.id)
             settings = msgspec.structs.replace(
                 job.settings,
                 listen=listen_towards(*(job.sources or job.trackers)),
@@ -124,7 +127,7 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
                         manifest = await _final_manifest(agent, transfer, job, progress)
                         transfer = _fetch(agent, job, manifest, converts=transfer)
                     await _watch(agent, transfer, job, progress, out)
-                holding.close()
+                await renewals.aclose()
                 if job.stays:
                     turn.end()
                 yield _outcome(transfer, manifest, store.notes(manifest.id))
@@ -138,10 +141,10 @@ async def _close(store: DiskStore, job: Job, transfer: Transfer | None) -> None:
         if not job.resumes:
             if transfer is not None and transfer.work is not None:
                 await asyncio.wait({transfer.work})
-            await asyncio.to_thread(_abandon_others, store, None)
+            await in_thread(_abandon_others, store, None)
         if job.manifest.is_provisional:
-            await asyncio.to_thread(store.abandon, job.manifest.id)
-    await asyncio.to_thread(store.close)
+            await in_thread(store.abandon, job.manifest.id)
+    await in_thread(store.close)
 
 
 def _fetch(
@@ -168,8 +171,8 @@ async def _final_manifest(
 ) -> Manifest:
     """Show the progress of a provisional transfer until all of the model was read."""
     assert job.model is not None
-    reading = asyncio.create_task(job.model.finish())
-    try:
+    async with Tasks() as tasks:
+        reading = tasks.submit(job.model.finish())
         while not (await asyncio.wait({reading}, timeout=POLL_S))[0]:
             for key in set(job.model.report.readers) - early.reader_keys:
                 agent.fetches.accept_reader(early, key)
@@ -178,10 +181,8 @@ async def _final_manifest(
             early.raise_if_failed()
             if (error := _disk_error(early)) and not isinstance(error, InUseError):
                 raise error
-    finally:
-        reading.cancel()
     raw = await job.model.client.manifest(reading.result())
-    return await asyncio.to_thread(Manifest.parse, raw)
+    return await in_thread(Manifest.parse, raw)
 
 
 def _disk_error(transfer: Transfer) -> StrewError | None:
@@ -233,10 +234,10 @@ async def _watch(
     await asyncio.shield(transfer.finished)
 
 
-def _row(transfer: Transfer, size_bytes: int, traffic: dict[str, int]) -> Row:
+def _row(transfer: Transfer, size_bytes: int, traffic: dict[str, int]) -> TransferState:
     ratio = traffic.get("have_chunks", 0) / max(1, traffic.get("chunk_count", 0))
     received_bytes = traffic.get("received_bytes", 0)
-    return Row(
+    return TransferState(
         int(ratio * size_bytes),
         size_bytes,
         neighbours=traffic.get("neighbours"),

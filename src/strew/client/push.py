@@ -1,6 +1,5 @@
 """Publishes a file, a folder, what is at an address, or a stored artifact."""
 
-import asyncio
 import os
 import secrets
 import shlex
@@ -39,7 +38,7 @@ from strew.settings.setting import parse_zone
 from strew.settings.settings import Settings
 from strew.store.ingest.scanning import PLAIN, KeptAttributes
 from strew.store.system.textfile import expanded
-from strew.tasks import stoppable
+from strew.tasks import in_detached_thread, stoppable
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,7 +100,7 @@ async def run_push(request: Push, settings: Settings, out: Listener, limit: Dead
     if is_image_name(str(name)):
         raise UsageError(f"{name} is reserved for images", hint="choose another name")
     signatory = own_signatory(settings)  # first, as the key file may be missing
-    async with connected(settings) as tracker, AsyncExitStack() as held:
+    async with connected(settings) as tracker, AsyncExitStack() as stack:
         if request.stage:
             await require_staging(tracker, name)
         if isinstance(source, str) and _is_id(source):
@@ -109,7 +108,7 @@ async def run_push(request: Push, settings: Settings, out: Listener, limit: Dead
         elif isinstance(source, str) and is_address(source):
             hand_over = partial(_imported, source, request, signatory, out)
         else:
-            ingest = await held.enter_async_context(
+            ingest = await stack.enter_async_context(
                 _ingested(settings, tracker, source, name, signatory, out, request.kept)
             )
             hand_over = partial(_uploaded, settings, ingest, out)
@@ -119,7 +118,7 @@ async def run_push(request: Push, settings: Settings, out: Listener, limit: Dead
         published = await pushing.run()
         facts = _report_published(published.publication, pushing.new_bytes, out)
         if pushing.waits and len(settings.at) == 1:  # nothing can be sent again
-            await held.aclose()
+            await stack.aclose()
         return await _finish(pushing, published, request, facts, limit)
 
 
@@ -232,14 +231,14 @@ async def _ingested(
 ) -> AsyncIterator[LocalInput]:
     """A path or standard input, to be uploaded while the context is open."""
     need_bytes = 0 if isinstance(source, str) else size_of_input(source)
-    with temporary_folder(settings.data, need_bytes) as folder:
+    with temporary_folder(settings.data, need_bytes, settings.keep_free) as folder:
         if isinstance(source, str):
             path = expanded(source)
         else:
             path = folder / "input" / name.name.rpartition("/")[2]
             await check(tracker, name, path, 0, signatory)
-            await stoppable(lambda step: spool(source, path, step))
-        size_bytes = await asyncio.to_thread(size_of, path)
+            await stoppable(lambda step: spool(source, path, step, settings.keep_free))
+        size_bytes = await in_detached_thread(size_of, path)
         if size_bytes is not None:
             checked = await check(tracker, name, path.absolute(), size_bytes, signatory)
             reads_newest = checked.manifest_format >= NEWEST_FORMAT

@@ -1,6 +1,5 @@
 """`strew get`: downloads an artifact with a temporary node."""
 
-import asyncio
 import shutil
 import sys
 from contextlib import AsyncExitStack
@@ -11,6 +10,7 @@ from strew.cli.inputs.flags import (
     ClientFlags,
     ConfigFlags,
     DataFlags,
+    DiskFlags,
     RateFlags,
     ReferenceArgument,
     SiteFlags,
@@ -35,6 +35,7 @@ from strew.content.reference import (
 )
 from strew.errors import UsageError
 from strew.settings.quantity import format_duration, format_size
+from strew.tasks import in_detached_thread
 
 app = command_app(
     "get",
@@ -79,6 +80,7 @@ async def get(
     ] = None,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     store: DataFlags = DataFlags(),
+    keep_free: Annotated[Text, setting("keep-free")] = None,
     client: ClientFlags = ClientFlags(),
     rates: RateFlags = RateFlags(),
     background: Annotated[bool | None, setting("background")] = None,
@@ -86,7 +88,8 @@ async def get(
     out: Output = Output(),
 ) -> int:
     """Download what the reference names."""
-    found = configuration("client", file, client, rates, store, SiteFlags(background=background))
+    disks = DiskFlags(data=store.data, keep_free=keep_free)
+    found = configuration("client", file, client, rates, disks, SiteFlags(background=background))
     configure_logs(found, quiet=True)
     named = _addresses(sources or [])
     output = STANDARD_OUTPUT if output in _ITS_FILES else output
@@ -144,7 +147,7 @@ async def _copy_out(outcome: Downloaded) -> None:
             shutil.copyfileobj(source, sys.stdout.buffer, 1 << 20)
         sys.stdout.buffer.flush()
 
-    await asyncio.to_thread(copy)
+    await in_detached_thread(copy)  # a pipe that nobody reads must not delay the cleanup
 
 
 def _summary(job: Job, outcome: Downloaded) -> str:

@@ -87,7 +87,7 @@ async def serve(
     others = await in_detached_thread(others_to_join, found.settings)
     settings = msgspec.structs.replace(found.settings, follow=(), join=others)
     folder = settings.data_folder
-    disk = await in_thread(DiskStore, folder)
+    disk = await in_thread(DiskStore, folder, keep_free=settings.keep_free)
     try:
         async with _database(settings) as database:
             key = await in_thread(_shared_key, settings, database)
@@ -112,14 +112,17 @@ async def _run(
     reports: TransferReports,
     out: Output,
 ) -> tuple[signal.Signals, Address]:
-    """Run until a signal comes; returns it, and the address."""
+    """Run until a signal comes. Returns the signal and the address of this process."""
     folder = settings.data_folder
     host = first_host(settings.listen, ())
     served = Mirrors(settings, is_tracker=True)
     async with (
         open_guard(settings, database) as guard,
         open_tracker(
-            *(folder, key, guard, trusting),
+            folder,
+            key,
+            guard,
+            trusting,
             database=database,
             host=host,
             away_for_s=settings.away_for_s,
@@ -192,7 +195,8 @@ async def _database(settings: Settings) -> AsyncIterator[Database | None]:
 
 
 def _warn_of_names_left(settings: Settings, out: Output) -> None:
-    """The database is empty: what this tracker knew without it is not used."""
+    """Warn if the database is empty, because the names that this tracker knew without it are not
+    used."""
     if (settings.data_folder / TRACKER_FILE).exists():
         out.warn(
             "the database has no names, but the data folder may: stop this process, then "

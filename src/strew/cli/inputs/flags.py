@@ -27,6 +27,7 @@ Value = TypeVar("Value")
 
 _VALUES = {
     "bytes": "SIZE",
+    "bytes or %": "SIZE",
     "bytes/s": "RATE",
     "s": "TIME",
     "file or 64 hex digits": "FILE",
@@ -71,11 +72,29 @@ SETTINGS = Heading("Settings", sort_key=1)
 ADVANCED = Heading("Advanced", sort_key=2)
 _ADVANCED_KEYS = frozenset(
     {
-        *("allow-host", "chunk-stall", "dht-open", "download-credit", "log-format", "log-level"),
-        *("name-life", "neighbours", "otlp-endpoint", "profile", "publish-token", "sign-with"),
-        *("signed-requests", "upload-slots", "keep-owners", "mirror-allow"),
-        *("away-for", "mirror-keep", "hf-upstream", "payload-threads", "run-timeout"),
-        *("oci-skip", "oci-tag-ttl"),
+        "allow-host",
+        "chunk-stall",
+        "dht-open",
+        "download-credit",
+        "log-format",
+        "log-level",
+        "name-life",
+        "neighbours",
+        "otlp-endpoint",
+        "profile",
+        "publish-token",
+        "sign-with",
+        "signed-requests",
+        "upload-slots",
+        "keep-owners",
+        "mirror-allow",
+        "away-for",
+        "mirror-keep",
+        "hf-upstream",
+        "payload-threads",
+        "run-timeout",
+        "oci-skip",
+        "oci-tag-ttl",
     }
 )
 
@@ -127,7 +146,8 @@ ReferenceArgument = Annotated[
 
 
 def read_flag(flag: str, text: str | None, read: Callable[[str], Value], default: Value) -> Value:
-    """Parse the value of a flag; `default` if it was not given. UsageError names the flag."""
+    """Parse the value of a flag, or return `default` if it was not given. Raises UsageError, which
+    names the flag, if the value is invalid."""
     if text is None:
         return default
     try:
@@ -137,14 +157,14 @@ def read_flag(flag: str, text: str | None, read: Callable[[str], Value], default
 
 
 def deadline_in(text: str | None) -> float | None:
-    """The seconds of --deadline. UsageError."""
+    """The seconds of --deadline. Raises UsageError if it is not a valid duration."""
     return read_flag("--deadline", text, parse_duration, None)
 
 
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConfigFlags:
-    """For commands that read settings."""
+    """The flags for commands that read settings."""
 
     config: Annotated[
         Text,
@@ -155,7 +175,7 @@ class ConfigFlags:
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RateFlags:
-    """For commands that transfer data."""
+    """The flags for commands that transfer data."""
 
     rate: Annotated[Text, setting("rate")] = None
     rate_up: Annotated[Text, setting("rate-up")] = None
@@ -165,7 +185,8 @@ class RateFlags:
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SiteFlags:
-    """For processes that take part in swarms. `strew push` has a --background of its own."""
+    """The flags for processes that take part in swarms. `strew push` has a --background of its
+    own."""
 
     site_rate: Annotated[Text, setting("site-rate")] = None
     background: Annotated[bool | None, setting("background")] = None
@@ -174,7 +195,7 @@ class SiteFlags:
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsFlags:
-    """For all commands that use TLS in profile strict."""
+    """The flags for all commands that use TLS in profile strict."""
 
     profile: Annotated[Text, setting("profile")] = None
     tls_ca: Annotated[Text, setting("tls-ca")] = None
@@ -185,7 +206,7 @@ class TlsFlags:
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientFlags(TlsFlags):
-    """For clients of a tracker or a node."""
+    """The flags for clients of a tracker or a node."""
 
     at: Annotated[Texts, setting("at")] = None
     fleet_key: Annotated[Text, setting("fleet-key")] = None
@@ -195,7 +216,7 @@ class ClientFlags(TlsFlags):
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishFlags:
-    """For commands that publish, in addition to ClientFlags."""
+    """The flags for commands that publish, in addition to ClientFlags."""
 
     token: Annotated[Text, setting("token")] = None
 
@@ -203,7 +224,7 @@ class PublishFlags:
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SigningFlags:
-    """For commands that sign names."""
+    """The flags for commands that sign names."""
 
     sign_with: Annotated[Text, setting("sign-with")] = None
     name_life: Annotated[Text, setting("name-life")] = None
@@ -212,7 +233,7 @@ class SigningFlags:
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TokenFlags(TlsFlags):
-    """For commands that manage tokens."""
+    """The flags for commands that manage tokens."""
 
     at: Annotated[Texts, setting("at")] = None
     token: Annotated[Text, setting("token")] = None
@@ -221,7 +242,7 @@ class TokenFlags(TlsFlags):
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FleetFlags(TlsFlags):
-    """For members of a fleet: `strew node` and `strew serve`."""
+    """The flags for members of a fleet: `strew node` and `strew serve`."""
 
     fleet_key: Annotated[Text, setting("fleet-key")] = None
     trust: Annotated[Texts, setting("trust")] = None
@@ -233,7 +254,7 @@ class FleetFlags(TlsFlags):
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinFlags:
-    """For members that join others."""
+    """The flags for members that join others."""
 
     join: Annotated[Texts, setting("join")] = None
 
@@ -241,7 +262,7 @@ class JoinFlags:
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FollowFlags:
-    """For nodes that download published names."""
+    """The flags for nodes that download published names."""
 
     follow: Annotated[Texts, setting("follow")] = None
     into: Annotated[Text, setting("into")] = None
@@ -255,15 +276,23 @@ class FollowFlags:
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DataFlags:
-    """For commands that only need the data folder."""
+    """The flags for commands that only need the data folder."""
 
     data: Annotated[Text, setting("data")] = None
 
 
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
-class StoreFlags(DataFlags):
-    """For processes that manage a store."""
+class DiskFlags(DataFlags):
+    """The flags for commands that write artifacts to disks."""
+
+    keep_free: Annotated[Text, setting("keep-free")] = None
+
+
+@Parameter(name="*", group=SETTINGS)
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreFlags(DiskFlags):
+    """The flags for processes that manage a store."""
 
     store_limit: Annotated[Text, setting("store-limit")] = None
     keep: Annotated[Text, setting("keep")] = None
@@ -273,7 +302,7 @@ class StoreFlags(DataFlags):
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessFlags(SiteFlags):
-    """For processes that run until they are stopped."""
+    """The flags for processes that run until they are stopped."""
 
     listen: Annotated[Text, setting("listen")] = None
     allow_host: Annotated[Texts, setting("allow-host")] = None
@@ -292,7 +321,7 @@ class ProcessFlags(SiteFlags):
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentFlags(ProcessFlags):
-    """For `strew node`."""
+    """The flags for `strew node`."""
 
     join_token: Annotated[Text, setting("join-token")] = None
     download_credit: Annotated[Text, setting("download-credit")] = None
@@ -302,7 +331,7 @@ class AgentFlags(ProcessFlags):
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MirrorFlags:
-    """For processes through which other programs download."""
+    """The flags for processes through which other programs download."""
 
     mirror: Annotated[Texts, setting("mirror")] = None
     mirror_upstream: Annotated[Texts, setting("mirror-upstream")] = None
@@ -321,7 +350,7 @@ class MirrorFlags:
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeFlags:
-    """For `strew mirror install`: the settings of the node that runtimes must know."""
+    """The flags for `strew mirror install`: the settings of the node that runtimes must know."""
 
     listen: Annotated[Text, setting("listen")] = None
     mirror_upstream: Annotated[Texts, setting("mirror-upstream")] = None
@@ -331,7 +360,7 @@ class NodeFlags:
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServeFlags(ProcessFlags):
-    """For `strew serve`."""
+    """The flags for `strew serve`."""
 
     listen: Annotated[Text, setting("listen", default=f"127.0.0.1:{TRACKER_PORT}")] = None
     state: Annotated[Text, setting("state")] = None
