@@ -213,6 +213,7 @@ async def test_a_scrape_does_not_wait_for_a_disk_that_hangs(
         return []
 
     other = mock.Mock(artifacts=artifacts)
+    other.cache.usage().size_bytes = 0
     readings = metrics.Readings(settings_in(tmp_path), *(other for _ in range(7)))
     for _ in range(3):
         await readings.refresh()
