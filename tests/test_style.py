@@ -27,6 +27,7 @@ CORES = (
     "swarm",
     "discovery",
     "node",
+    "lifecycle",
     "security/access",
     "security/trust",
 )

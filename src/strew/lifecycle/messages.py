@@ -1,0 +1,339 @@
+"""The events that an artifact's life handles, and the actions with which it answers."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+from typing import Literal, NamedTuple
+
+from strew.errors import NoRoomError, StrewError
+from strew.lifecycle.holds import Hold, HoldKind, HostPort, Plan
+from strew.lifecycle.states import LifeState
+from strew.security.trust.notice import Notice
+
+Outcome = Literal["done", "failed", "stopped"]
+"""How a transfer ended. It is stopped when nobody wants it any more, or the process ends."""
+
+
+class Serving(NamedTuple):
+    """How a complete copy is offered to peers."""
+
+    listed: bool = True
+    origin: bool = False
+
+
+class Chunks(Enum):
+    """The chunks with which a swarm is opened."""
+
+    NONE = "none yet: the runner offers them as the store finds them"
+    STORED = "those in the store"
+    ALL = "all"
+
+
+class Terms(NamedTuple):
+    """How this process takes part in a swarm; see strew.protocol.messages.Opened."""
+
+    chunks: Chunks
+    listed: bool
+    origin: bool
+    notice: Notice | None = None
+    sources: tuple[HostPort, ...] = ()
+    only_sources: bool = False
+
+
+# --- events from holders -------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class HoldTaken:
+    """Somebody holds the artifact from now on."""
+
+    hold: Hold
+
+
+@dataclass(frozen=True, slots=True)
+class HoldReleased:
+    """A hold has ended. With `is_void`, peers that download by the notice delete their data too."""
+
+    hold: Hold
+    is_void: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class HoldsRevoked:
+    """All holds of these kinds end against their holders' will."""
+
+    kinds: frozenset[HoldKind]
+
+
+@dataclass(frozen=True, slots=True)
+class NoticeGiven:
+    """The origin announces the coming name to its swarm; None when that name has come."""
+
+    notice: Notice | None
+
+
+# --- events about the copy in the store ----------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class CopyFound:
+    """The store has an intact complete copy, which is to be served."""
+
+    serving: Serving
+
+
+@dataclass(frozen=True, slots=True)
+class CopyLost:
+    """At `seen_s` the complete copy was gone, damaged, or no longer worth a swarm."""
+
+    seen_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class DeletionWanted:
+    """Delete the artifact, unless it is held or has changed since the store was read at `seen_s`.
+
+    `standing` are the holds that the name index and the swarm have on it at this moment."""
+
+    seen_s: float
+    standing: frozenset[HoldKind] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class Abandoned:
+    """Nobody is going to resume the incomplete data that an earlier download has left."""
+
+
+# --- events from the swarm and the clock ---------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Filled:
+    """The swarm has all chunks."""
+
+
+@dataclass(frozen=True, slots=True)
+class WriteFailed:
+    """A received chunk could not be written."""
+
+    error: StrewError
+
+
+@dataclass(frozen=True, slots=True)
+class Deadline:
+    """The time that `Life.deadline` named has come. `progress_s` is when the last chunk came, and
+    `linked` are the addresses of the peers in the swarm."""
+
+    progress_s: float
+    linked: frozenset[HostPort]
+
+
+# --- results of work -----------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Located:
+    """The manifest is here."""
+
+    is_provisional: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """The result of `Begin` or `Reuse`: whether the copy has all chunks now."""
+
+    is_whole: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Pinned:
+    """Sent during `Settle`: this process is the origin of the finished artifact."""
+
+
+@dataclass(frozen=True, slots=True)
+class RoomMade:
+    """The result of `MakeRoom`: whether another attempt may succeed now."""
+
+    is_enough: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Deleted:
+    """The result of `Delete`. `remains` is set if the store still has an intact complete copy."""
+
+    remains: Serving | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class WorkDone:
+    """The result of other work, and of work that was cancelled."""
+
+
+@dataclass(frozen=True, slots=True)
+class WorkFailed:
+    """Work has raised an error. If it `is_passing`, such as a full disk, a retry may succeed."""
+
+    error: StrewError
+    is_passing: bool = False
+
+
+WorkResult = Located | Prepared | RoomMade | Deleted | WorkDone | WorkFailed
+
+LifeEvent = (
+    HoldTaken
+    | HoldReleased
+    | HoldsRevoked
+    | NoticeGiven
+    | CopyFound
+    | CopyLost
+    | DeletionWanted
+    | Abandoned
+    | Filled
+    | WriteFailed
+    | Deadline
+    | Pinned
+    | WorkResult
+)
+
+# --- actions: work, each answered by one result --------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Locate:
+    """Get the manifest from a wish, from the store or from the fleet."""
+
+
+@dataclass(frozen=True, slots=True)
+class Begin:
+    """Open the store's copy at the place of `lead`, with the files that `converting` brings."""
+
+    lead: Hold
+    converting: Hold | None
+
+
+@dataclass(frozen=True, slots=True)
+class Reuse:
+    """Copy the chunks that other artifacts on this machine have."""
+
+
+@dataclass(frozen=True, slots=True)
+class Flush:
+    """Bring the copy to the disk, so that finishing it later is quick."""
+
+
+@dataclass(frozen=True, slots=True)
+class Finish:
+    """Put the copy in its place."""
+
+
+@dataclass(frozen=True, slots=True)
+class Settle:
+    """Do what follows from a finished download, which fulfils wishes of these `kinds`."""
+
+    lead: Hold
+    kinds: frozenset[HoldKind]
+
+
+@dataclass(frozen=True, slots=True)
+class MakeRoom:
+    """Delete other artifacts, as far as the wish `lead` may."""
+
+    lead: Hold
+    error: NoRoomError
+
+
+@dataclass(frozen=True, slots=True)
+class Delete:
+    """Delete the artifact. With `only_incomplete`, a complete copy stays."""
+
+    only_incomplete: bool
+
+
+Work = Locate | Begin | Reuse | Flush | Finish | Settle | MakeRoom | Delete
+
+
+@dataclass(frozen=True, slots=True)
+class CancelWork:
+    """Cancel the work under way. Its result is still to be sent, after its thread has ended."""
+
+
+# --- actions: the swarm --------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class OpenSwarm:
+    """Join the swarm. If it is open, it is left first."""
+
+    terms: Terms
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeSwarm:
+    """Change the terms of the open swarm; its links and the chunks under way are kept."""
+
+    before: Terms
+    terms: Terms
+
+
+@dataclass(frozen=True, slots=True)
+class CloseSwarm:
+    """Leave the swarm. For `is_void` see `HoldReleased`."""
+
+    is_void: bool
+
+
+# --- actions: reports ----------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class TransferBegan:
+    """A transfer begins: one download to one place, with all its attempts."""
+
+    plan: Plan
+
+
+@dataclass(frozen=True, slots=True)
+class PlanChanged:
+    """The wishes of the running transfer have changed."""
+
+    plan: Plan
+
+
+@dataclass(frozen=True, slots=True)
+class StateEntered:
+    """The running transfer is in another state. `error` is the cause of a pause."""
+
+    state: LifeState
+    error: StrewError | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class TransferEnded:
+    """The running transfer has ended. Wishes that remain get another one."""
+
+    outcome: Outcome
+    error: StrewError | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class WishEnded:
+    """A wish is fulfilled, has failed, or was given up."""
+
+    hold: Hold
+    outcome: Outcome
+    error: StrewError | None = None
+
+
+LifeAction = (
+    Work
+    | CancelWork
+    | OpenSwarm
+    | ChangeSwarm
+    | CloseSwarm
+    | TransferBegan
+    | PlanChanged
+    | StateEntered
+    | TransferEnded
+    | WishEnded
+)
