@@ -82,7 +82,7 @@ async def push(origin: Process, path: Path, reference: str) -> Publication:
     manifest = store.ingest(path)
     publisher_settings = settings_in(path.with_name("publisher"))
     async with open_process(publisher_settings, store, KEY, announces=False) as publisher:
-        await origin.fetches.publish_from(manifest, publisher.address).finished
+        await origin.artifacts.receive(manifest, publisher.address).finished
     store.close()
     client = origin.trackers.client(origin.trackers.names[0])
     await client.put_manifest(manifest.id, manifest.raw)
@@ -97,7 +97,7 @@ async def push(origin: Process, path: Path, reference: str) -> Publication:
 def publish(origin: Process, path: Path, reference: str) -> Publication:
     """Give a name to a file; followers hear of it by gossip."""
     manifest = origin.store.ingest(path)
-    origin.swarms.seed(manifest, origin=True)
+    origin.artifacts.serve(manifest, origin=True)
     return origin.publisher.give_name(reference, manifest)
 
 

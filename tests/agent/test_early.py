@@ -17,7 +17,7 @@ from unittest import mock
 import msgspec
 import pytest
 
-from strew.agent.artifacts import attempts, beginning, retention
+from strew.agent.artifacts import retention, steps
 from strew.agent.process import Process, open_process
 from strew.agent.requests import notices
 from strew.api.client import NodeClient
@@ -28,6 +28,9 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, parse_name
 from strew.errors import DeniedError, NoRoomError, NotFoundError
+from strew.lifecycle import life
+from strew.lifecycle.holds import HoldKind
+from strew.lifecycle.messages import Chunks, Terms
 from strew.protocol.messages import Invited
 from strew.protocol.publication import Publication
 from strew.security.trust.keys import SigningKey
@@ -80,8 +83,8 @@ class Upload:
         return await self.client.give_notice(parse_name(self.reference), request)
 
     async def send_rest(self) -> None:
-        self.publisher.swarms.found(self.manifest.id, Bitfield.full(self.manifest.chunk_count))
-        await self.origin.fetches.transfers[self.manifest.id].finished
+        self.publisher.swarms.offer(self.manifest.id, Bitfield.full(self.manifest.chunk_count))
+        await self.origin.artifacts.transfers[self.manifest.id].finished
 
     async def name(self, signatory: Signatory | None = None, **more: Any) -> Publication:
         manifest, name = self.manifest, parse_name(self.reference)
@@ -103,7 +106,9 @@ async def uploading(
         publisher.port.exempts_own_machine = rate is not None
         half = Bitfield(manifest.chunk_count, (1 << manifest.chunk_count // 2) - 1)
         peers = tuple(peer.address for peer in (origin, *others))
-        publisher.swarms.open(manifest, half, sources=peers, only_sources=True)
+        publisher.swarms.open(
+            manifest, half, Terms(Chunks.STORED, True, False, None, peers, True), {}
+        )
         client = publisher.clients.at(Address(*origin.address))
         await client.upload(manifest, publisher.address[1], parse_name(reference))
         yield Upload(origin, publisher, client, manifest, reference)
@@ -162,7 +167,7 @@ async def test_machines_download_during_the_upload_and_install_only_by_the_name(
         record = await upload.name(begun_s=begun_s)
         await until(lambda: content(log) == b"1\n2\n" and content(files[1]) == content(second))
         assert record.version / 1000 - record.published_s >= upload_s - 0.002
-        transfer = one.fetches.transfers[manifest.id]
+        transfer = one.artifacts.transfers[manifest.id]
         await transfer.finished
         assert (transfer.reference, transfer.fetched_bytes) == ("app:2", SIZE_BYTES)
         assert upload.publisher.swarms.traffic(manifest.id)["sent_bytes"] == SIZE_BYTES
@@ -199,7 +204,7 @@ async def test_a_notice_starts_nothing_that_its_name_would_not(tmp_path: Path) -
             assert node.follower is not None
             for raw in (*map(encode_notice, map(Notice, bad)), b"\xc1"):
                 await node.follower.early.on_invited(Invited(manifest.id, origin.address, raw))
-                assert not node.fetches.running
+                assert not node.artifacts.running
             await upload.give_notice(trusted)
             await until(lambda: have(node, manifest) == upload.half)
             await upload.send_rest()
@@ -211,7 +216,7 @@ async def test_a_notice_starts_nothing_that_its_name_would_not(tmp_path: Path) -
 async def test_a_push_that_is_given_up_leaves_nothing_and_can_be_continued_until_then(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, layout: str
 ) -> None:
-    monkeypatch.setattr(attempts, "PUBLISHER_CHECK_S", 0.02)
+    monkeypatch.setattr(life, "CHECK_EVERY_S", 0.02)
     path, into = version(tmp_path, 1), tmp_path / "node/into"
     async with (
         serving(tmp_path / "origin") as origin,
@@ -223,12 +228,12 @@ async def test_a_push_that_is_given_up_leaves_nothing_and_can_be_continued_until
                 await upload.give_notice()
                 await until(lambda: have(node, upload.manifest) == upload.half)
             with monkeypatch.context() as patch:
-                patch.setattr(attempts, "PUBLISHER_GONE_S", 0.0)
-                patch.setattr(attempts, "IDLE_S", 0.0)
-                await until(lambda: not (node.fetches.running or origin.fetches.running))
+                patch.setattr(life, "PUBLISHER_GONE_S", 0.0)
+                patch.setattr(life, "IDLE_S", 0.0)
+                await until(lambda: not (node.artifacts.running or origin.artifacts.running))
             assert node.node is not None
             assert not node.node.snapshot(node.now())["inactive"]
-            assert not node.fetches.transfers
+            assert not node.artifacts.transfers
 
         await give_up()
         with monkeypatch.context() as patch:
@@ -258,14 +263,14 @@ async def test_a_node_beside_the_publisher_downloads_there_and_leaves_it_the_upl
 ) -> None:
     """If the publisher ends too early, the node joins the others."""
     monkeypatch.setattr(notices, "is_own_address", lambda host: False)
-    monkeypatch.setattr(attempts, "PUBLISHER_CHECK_S", 30.0 if stays else 0.2)
+    monkeypatch.setattr(life, "CHECK_EVERY_S", 30.0 if stays else 0.2)
     path = version(tmp_path, 1)
     async with serving(tmp_path / "origin") as origin, follower(tmp_path / "node", origin) as node:
         async with uploading(origin, path, "app:1", node) as upload:
             manifest = upload.manifest
             await upload.give_notice()
             await until(lambda: have(node, manifest) == upload.half)
-            transfer = node.fetches.transfers[manifest.id]
+            transfer = node.artifacts.transfers[manifest.id]
             if stays:
                 await upload.send_rest()
                 await until(lambda: manifest.id not in node.swarms)
@@ -306,9 +311,9 @@ async def test_another_machine_cannot_name_a_publisher_at_a_loopback_address(
         record = origin.trusting.signatory.sign_notice("app:1", upload.manifest, 1, now_s)
         notice = encode_notice(Notice(record, upload.publisher.address))
         assert node.follower is not None
-        with mock.patch.object(node.fetches, "start", wraps=node.fetches.start) as start:
+        with mock.patch.object(node.artifacts, "want", wraps=node.artifacts.want) as want:
             await node.follower.early.on_invited(Invited(artifact, ("192.0.2.1", 0), notice))
-        assert start.call_args.args[0].sources == ()
+        assert want.call_args.kwargs["sources"] == ()
 
 
 async def test_a_name_that_comes_while_its_notice_is_refused_is_downloaded(
@@ -316,14 +321,14 @@ async def test_a_name_that_comes_while_its_notice_is_refused_is_downloaded(
 ) -> None:
     """Only a name may replace a file that strew did not install."""
     path, file = version(tmp_path, 1), write(tmp_path / "node/into/file", b"of a user")
-    is_looking, is_named, require_new = threading.Event(), threading.Event(), beginning._require_new
+    is_looking, is_named, require_new = threading.Event(), threading.Event(), steps._require_new
 
     def slowly(*arguments: Any) -> None:
         is_looking.set()
         is_named.wait(WITHIN_S)
         require_new(*arguments)
 
-    monkeypatch.setattr(beginning, "_require_new", slowly)
+    monkeypatch.setattr(steps, "_require_new", slowly)
     async with (
         serving(tmp_path / "origin") as origin,
         follower(tmp_path / "node", origin) as node,
@@ -331,7 +336,7 @@ async def test_a_name_that_comes_while_its_notice_is_refused_is_downloaded(
     ):
         await upload.give_notice()
         await until(is_looking.is_set)
-        transfer = node.fetches.transfers[upload.manifest.id]
+        transfer = node.artifacts.transfers[upload.manifest.id]
         await upload.send_rest()
         await upload.name()
         await until(lambda: transfer.reference)
@@ -343,7 +348,7 @@ async def test_a_name_that_comes_while_its_notice_is_refused_is_downloaded(
 async def test_an_early_download_that_gets_a_name_of_others_leaves_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(attempts, "PUBLISHER_CHECK_S", 0.02)
+    monkeypatch.setattr(life, "CHECK_EVERY_S", 0.02)
     async with (
         serving(tmp_path / "origin") as origin,
         follower(tmp_path / "node", origin) as node,
@@ -355,8 +360,8 @@ async def test_an_early_download_that_gets_a_name_of_others_leaves_nothing(
         upload.reference = "other:1"
         await upload.name()
         await until(lambda: node.names.index().has_artifact(upload.manifest.id))
-        monkeypatch.setattr(attempts, "IDLE_S", 0.0)
-        await until(lambda: not node.fetches.running)
+        monkeypatch.setattr(life, "IDLE_S", 0.0)
+        await until(lambda: not node.artifacts.running)
         monkeypatch.setattr(retention, "UNNAMED_S", 0.0)
         await node.retention.check()
         assert hidden(tmp_path / "node/into")
@@ -446,7 +451,7 @@ async def test_an_early_download_gives_up_its_disk_space_and_takes_none(tmp_path
             await node.follower.early.on_invited(
                 Invited(second.manifest.id, origin.address, notice)
             )
-            await until(lambda: list(node.fetches.running) == [upload.manifest.id])
+            await until(lambda: list(node.artifacts.running) == [upload.manifest.id])
         await pushed(origin, other, "app:2")
         await until(lambda: content(into / "other") and not hidden(into))
 
@@ -463,7 +468,7 @@ async def test_an_upload_to_a_machine_that_downloads_early_installs_nothing(tmp_
             manifest = upload.manifest
             await upload.give_notice()
             await until(lambda: have(successor, manifest) == have(node, manifest) == upload.half)
-            origin.fetches.abandon(manifest.id)
+            origin.artifacts.revoke(manifest.id, [HoldKind.UPLOAD])
         async with uploading(successor, path, "app:1") as upload:
             await upload.give_notice()
             await upload.send_rest()
@@ -489,7 +494,7 @@ async def test_machines_reuse_their_old_version_while_the_origin_does(tmp_path: 
         scratch.close()
         async with uploading(origin, new, "app:2") as upload:
             manifest = upload.manifest
-            upload.publisher.swarms.found(manifest.id, Bitfield.full(manifest.chunk_count))
+            upload.publisher.swarms.offer(manifest.id, Bitfield.full(manifest.chunk_count))
             await upload.give_notice()
             await until(lambda: have(node, manifest) > upload.half)
             assert have(origin, manifest) == 0

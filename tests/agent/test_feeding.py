@@ -7,16 +7,16 @@ import hashlib
 import os
 import random
 import time
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from strew.agent.artifacts import retention
 from strew.agent.artifacts.feeding import long_chunk_bytes
-from strew.agent.artifacts.transfer import GivenPath, Transfer
+from strew.agent.artifacts.holds import Wish
+from strew.agent.artifacts.targets import GivenPath
 from strew.agent.process import Process, open_process
 from strew.api.values import NoticeRequest
 from strew.client.naming import publish
@@ -26,6 +26,7 @@ from strew.content.reference import Address, Name
 from strew.discovery.announce.naming import next_version
 from strew.discovery.announce.protocol import Peer
 from strew.errors import InputChangedError, NoRoomError, NotFoundError, StrewError, UsageError
+from strew.lifecycle.holds import Hold, HoldKind, Inside
 from strew.store.disk import DiskStore
 from strew.store.system.posix import no_room_error
 from tests.agent.gossiping_fleet import content, member, serving, until, write
@@ -58,10 +59,11 @@ class Program:
     """Reads a range through a node."""
 
     def __init__(
-        self, node: Process, what: Transfer | ArtifactId, start: int = 0, end: int = len(DATA)
+        self, node: Process, what: Wish | ArtifactId, start: int = 0, end: int = len(DATA)
     ) -> None:
         self.data = bytearray()
-        self.ended = asyncio.ensure_future(self._read(node.streams.read(what, start, end)))
+        content = what.transfer if isinstance(what, Wish) else what
+        self.ended = asyncio.ensure_future(self._read(node.streams.read(content, start, end)))
 
     async def _read(self, stream: AsyncGenerator[bytes, None]) -> bytes:
         async with asyncio.timeout(90.0):
@@ -72,6 +74,17 @@ class Program:
 
 def peer(node: Process, *, complete: bool = False) -> Peer:
     return Peer(node.identity.node, *node.address, complete=complete)
+
+
+def download(node: Process, artifact: ArtifactId, peers: Iterable[Peer]) -> Wish:
+    wish = node.artifacts.want(artifact, HoldKind.CACHE, Inside.CACHE)
+    node.artifacts.name_peers(wish.transfer, peers)
+    return wish
+
+
+async def make_room(node: Process, kind: HoldKind, folder: Path, need_bytes: int) -> bool:
+    error = no_room_error(str(folder / "file"), need_bytes, 0)
+    return await node.space.make_room(Hold(kind, folder), error, node.retention.check)
 
 
 @asynccontextmanager
@@ -90,9 +103,9 @@ async def test_programs_get_bytes_in_order_while_they_are_read(
     async with nodes(tmp_path, 4) as (reader, one, two, late):
         async with reader.feeds.begin(ROOT, cached=True) as feed:
             filling = asyncio.ensure_future(feed.fill(source.read, digest.update))
-            early = [node.cached.fetch(feed.manifest.id, [peer(reader)]) for node in (one, two)]
-            reader.fetches.name_peers(feed.transfer, [peer(one), peer(two)])
-            whole = [Program(reader, feed.transfer), Program(one, early[0])]
+            early = [download(node, feed.manifest.id, [peer(reader)]) for node in (one, two)]
+            reader.artifacts.name_peers(feed.transfer, [peer(one), peer(two)])
+            whole = [Program(reader, feed.wish), Program(one, early[0])]
             part = Program(two, early[1], 1000, 2000)
             await until(lambda: all(len(program.data) > HALF // 2 for program in whole))
             source.goes_on.set()
@@ -102,17 +115,19 @@ async def test_programs_get_bytes_in_order_while_they_are_read(
             assert digest.digest() == hashlib.sha256(DATA).digest()
             final = await feed.finish()
         for node, transfer in zip((one, two), early, strict=True):
-            await (await node.fetches.convert(transfer, final.artifact)).finished
+            with node.artifacts.convert(transfer, final.artifact) as converted:
+                await converted.finished
         assert [await program.ended for program in (*whole, part)] == [DATA, DATA, DATA[1000:2000]]
         assert source.sent_bytes == len(DATA)
 
         await final.finished
+        final.release()
         for node in (reader, one, two):
             node.cached.close_idle()
             node.cached.close_idle()
-            assert not (node.swarms.manifests or node.fetches.transfers or node.sampler.all_stats)
+            assert not (node.swarms.manifests or node.artifacts.transfers or node.sampler.all_stats)
             assert (node.store.cache.usage().count, node.store.artifacts()) == (1, [])
-        again = late.cached.fetch(final.artifact, [peer(two, complete=True)])
+        again = download(late, final.artifact, [peer(two, complete=True)])
         assert await Program(late, again).ended == DATA
         assert await Program(one, final.artifact, 5, 10).ended == DATA[5:10]
 
@@ -132,8 +147,8 @@ async def test_another_reader_goes_on_where_the_first_one_died(tmp_path: Path) -
         async with reader.feeds.begin(ROOT, cached=True) as feed:
             filling = asyncio.ensure_future(feed.fill(first.read))
             named = [peer(reader), peer(heir), peer(node)]
-            own, other = (each.cached.fetch(feed.manifest.id, named) for each in (heir, node))
-            lost, program = Program(reader, feed.transfer), Program(node, other)
+            own, other = (download(each, feed.manifest.id, named) for each in (heir, node))
+            lost, program = Program(reader, feed.wish), Program(node, other)
             read_bytes = HALF - HALF % feed.manifest.params.average_bytes
             await until(lambda: len(program.data) == read_bytes)
             await until(lambda: node.identity.node in heir.swarms.neighbours(own.artifact))
@@ -141,11 +156,11 @@ async def test_another_reader_goes_on_where_the_first_one_died(tmp_path: Path) -
         with pytest.raises(NotFoundError):
             await lost.ended
         async with heir.feeds.take_over(own) as feed:
-            node.fetches.accept_reader(other, feed.key)
+            node.feeds.accept_reader(other.transfer, feed.key)
             await feed.fill(second.read, digest.update)
             await program.ended
             final = await feed.finish()
-        await (await node.fetches.convert(other, final.artifact)).finished
+        await node.artifacts.convert(other, final.artifact).finished
         assert await program.ended == DATA
         assert digest.digest() == hashlib.sha256(DATA).digest()
         assert second.sent_bytes == len(DATA) - read_bytes
@@ -160,10 +175,10 @@ async def test_a_final_artifact_with_other_bytes_is_not_confirmed(tmp_path: Path
         reader.feeds.begin(ROOT, cached=True) as feed,
     ):
         await feed.fill(source.read)
-        early = node.cached.fetch(feed.manifest.id, [peer(reader)])
+        early = download(node, feed.manifest.id, [peer(reader)])
         assert await Program(node, early).ended == DATA
         other = reader.store.cache.add("file", b"?" + DATA[1:])
-        await (await node.fetches.convert(early, other.id)).finished
+        await node.artifacts.convert(early, other.id).finished
         with pytest.raises(InputChangedError):
             node.store.confirm(early.artifact)
 
@@ -180,7 +195,7 @@ async def test_followers_download_what_is_read_by_a_notice_and_convert_it_by_the
         follower(tmp_path / "node", origin, layout=layout) as node,
     ):
         before = await pushed(origin, old, str(name))
-        await until(lambda: node.swarms.traffic(before.artifact) and not node.fetches.running)
+        await until(lambda: node.swarms.traffic(before.artifact) and not node.artifacts.running)
         client = node.clients.at(Address(*origin.address))
         earlier = origin.store.manifest(before.artifact)
         async with origin.feeds.begin(ROOT, cached=False, earlier=earlier) as feed:
@@ -196,10 +211,10 @@ async def test_followers_download_what_is_read_by_a_notice_and_convert_it_by_the
             await until(lambda: node.swarms.traffic(feed.manifest.id)["have_chunks"] == sent)
             final = await feed.finish()
         await final.finished
-        assert final.manifest is not None
-        await publish(client, name, final.artifact, final.manifest.raw, None)
-        await until(lambda: final.artifact in node.fetches.transfers)
-        transfer = node.fetches.transfers[final.artifact]
+        assert final.transfer.manifest is not None
+        await publish(client, name, final.artifact, final.transfer.manifest.raw, None)
+        await until(lambda: final.artifact in node.artifacts.transfers)
+        transfer = node.artifacts.transfers[final.artifact]
         path = await transfer.finished
         assert path is not None
         assert (content(path), hidden(into)) == (DATA, [])
@@ -251,14 +266,14 @@ async def test_a_command_downloads_a_folder_while_it_is_read(tmp_path: Path) -> 
         origin.feeds.begin(Entry("model", "dir", 0o755), entries, cached=False) as feed,
     ):
         filling = asyncio.ensure_future(feed.fill(source.read))
-        early = command.fetches.fetch(
-            feed.manifest.id, GivenPath(target), sources=(origin.address,)
+        early = command.artifacts.want(
+            feed.manifest.id, HoldKind.PATH, GivenPath(target), sources=(origin.address,)
         )
         await until(lambda: command.swarms.traffic(early.artifact).get("have_chunks"))
         source.goes_on.set()
         await filling
         assert not target.exists()
-        final = await command.fetches.convert(early, (await feed.finish()).artifact)
+        final = command.artifacts.convert(early, (await feed.finish()).artifact)
         assert await final.finished == target
     store.close()
     assert content(target / "a/one") + content(target / "two") == DATA
@@ -268,10 +283,10 @@ async def test_a_content_that_is_here_as_a_release_stays_in_its_swarm(tmp_path: 
     path = write(tmp_path / "pushed/file", DATA)
     async with serving(tmp_path / "origin") as origin, follower(tmp_path / "node", origin) as node:
         artifact = (await pushed(origin, path, "app:1")).artifact
-        await until(lambda: content(tmp_path / "node/into/file") and not node.fetches.running)
-        assert await Program(node, node.cached.fetch(artifact, ())).ended == DATA
-        await until(lambda: not node.fetches.running)
-        assert node.swarms.is_held(artifact)
+        await until(lambda: content(tmp_path / "node/into/file") and not node.artifacts.running)
+        assert await Program(node, download(node, artifact, ())).ended == DATA
+        await until(lambda: not node.artifacts.running)
+        assert node.swarms.is_announced(artifact)
         assert node.store.cache.usage().count == 0
 
 
@@ -290,7 +305,7 @@ async def test_the_cache_keeps_its_limit_and_what_is_being_read(tmp_path: Path, 
     limits: dict[str, Any] = {limit: 4_500_000}
     async with nodes(tmp_path, 1, **limits) as (node,):
         artifacts = cache(node, 3)
-        with node.swarms.use(artifacts[0]):
+        with node.artifacts.hold(artifacts[0]):
             async with node.feeds.begin(ROOT, cached=True):
                 assert still_here(node, artifacts) == [True, False, False]
 
@@ -302,9 +317,9 @@ async def test_a_disk_that_reports_no_sizes_is_not_full(
     async with nodes(tmp_path, 1) as (node,):
         artifacts = cache(node, 2)
         monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((1, 1, 0, 0, 0, *rest)))
-        await node.retention.admit_cached(1_000_000)
+        await node.space.admit_cached(1_000_000)
         assert all(still_here(node, artifacts))
-        assert await node.retention.room_bytes() > 1 << 40
+        assert await node.space.room_bytes() > 1 << 40
 
 
 async def test_the_cache_leaves_room_on_its_disk_and_gives_way_to_releases(
@@ -321,30 +336,25 @@ async def test_the_cache_leaves_room_on_its_disk_and_gives_way_to_releases(
 
         artifacts = cache(node, 4)
         monkeypatch.setattr(os, "statvfs", small_disk)
-        assert await node.retention.room_bytes() == size_bytes
+        assert await node.space.room_bytes() == size_bytes
         with pytest.raises(NoRoomError):
-            await node.retention.admit_cached(
-                int(size_bytes * (1.01 - retention.CACHE_LEAVES_RATIO))
-            )
+            await node.space.admit_cached(int(size_bytes * (1.01 - 0.05)))
         assert all(still_here(node, artifacts))
-        await node.retention.admit_cached(1_000_000)
+        await node.space.admit_cached(1_000_000)
         assert still_here(node, artifacts) == [False, True, True, True]
-        assert await node.retention.make_room(no_room_error(str(tmp_path / "file"), 4_000_000, 0))
+        assert await make_room(node, HoldKind.NAME, tmp_path, 4_000_000)
         assert still_here(node, artifacts) == [False, False, False, False]
 
-        idle, too_large = cache(node, 2), no_room_error(str(tmp_path / "file"), 6_000_000, 0)
-        assert not await node.retention.make_room_early(too_large)
-        assert await node.retention.make_room_early(
-            no_room_error(str(tmp_path / "file"), 5_000_000, 0)
-        )
+        idle = cache(node, 2)
+        assert not await make_room(node, HoldKind.NOTICE, tmp_path, 6_000_000)
+        assert await make_room(node, HoldKind.NOTICE, tmp_path, 5_000_000)
         assert still_here(node, idle) == [False, False]
 
         (read,), size_bytes = cache(node, 1), 10_000_000
         async with node.feeds.begin(ROOT, cached=True) as feed:
             size_bytes = 5_100_000
-            with node.swarms.use(read):
-                error = no_room_error(str(tmp_path / "file"), 4_000_000, 0)
-                assert await node.fetches._make_room(error)
+            with node.artifacts.hold(read):
+                assert await make_room(node, HoldKind.NAME, tmp_path, 4_000_000)
             assert still_here(node, [read, feed.manifest.id]) == [False, False]
 
 

@@ -13,20 +13,20 @@ import pytest
 from aiohttp import web
 from structlog.testing import capture_logs
 
-from strew.agent.artifacts import attempts
-from strew.agent.artifacts.transfer import Followed, Transfer
+from strew.agent.artifacts.holds import Wish
+from strew.agent.artifacts.targets import Followed
 from strew.agent.fleet import gossip_fleet, trackers
 from strew.agent.process import open_process
-from strew.api.arriving import Arriving
 from strew.api.connection import REFERRED
 from strew.api.problem import CONTENT_TYPE, Problem
 from strew.api.values import HELD, PORT
 from strew.content.bitfield import Bitfield
-from strew.content.digest import artifact_id_of
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import NotFoundError, UnavailableError
 from strew.fleet import FleetKey
+from strew.lifecycle import life
+from strew.lifecycle.holds import HoldKind
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.publication import Publication
 from strew.settings.config import load
@@ -68,10 +68,10 @@ class SlowStore(DiskStore):
         super().__init__(folder)
         self.begun, self.go_on = threading.Event(), threading.Event()
 
-    def begin(self, manifest: Manifest, target: Path | None) -> Bitfield:
+    def begin(self, manifest: Manifest, target: Path | None, **more) -> Bitfield:
         self.begun.set()
         assert self.go_on.wait(20.0)
-        return super().begin(manifest, target)
+        return super().begin(manifest, target, **more)
 
 
 async def test_a_fetch_that_is_abandoned_while_its_disk_is_at_work_leaves_nothing(
@@ -90,15 +90,19 @@ async def test_a_fetch_that_is_abandoned_while_its_disk_is_at_work_leaves_nothin
         open_process(settings_in(tmp_path / "ours"), ours, KEY, announces=False) as node,
     ):
 
-        def fetch(manifest: Manifest) -> Transfer:
+        def fetch(manifest: Manifest) -> Wish:
             at = (publisher.address,)
-            return node.fetches.fetch(
-                manifest.id, Followed(into, named(manifest)), manifest=manifest.raw, sources=at
+            return node.artifacts.want(
+                manifest.id,
+                HoldKind.NAME,
+                Followed(into, named(manifest)),
+                manifest=manifest.raw,
+                sources=at,
             )
 
         overtaken = fetch(old)
         assert await asyncio.to_thread(ours.begun.wait, 90.0)
-        node.fetches.abandon(old.id)
+        overtaken.release()
         newer = fetch(new)
         ours.begun.clear()
         await asyncio.sleep(0)
@@ -124,7 +128,7 @@ async def test_who_takes_an_artifact_over_is_an_origin_that_deals_with_everybody
         open_process(settings_in(tmp_path / "theirs"), theirs, KEY, announces=False) as publisher,
         open_process(settings_in(tmp_path / "ours"), ours, KEY, announces=False) as origin,
     ):
-        transfer = origin.fetches.publish_from(manifest, publisher.address)
+        transfer = origin.artifacts.receive(manifest, publisher.address)
         async with asyncio.timeout(90.0):
             await transfer.finished
         assert origin.node is not None
@@ -145,14 +149,16 @@ async def test_a_push_that_another_publisher_began_goes_on_with_the_next(tmp_pat
             settings_in(tmp_path / "none"), theirs, KEY, announces=False
         ) as gone:
             nobody = gone.address
-        first = origin.fetches.publish_from(manifest, nobody)
+        first = origin.artifacts.receive(manifest, nobody)
         async with asyncio.timeout(90.0):
             while not origin.swarms.traffic(manifest.id):
                 await asyncio.sleep(0.01)
             async with open_process(
                 settings_in(tmp_path / "theirs"), theirs, KEY, announces=False
             ) as publisher:
-                assert origin.fetches.publish_from(manifest, publisher.address) is first
+                assert (
+                    origin.artifacts.receive(manifest, publisher.address).transfer is first.transfer
+                )
                 await first.finished
     theirs.close()
     ours.close()
@@ -161,8 +167,8 @@ async def test_a_push_that_another_publisher_began_goes_on_with_the_next(tmp_pat
 async def test_an_upload_whose_publisher_is_gone_ends_and_the_next_goes_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(attempts, "PUBLISHER_GONE_S", 0.1)
-    monkeypatch.setattr(attempts, "PUBLISHER_CHECK_S", 0.05)
+    monkeypatch.setattr(life, "PUBLISHER_GONE_S", 0.1)
+    monkeypatch.setattr(life, "CHECK_EVERY_S", 0.05)
     path = _write(tmp_path / "input/file", random.Random(1).randbytes(300_000))
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
     manifest = theirs.ingest(path)
@@ -173,18 +179,18 @@ async def test_an_upload_whose_publisher_is_gone_ends_and_the_next_goes_on(
             settings_in(tmp_path / "none"), theirs, KEY, announces=False
         ) as gone:
             nobody = gone.address
-        ended = origin.fetches.publish_from(manifest, nobody)
+        ended = origin.artifacts.receive(manifest, nobody)
         async with asyncio.timeout(90.0):
             with pytest.raises(UnavailableError):
                 await ended.finished
             assert origin.node is not None and not origin.node.participations
-            monkeypatch.setattr(attempts, "PUBLISHER_GONE_S", 20.0)
+            monkeypatch.setattr(life, "PUBLISHER_GONE_S", 20.0)
             async with open_process(
                 settings_in(tmp_path / "theirs"), theirs, KEY, announces=False
             ) as publisher:
-                again = origin.fetches.publish_from(manifest, publisher.address)
+                again = origin.artifacts.receive(manifest, publisher.address)
                 await again.finished
-        assert again.fetched_bytes == manifest.size_bytes - manifest.lengths[0]
+        assert again.transfer.fetched_bytes == manifest.size_bytes - manifest.lengths[0]
     theirs.close()
     ours.close()
 
@@ -226,8 +232,8 @@ async def test_a_manifest_comes_from_whoever_one_is_referred_to_once_that_one_ha
         origin = Holder(manifest)
         busy = Holder(manifest, to=Address("127.0.0.1", first.port.port))
         async with origin.listening() as at_origin, busy.listening() as at_busy:
-            began = first.fetches.fetch(manifest.id, holder=at_origin)
-            referred = second.fetches.fetch(manifest.id, holder=at_busy)
+            began = first.artifacts.want(manifest.id, HoldKind.REQUEST, holder=at_origin).transfer
+            referred = second.artifacts.want(manifest.id, HoldKind.REQUEST, holder=at_busy).transfer
             async with asyncio.timeout(90.0):
                 while not (busy.queries and origin.queries):
                     await asyncio.sleep(0.01)
@@ -249,7 +255,7 @@ async def test_who_was_referred_in_vain_is_answered(tmp_path: Path) -> None:
         busy = Holder(manifest, to=Address("127.0.0.1", other.port.port))
         busy.may_answer.set()
         async with busy.listening() as at_busy:
-            transfer = node.fetches.fetch(manifest.id, holder=at_busy)
+            transfer = node.artifacts.want(manifest.id, HoldKind.REQUEST, holder=at_busy).transfer
             async with asyncio.timeout(90.0):
                 await transfer.located.wait()
         assert transfer.manifest is not None
@@ -278,7 +284,9 @@ async def test_a_holder_that_calls_the_question_wrong_keeps_nobody_from_asking_o
         odd.listening() as at_odd,
         good.listening() as at_good,
     ):
-        transfer = node.fetches.fetch(manifest.id, sources=(at_odd, at_good))
+        transfer = node.artifacts.want(
+            manifest.id, HoldKind.REQUEST, sources=(at_odd, at_good)
+        ).transfer
         async with asyncio.timeout(90.0):
             await transfer.located.wait()
         assert transfer.manifest is not None and transfer.manifest.raw == manifest.raw
@@ -291,16 +299,12 @@ async def test_only_what_the_user_named_is_asked_where_that_is_wanted(tmp_path: 
         busy = Holder(manifest, to=Address("127.0.0.1", 9))
         busy.may_answer.set()
         async with busy.listening() as at_busy:
-            transfer = node.fetches.fetch(manifest.id, sources=(at_busy,), only_sources=True)
+            transfer = node.artifacts.want(
+                manifest.id, HoldKind.REQUEST, sources=(at_busy,), only_sources=True
+            ).transfer
             async with asyncio.timeout(90.0):
                 await transfer.located.wait()
         assert transfer.manifest is not None and busy.queries == [""]
-
-
-async def test_of_a_manifest_that_never_came_whole_nothing_is_kept() -> None:
-    transfer = Transfer(artifact_id_of(b""), arriving=Arriving())
-    transfer.end(None, UnavailableError("its sender is gone"))
-    assert transfer.arriving is None
 
 
 async def test_a_fetch_that_is_abandoned_at_once_can_be_repeated(tmp_path: Path) -> None:
@@ -308,12 +312,12 @@ async def test_a_fetch_that_is_abandoned_at_once_can_be_repeated(tmp_path: Path)
     store = DiskStore(tmp_path / "store")
     manifest = store.ingest(_write(tmp_path / "source/file", b"content"))
     async with open_process(settings_in(tmp_path / "node"), store, KEY, announces=False) as node:
-        overtaken = node.fetches.fetch(manifest.id, manifest=manifest.raw)
-        node.fetches.abandon(manifest.id)
+        overtaken = node.artifacts.want(manifest.id, HoldKind.REQUEST, manifest=manifest.raw)
+        overtaken.release()
         async with asyncio.timeout(90.0):
             with pytest.raises(NotFoundError):
                 await overtaken.finished
-        assert not node.fetches.running
+        assert not node.artifacts.running
 
 
 async def test_a_repair_leaves_an_upload_that_began_meanwhile_one(tmp_path: Path) -> None:
@@ -325,9 +329,9 @@ async def test_a_repair_leaves_an_upload_that_began_meanwhile_one(tmp_path: Path
     (cached,) = store.artifacts()
     assert not cached.pinned
     async with open_process(settings_in(tmp_path / "node"), store, KEY, announces=False) as node:
-        upload = node.fetches.publish_from(manifest, node.address)
+        upload = node.artifacts.receive(manifest, node.address)
         node.repairs.fetch_again(cached)
-        assert upload.is_upload
+        assert upload.transfer.is_upload
 
 
 async def test_published_content_that_nobody_has_is_missed_once(
@@ -341,11 +345,13 @@ async def test_published_content_that_nobody_has_is_missed_once(
     (published,) = store.artifacts()
     async with open_process(settings_in(tmp_path / "node"), store, KEY, announces=False) as node:
         monkeypatch.setattr(store, "manifest", mock.Mock(side_effect=NotFoundError("gone")))
+        node.artifacts.stop_serving(manifest.id)
         with capture_logs() as logs:
             for _ in range(3):
                 node.repairs.fetch_again(published)
                 with pytest.raises(UnavailableError):
-                    await node.fetches.transfers[manifest.id].finished
+                    await node.artifacts.transfers[manifest.id].finished
+                assert node.artifacts.transfers[manifest.id].arriving is None
         assert [log["name"] for log in logs if "push it again" in log["event"]] == ["file"]
 
 
@@ -357,7 +363,7 @@ async def test_an_unfinished_installation_is_left_to_who_installs(tmp_path: Path
     store.begin(manifest, tmp_path / "file")
     store.pin(manifest.id)
     async with open_process(settings_in(tmp_path / "node"), store, KEY, announces=False) as node:
-        assert not node.fetches.transfers
+        assert not node.artifacts.transfers
 
 
 async def test_a_version_that_is_replaced_before_it_was_reported_is_not(
@@ -372,9 +378,11 @@ async def test_a_version_that_is_replaced_before_it_was_reported_is_not(
         open_process(settings_in(tmp_path / "ours"), ours, KEY, announces=False) as node,
     ):
 
-        def fetch(manifest: Manifest) -> Transfer:
+        def fetch(manifest: Manifest) -> Wish:
             at = (publisher.address,)
-            return node.fetches.fetch(manifest.id, Followed(into, named(manifest)), sources=at)
+            return node.artifacts.want(
+                manifest.id, HoldKind.NAME, Followed(into, named(manifest)), sources=at
+            )
 
         reported, newer = [], [new]
 
@@ -382,10 +390,10 @@ async def test_a_version_that_is_replaced_before_it_was_reported_is_not(
             while newer:
                 await fetch(newer.pop()).finished
 
-        monkeypatch.setattr(node.retention, "keep_limit", keep_limit)
+        monkeypatch.setattr(node.space, "keep_store_limit", keep_limit)
         monkeypatch.setattr(
-            node.fetches,
-            "_on_installed",
+            node._folder,
+            "installed",
             lambda record, path: bool(reported.append(record.artifact)),
         )
         async with asyncio.timeout(90.0):

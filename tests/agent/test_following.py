@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from strew.agent.artifacts import retention
-from strew.agent.artifacts.fetches import Fetches
+from strew.agent.artifacts.runner import Artifacts
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.install import following
 from strew.agent.process import Process
@@ -54,7 +54,7 @@ async def test_a_restart_brings_no_older_version_back(
         monkeypatch.setattr(following, "START_WITHIN_S", 0.0)
         for _ in range(2):
             await node.follower.check()
-        assert not node.fetches.running
+        assert not node.artifacts.running
         assert content(into / "app") == NEW
 
 
@@ -63,14 +63,14 @@ async def test_a_new_machine_begins_few_downloads_at_a_time(
 ) -> None:
     monkeypatch.setattr(following, "BEGUN_MAX", 2)
     monkeypatch.setattr(following, "BEGUN_FOR_S", 1000.0)
-    fetch, running = Fetches.fetch, []
+    fetch, running = Artifacts.want, []
 
     def counted(self, *arguments, **options):
         transfer = fetch(self, *arguments, **options)
         running.append(len(self.running))
         return transfer
 
-    monkeypatch.setattr(Fetches, "fetch", counted)
+    monkeypatch.setattr(Artifacts, "want", counted)
     into = tmp_path / "into"
     async with member(tmp_path / "origin") as origin:
         for number in range(7):
@@ -92,7 +92,7 @@ async def test_downloads_that_are_stuck_hold_up_no_other(
         origin.tell(Closed(lost.artifact))
         async with member(tmp_path / "node", origin, into=into) as node:
             await until(lambda: content(into / "app") == OLD)
-            await until(lambda: lost.artifact in node.fetches.running)
+            await until(lambda: lost.artifact in node.artifacts.running)
 
 
 async def test_a_remembered_name_that_no_flag_would_take_costs_no_other(tmp_path: Path) -> None:
@@ -171,7 +171,7 @@ class Unmounted(DiskStore):
 async def test_a_missing_disk_is_waited_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("strew.agent.artifacts.fetches.DISK_RETRY_S", 0.05)
+    monkeypatch.setattr("strew.lifecycle.life.DISK_RETRY_S", 0.05)
     into = tmp_path / "into"
     async with (
         member(tmp_path / "origin") as origin,
@@ -211,13 +211,13 @@ async def test_what_is_pushed_to_a_node_counts_as_there_once_it_is_in_place(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its chunks are served all the time."""
-    monkeypatch.setattr("strew.agent.artifacts.fetches.DISK_RETRY_S", 0.05)
+    monkeypatch.setattr("strew.lifecycle.life.DISK_RETRY_S", 0.05)
     into = tmp_path / "into"
     async with member(tmp_path / "node", into=into, store=Unmounted) as node:
         async with member(tmp_path / "publisher") as publisher:
             manifest = publisher.store.ingest(write(tmp_path / "1/app", NEW))
-            publisher.swarms.seed(manifest, origin=False)
-            await node.fetches.publish_from(manifest, publisher.address).finished
+            publisher.artifacts.serve(manifest, origin=False)
+            await node.artifacts.receive(manifest, publisher.address).finished
         assert node.node is not None
         part = node.node.participations[swarm_key_of(manifest.id)]
         assert part.state == "seeding"
@@ -242,8 +242,8 @@ async def test_what_is_pushed_to_a_node_that_follows_it_is_put_in_place(tmp_path
             manifest = with_publisher.ingest(path)
             async with member(tmp_path / f"push {reference}") as publisher:
                 publisher.store.ingest(path)
-                publisher.swarms.seed(manifest, origin=False)
-                await node.fetches.publish_from(manifest, publisher.address).finished
+                publisher.artifacts.serve(manifest, origin=False)
+                await node.artifacts.receive(manifest, publisher.address).finished
             with_publisher.close()
             publish_here(node, manifest.id, reference)
             await until(lambda number=number: content(into / "app") == number)
@@ -281,7 +281,7 @@ async def test_a_version_returns_while_the_next_is_being_put_in_place(tmp_path: 
         publish(origin, new, "app:now")
         await until(is_finishing.is_set)
         publish(origin, old, "app:now")
-        await until(lambda: not node.fetches.running)
+        await until(lambda: not node.artifacts.running)
         await node.follower.check()
         go_on.set()
         await until(has_finished.is_set)

@@ -103,7 +103,7 @@ async def test_a_name_given_at_one_member_is_known_at_all(tmp_path: Path) -> Non
     path.write_bytes(b"strew" * 1000)
     async with fleet(tmp_path, 3) as agents, client_of(agents[2]) as last:
         manifest = agents[0].store.ingest(path)
-        agents[0].swarms.seed(manifest, origin=True)
+        agents[0].artifacts.serve(manifest, origin=True)
         async with client_of(agents[0]) as first:
             given = await first.publish(parse_name("app:1"), manifest.id)
             before, given = given, await first.publish(parse_name("app:1"), manifest.id)
@@ -131,7 +131,7 @@ async def test_versions_of_a_name_grow_whatever_the_clock_says(
             )
             (tmp_path / f"{number}").with_suffix(".in").write_bytes(bytes([number]) * 1000)
             manifest = agent.store.ingest(tmp_path / f"{number}.in")
-            agent.swarms.seed(manifest, origin=True)
+            agent.artifacts.serve(manifest, origin=True)
             versions.append((await client.publish(parse_name("app:1"), manifest.id)).version)
         assert versions == [2 * 10**12, 2 * 10**12 + 1, 2 * 10**12 + 2]
 
@@ -221,7 +221,7 @@ async def test_a_tracker_tells_of_names_that_were_given_at_nodes(tmp_path: Path)
         client_of(served) as centre,
     ):
         manifest = agent.store.ingest(path)
-        agent.swarms.seed(manifest, origin=True)
+        agent.artifacts.serve(manifest, origin=True)
         given = await node.publish(parse_name("app:1"), manifest.id)
         await until(lambda: served.node.gossip.names())  # type: ignore[union-attr]
         assert await centre.resolve(parse_name("app:1")) == given
@@ -245,7 +245,7 @@ async def test_names_outlive_all_members(tmp_path: Path) -> None:
     path.write_bytes(b"strew" * 1000)
     async with fleet(tmp_path, 2) as agents, client_of(agents[0]) as client:
         manifest = agents[0].store.ingest(path)
-        agents[0].swarms.seed(manifest, origin=True)
+        agents[0].artifacts.serve(manifest, origin=True)
         given = await client.publish(parse_name("app:1"), manifest.id)
         assert (tmp_path / "0" / NAMES_FILE).exists(), "before the publisher hears of it"
         await until(lambda: agents[1].node.gossip.names())  # type: ignore[union-attr]

@@ -10,11 +10,12 @@ from unittest import mock
 
 import pytest
 
-from strew.agent.artifacts import retention
+from strew.agent.artifacts import retention, space
 from strew.agent.process import Process
 from strew.api.values import PublishRequest
 from strew.content.digest import ArtifactId
 from strew.errors import DiskError, NoRoomError
+from strew.lifecycle.holds import Hold, HoldKind
 from strew.protocol.publication import Publication
 from strew.store.disk import DiskStore
 from strew.store.store import StoredArtifact
@@ -62,7 +63,7 @@ async def test_a_full_disk_is_helped_by_what_no_name_names(
         files = [path for path in (tmp_path / "serve/held").rglob("*") if path.is_file()]
         return disk_bytes - sum(path.stat().st_size for path in files)
 
-    monkeypatch.setattr(retention, "_free_bytes", free_bytes)
+    monkeypatch.setattr(space, "_free_bytes", free_bytes)
     monkeypatch.setattr("strew.store.disk.free_bytes_at", free_bytes)
     async with serving(tmp_path / "serve") as origin:
         pushed = [await push(origin, version(tmp_path, n), "app:stable") for n in (1, 2, 3)]
@@ -70,11 +71,13 @@ async def test_a_full_disk_is_helped_by_what_no_name_names(
 
         async def room(need_bytes: int) -> bool:
             error = NoRoomError("full", need_bytes=need_bytes, folder=folder)
-            return await origin.retention.make_room(error)
+            return await origin.space.make_room(
+                Hold(HoldKind.UPLOAD), error, origin.retention.check
+            )
 
         assert not await room(300_000)
         assert len(stored(origin)) == 3
-        assert await origin.retention.room_bytes() == 250_000
+        assert await origin.space.room_bytes() == 250_000
         assert await room(150_000)
         assert set(stored(origin)) == {record.artifact for record in pushed[1:]}
 
@@ -105,8 +108,8 @@ async def test_a_push_that_is_given_no_name_goes_after_a_while(
         manifest = publisher.ingest(version(tmp_path, 1))
         async with member(tmp_path / "push") as from_here:
             from_here.store.ingest(version(tmp_path, 1))
-            from_here.swarms.seed(manifest, origin=False)
-            await origin.fetches.publish_from(manifest, from_here.address).finished
+            from_here.artifacts.serve(manifest, origin=False)
+            await origin.artifacts.receive(manifest, from_here.address).finished
         publisher.close()
         for _ in range(3):
             await origin.retention.check()
@@ -119,14 +122,14 @@ async def push_without_name(origin: Process, tmp_path: Path) -> None:
     """The first half of a push of version 1."""
     async with member(tmp_path / "push") as from_here:
         manifest = from_here.store.ingest(version(tmp_path, 1))
-        from_here.swarms.seed(manifest, origin=False)
-        await origin.fetches.publish_from(manifest, from_here.address).finished
+        from_here.artifacts.serve(manifest, origin=False)
+        await origin.artifacts.receive(manifest, from_here.address).finished
 
 
 async def test_a_push_is_kept_while_an_older_name_of_it_is_withdrawn(tmp_path: Path) -> None:
     async with serving(tmp_path / "serve") as origin:
         pushed = await push(origin, version(tmp_path, 1), "app:old")
-        await until(lambda: not origin.retention._since_s)  # it has heard of that name
+        await until(lambda: not origin.retention._pushes)  # it has heard of that name
         await push_without_name(origin, tmp_path)
         await origin.retention.check()
         assert origin.tracker is not None
@@ -184,7 +187,7 @@ async def test_a_push_whose_signature_cannot_be_kept_gives_no_name(
     async with member(tmp_path / "node") as origin:
         manifest = origin.store.ingest(version(tmp_path, 1))
         origin.store.unpin(manifest.id)
-        origin.swarms.seed(manifest, origin=True)
+        origin.artifacts.serve(manifest, origin=True)
         with monkeypatch.context() as patch:
             patch.setattr(origin.trusting, "witness", mock.Mock(side_effect=DiskError("full")))
             with pytest.raises(DiskError):
@@ -249,8 +252,10 @@ async def test_nothing_goes_while_somebody_fetches_it(tmp_path: Path) -> None:
     ):
         pushed = await push(origin, version(tmp_path, 1), "app:1")
         at = origin.address
-        fetch = reader.fetches.fetch(pushed.artifact, None, sources=(at,), only_sources=True)
-        await until(lambda: origin.swarms.requested())
+        fetch = reader.artifacts.want(
+            pushed.artifact, HoldKind.REQUEST, sources=(at,), only_sources=True
+        )
+        await until(lambda: origin.swarms.is_requested(pushed.artifact))
         assert origin.tracker is not None
         await origin.tracker.withdraw("app:1")
         async with asyncio.timeout(90.0):

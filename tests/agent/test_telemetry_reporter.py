@@ -26,6 +26,7 @@ from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name
 from strew.errors import StrewError, UnavailableError
+from strew.lifecycle.holds import HoldKind
 from strew.limits.backoff import Backoff
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
@@ -56,7 +57,7 @@ class Small:
         """Give the nodes a file to fetch; returns at once."""
         manifest = self.store.ingest(path)
         self.store.pin(manifest.id)
-        self.origin.swarms.seed(manifest, origin=True)
+        self.origin.artifacts.serve(manifest, origin=True)
         client = self.origin.trackers.client(self.origin.trackers.names[0])
         await client.put_manifest(manifest.id, manifest.raw)
         word, _, tag = text.partition(":")
@@ -282,8 +283,8 @@ async def test_a_sender_that_is_slow_is_blamed(tmp_path: Path) -> None:
         open_process(slow, theirs, KEY, announces=False) as sender,
         open_process(fast, ours, KEY, announces=False) as node,
     ):
-        transfer = node.fetches.fetch(
-            manifest.id, None, manifest=manifest.raw, sources=(sender.address,)
+        transfer = node.artifacts.want(
+            manifest.id, HoldKind.REQUEST, manifest=manifest.raw, sources=(sender.address,)
         )
         async with asyncio.timeout(90.0):
             await transfer.finished

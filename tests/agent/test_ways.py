@@ -144,8 +144,8 @@ async def test_what_is_damaged_in_the_folder_is_mended_as_long_as_a_name_wants_i
     into, data = tmp_path / "into", tmp_path / "node"
     async with believing(tmp_path) as (origin, _, node):
         artifact = publish(origin, write(tmp_path / "1/app", GOOD), "app:1").artifact
-        await until(lambda: artifact in node.fetches.transfers)
-        await node.fetches.transfers[artifact].finished
+        await until(lambda: artifact in node.artifacts.transfers)
+        await node.artifacts.transfers[artifact].finished
         rot(into / "app")
         node.repairs.verify(node.store.manifest(artifact))
         await until(lambda: content(into / "app") == GOOD)
@@ -155,7 +155,7 @@ async def test_what_is_damaged_in_the_folder_is_mended_as_long_as_a_name_wants_i
         rotten = rot(into / "app")
         await node.repairs.repair(node.store.manifest(artifact))
         assert await ask(node, artifact, sources=[origin.address]) == 202
-        await until(lambda: node.fetches.transfers[artifact].finished.done())
+        await until(lambda: node.artifacts.transfers[artifact].finished.done())
         assert content(into / "app") == rotten
     async with member(tmp_path / "origin") as origin, member(data, origin, into=into) as node:
         assert node.node is not None and node.node.gossip is not None
@@ -165,7 +165,7 @@ async def test_what_is_damaged_in_the_folder_is_mended_as_long_as_a_name_wants_i
         monkeypatch.setattr("strew.agent.install.following.START_WITHIN_S", 0.0)
         for _ in range(2):
             await node.follower.check()
-            assert not node.fetches.running
+            assert not node.artifacts.running
         assert content(into / "app") == rotten
 
 
@@ -212,4 +212,4 @@ async def test_a_node_refuses_a_source_that_is_not_a_member(tmp_path: Path) -> N
         artifact = publish(origin, write(tmp_path / "1/app", GOOD), "app:1").artifact
         assert await ask(node, artifact, sources=[["127.0.0.1", 9]]) == 403
         assert await ask(node, artifact, sources=[["localhost", 9]]) == 400
-        assert not node.fetches.transfers
+        assert not node.artifacts.transfers

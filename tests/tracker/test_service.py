@@ -71,7 +71,7 @@ async def test_names_with_parts() -> None:
 
 async def test_what_activates_a_version_on_some_machines_names_a_version() -> None:
     async with served() as on:
-        on.tracker.gate.names = lambda: on.tracker.fleet.index
+        on.tracker.gate.fleet = on.tracker.fleet
         await on.client.put_manifest(APP.id, APP.raw)
         await on.client.announce(announce(1, whole(origin=True)))
         with pytest.raises(UsageError, match="kept for 'strew activate'"):

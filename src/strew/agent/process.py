@@ -22,14 +22,18 @@ from typing import Any
 from aiohttp import web
 from msgspec import structs
 
-from strew.agent.artifacts.attempts import Attempts
-from strew.agent.artifacts.cached import CachedTransfers
+from strew.agent.artifacts.cached import CachedSwarms
+from strew.agent.artifacts.deleting import Deleter, NameHolds
 from strew.agent.artifacts.feeding import Feeds
-from strew.agent.artifacts.fetches import Fetches
 from strew.agent.artifacts.repairs import Repairs
+from strew.agent.artifacts.reports import Reports
 from strew.agent.artifacts.retention import Retention
+from strew.agent.artifacts.runner import Artifacts
+from strew.agent.artifacts.space import Space
+from strew.agent.artifacts.steps import Steps
 from strew.agent.artifacts.streaming import Streams
 from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.targets import FollowedFolder, NoFolder
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.artifacts.versions import Versions
 from strew.agent.data_folder import asks_for_signatures, asks_for_token
@@ -72,7 +76,6 @@ from strew.api.server import HealthHandlers, application, serving
 from strew.api.tokens import Evict, TokenHandlers
 from strew.api.transfers import TransferHandlers
 from strew.api.turns import LoopTurns
-from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import SendAnnounce
 from strew.discovery.announce.protocol import FOLLOWS_MAX
@@ -80,16 +83,14 @@ from strew.discovery.gossip.gossip import Evicted
 from strew.discovery.gossip.protocol import FOLLOWS_ALL
 from strew.errors import StrewError, UnavailableError
 from strew.fleet import FleetKey
-from strew.node import Obtain
 from strew.node.node import Node
 from strew.protocol.messages import Leaving, PeerId, Retiring
-from strew.protocol.publication import Publication
 from strew.protocol.releases import DeploymentChanged
 from strew.security.audit import AuditLog
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.store import ChunkStore
-from strew.tasks import uninterrupted
+from strew.tasks import in_thread, uninterrupted
 from strew.tracker.clock import SteadyClock
 from strew.tracker.fleet import FleetView
 from strew.tracker.followers import Followers
@@ -134,7 +135,7 @@ class Process:
         trusting: Trusting,
         tracker: Tracker | None,
         into: Path | None,
-        on_transfer: Callable[[Transfer], None],
+        on_transfer: Callable[[Transfer], None] | None,
     ) -> None:
         loop = self._loop = asyncio.get_running_loop()
         self.settings, self.store, self.key = settings, store, key
@@ -153,26 +154,6 @@ class Process:
         self.swarms, self.storing = Swarms(self.driver), StoreThread(loop)
         up, down = settings.rate_up_bytes_per_s, settings.rate_down_bytes_per_s
         self.buckets = Buckets.limited(up, down, loop.time)
-        transfers: dict[ArtifactId, Transfer] = {}
-        self._agent = Links(
-            self.identity,
-            key,
-            self.driver,
-            store,
-            self.storing,
-            self.swarms,
-            transfers,
-            self.metrics,
-            self.buckets,
-            self.security,
-            payload_threads=threads_for(settings.payload_threads, self.buckets),
-            pacer=Pacer(self.identity.node, settings.site_rate_bytes_per_s, settings.background),
-            saves_in=settings.data_folder if seeds is not None and is_member else None,
-            repair=lambda manifest: self.repairs.verify(manifest),
-            disk_failed=lambda artifact, error: self.fetches.disk_failed(artifact, error),
-        )
-        self.port, self.sampler = self._agent.port, self._agent.sampler
-        self.link_manifests = self._agent.link_manifests
         self.gossiping: Gossiping | None = None
         if seeds is not None:
             self.gossiping = Gossiping(
@@ -189,20 +170,22 @@ class Process:
         if seeds is not None and is_member:
             self.saved_names = SavedNames(self.driver, trusting, settings.data_folder)
         self._as_mirror = patterns_of(settings, self.identity.node) if self.saved_names else ()
-        self._connect_downloads(transfers, trackers, into, on_transfer, announces=announces)
+        self._connect_artifacts(into)
+        self._connect_links(trackers, announces=announces)
+        self._connect_transfers(on_transfer)
         self._connect_fleet()
         self.progress: ProgressReader | None = None
         """Once it has its HTTP API."""
-        self._connect_metrics(transfers)
+        self._connect_metrics()
         self._stopping = False
 
-    def _connect_metrics(self, transfers: dict[ArtifactId, Transfer]) -> None:
+    def _connect_metrics(self) -> None:
         """What is read when somebody scrapes."""
         self.readings = Readings(
             self.settings,
             self.driver,
             self.store,
-            transfers,
+            self.artifacts.transfers,
             self.sampler,
             self.buckets,
             self.port,
@@ -212,36 +195,82 @@ class Process:
         if self.tracker is not None:
             self.metrics.watch_tracker(self.tracker)
 
-    def _connect_downloads(
-        self,
-        transfers: dict[ArtifactId, Transfer],
-        trackers: tuple[Address, ...],
-        into: Path | None,
-        on_transfer: Callable[[Transfer], None],
-        *,
-        announces: bool,
-    ) -> None:
-        """What finds, downloads, keeps and deletes artifacts."""
-        settings, store, tracker, trusting = self.settings, self.store, self.tracker, self.trusting
+    def _connect_artifacts(self, into: Path | None) -> None:
+        """What holds, keeps and deletes artifacts."""
+        settings, driver, store, swarms = self.settings, self.driver, self.store, self.swarms
+        artifacts = self.artifacts = Artifacts(driver, store, swarms)
         versions = Versions.from_settings(settings)
+        self.follower: Follower | None = None
+        if into is not None and settings.follow:
+            self.follower = self._follower_into(into, versions)
+        self._folder: FollowedFolder = self.follower or NoFolder()
+        named = NameHolds(self.names, versions, self._folder)
+        has_releases = settings.layout == "releases"
+        deleter = self._deleter = Deleter(
+            store, swarms, artifacts, named, has_releases=has_releases
+        )
+        self.space = Space(settings, driver, store, swarms, artifacts, deleter)
+        self.repairs = Repairs(driver, store, artifacts, deleter, self._folder)
         self.retention = Retention(
             settings,
-            self.driver,
+            driver,
             store,
-            self.swarms,
-            transfers,
-            self.names,
-            tracker,
-            versions,
-            fetch_again=lambda stored: self.repairs.fetch_again(stored),
-            is_followed=lambda artifact: (
-                self.follower is not None and self.follower.wants(artifact)
-            ),
-            is_overtaken=lambda stored, records: (
-                self.follower is not None and self.follower.is_overtaken(stored, records)
-            ),
-            is_needed=lambda stored: self.follower is not None and self.follower.keeps(stored),
+            artifacts,
+            names=self.names,
+            named=named,
+            tracker=self.tracker,
+            versions=versions,
+            folder=self._folder,
+            deleter=deleter,
+            space=self.space,
+            repairs=self.repairs,
         )
+        self.cached = CachedSwarms(driver, store, swarms, artifacts)
+        self.feeds = Feeds(driver, store, swarms, artifacts)
+        self.streams = Streams(driver, store, swarms, artifacts, deleter)
+        self.prefetches = Prefetches(
+            settings,
+            self._as_mirror,
+            driver,
+            store,
+            swarms,
+            artifacts,
+            deleter,
+            self.names,
+            self.trusting,
+        )
+        self._name_events = NameEvents(
+            driver,
+            self.names,
+            self.trusting,
+            self.retention,
+            self.cached,
+            self.follower,
+            self.prefetches,
+            self.security,
+        )
+
+    def _connect_links(self, trackers: tuple[Address, ...], *, announces: bool) -> None:
+        """What talks to peers and trackers."""
+        settings, tracker = self.settings, self.tracker
+        self._links = Links(
+            self.identity,
+            self.key,
+            self.driver,
+            self.store,
+            self.storing,
+            self.swarms,
+            self.artifacts,
+            self.repairs,
+            self.metrics,
+            self.buckets,
+            self.security,
+            payload_threads=threads_for(settings.payload_threads, self.buckets),
+            pacer=Pacer(self.identity.node, settings.site_rate_bytes_per_s, settings.background),
+            saves_in=settings.data_folder if self.saved_names is not None else None,
+        )
+        self.port, self.sampler = self._links.port, self._links.sampler
+        self.link_manifests = self._links.link_manifests
         self._site = SiteReporter(
             self.driver, self.port.links, self.sampler, settings.site_rate_bytes_per_s
         )
@@ -260,47 +289,36 @@ class Process:
             on_published=self.retention.named,
             on_date=self.trusting.set_tracker_date,
         )
-        self._attempts = Attempts(
-            self.driver, store, self.swarms, self.port.links, self.retention, self.sampler
-        )
-        self.fetches = Fetches(
+        self._reporter = TelemetryReporter(self.sampler, self.trackers)
+
+    def _connect_transfers(self, on_transfer: Callable[[Transfer], None] | None) -> None:
+        """What works for the artifacts' state machines, and reports on them."""
+        reports = Reports(
             self.driver,
-            store,
+            self.store,
             self.swarms,
-            transfers,
-            attempts=self._attempts,
+            folder=self._folder,
+            deleter=self._deleter,
             trackers=self.trackers,
-            trusting=trusting,
-            retention=self.retention,
+            trusting=self.trusting,
             sampler=self.sampler,
             metrics=self.metrics,
             tracing=self.tracing,
-            on_transfer=lambda transfer: (
-                None if transfer.artifact in self.prefetches else on_transfer(transfer)
-            ),
-            on_installed=lambda publication, path: (
-                self.follower is not None and self.follower.installed(publication, path)
-            ),
+            on_transfer=on_transfer,
+            internal=self.prefetches,
         )
-        self.repairs = Repairs(self.driver, store, self.swarms, self.fetches, self._on_damaged)
-        self.cached = CachedTransfers(self.driver, store, self.swarms, self.fetches)
-        self.feeds = Feeds(self.driver, store, self.swarms, self.fetches)
-        self.streams = Streams(store, self.swarms, self.fetches)
-        self._reporter = TelemetryReporter(self.sampler, self.trackers)
-        self._connect_names(into, versions)
-
-    def _connect_names(self, into: Path | None, versions: Versions | None) -> None:
-        """What acts on published names."""
-        self.follower: Follower | None = None
-        if into is not None and self.settings.follow:
-            self.follower = self._follower_into(into, versions)
-        self.prefetches: Prefetches = Prefetches(
-            *(self.settings, self._as_mirror, self.driver, self.store, self.swarms),
-            *(self.fetches, self.names, self.trusting),
+        steps = Steps(
+            self.driver,
+            self.store,
+            self.swarms,
+            self.artifacts,
+            trackers=self.trackers,
+            retention=self.retention,
+            space=self.space,
+            deleter=self._deleter,
+            reports=reports,
         )
-        self._name_events = NameEvents(
-            self.driver, self.trusting, self.retention, self.cached, self.follower, self.security
-        )
+        self.artifacts.connect(steps, reports, self._links.addresses_in)
 
     @property
     def _follows(self) -> tuple[str, ...]:
@@ -330,7 +348,7 @@ class Process:
             self.driver,
             store,
             self.swarms,
-            self.fetches,
+            self.artifacts,
             self.names,
             trusting,
             versions,
@@ -343,11 +361,11 @@ class Process:
             self.names,
             self.store,
             self.swarms.manifests,
-            self.fetches.manifest,
+            self.artifacts.manifest,
             self.clients,
             self.sampler,
             self.link_manifests,
-            self.fetches.arriving,
+            self.artifacts.arriving,
         )
         tracker, settings = self.tracker, self.settings
         self._clock = SteadyClock()
@@ -364,38 +382,18 @@ class Process:
             self.fleet,
             self.trusting,
             self.swarms.manifests,
-            self.fetches.transfers,
+            self.artifacts.transfers,
             self.saved_names,
             self.retention,
         )
 
-    def _on_damaged(self, artifact: ArtifactId) -> None:
-        if self.follower is not None:
-            self.follower.damaged(artifact)
-
-    def _admits(self, publication: Publication) -> bool:
-        """Whether a name that arrives at the node is trusted."""
-        self.names.refresh_soon()
-        is_trusted = self._name_events.admits(publication)
-        self.prefetches.on_record(publication, is_trusted=is_trusted)
-        return is_trusted
-
-    def _obtain(self, install: Callable[[Obtain], None], action: Obtain) -> None:
-        """A record without a file name stands for a container image."""
-        (install if action.publication.name else self.prefetches.on_name)(action)
-
-    def _trust_changed(self) -> None:
-        self._name_events.trust_changed()
-        self.prefetches.trust_changed()
-
     def _handlers(self) -> dict[type, Callable[[Any], None]]:
         """What carries out the node's actions, by type."""
         handlers: dict[type, Callable[[Any], None]] = {
-            **self._agent.handlers(),
+            **self._links.handlers(),
             **self._name_events.handlers(),
             SendAnnounce: self.trackers.announce,
         }
-        handlers[Obtain] = partial(self._obtain, handlers[Obtain])
         if self.gossiping is not None:
             handlers |= self.gossiping.handlers()
         return handlers
@@ -429,7 +427,7 @@ class Process:
                 **ProgressHandlers(observer, feed, has_publications=False).handlers(),
             }
             self.progress = observer
-        gate.names, gate.upcoming = lambda: fleet.index, self.swarms.upcoming
+        gate.fleet, gate.upcoming = fleet, self.swarms.upcoming
         node = NodeRequests(
             self.settings,
             self.driver,
@@ -437,23 +435,27 @@ class Process:
             self.identity,
             self._gossip,
             self.trusting,
-            self.retention,
+            self.space,
             self.gossiping,
             self.security,
             fleet.nodes,
             self._site,
         )
-        notices = Notices(self.fetches, self.names, self.trusting, tracker)
+        notices = Notices(self.artifacts, self.names, self.trusting, tracker)
         transfers = TransferRequests(
-            *(self.driver, self.swarms, self.fetches, self.trackers, self.sampler),
-            *(self._attempts, notices, self.follower, self._agent.priorities),
+            self.driver,
+            self.swarms,
+            self.artifacts,
+            self.trackers,
+            self.sampler,
+            notices,
+            self.follower,
+            self._links.priorities,
         )
         catalogue = tracker.state.manifest if tracker is not None else None
         handlers |= {
             **by_gossip.gossip_handlers(),
-            **HealthHandlers(
-                registries, lambda: self.node is not None, self.readings.refresh
-            ).handlers(),
+            **HealthHandlers(registries, self._is_started, self.readings.refresh).handlers(),
             **NodeHandlers(node, gate).handlers(),
             **TransferHandlers(transfers, gate).handlers(),
             **FileHandlers(self.store, self.buckets.up, self.key, self.streams.arrival).handlers(),
@@ -464,6 +466,9 @@ class Process:
             tokens = TokenHandlers(gate, self.key, vault, self._anchors, self._eviction(vault))
             handlers |= tokens.handlers()
         return application(gate, handlers, running, feed)
+
+    def _is_started(self) -> bool:
+        return self.node is not None
 
     def _anchors(self) -> tuple[str, ...]:
         return tuple(map(str, self.trusting.shared_anchors()))
@@ -494,11 +499,11 @@ class Process:
     # --- life ------------------------------------------------------------------------------------
 
     async def start(self, http: HttpFactory) -> None:
-        """Open the port, seed what the store holds, join the fleet. UnavailableError if the address
+        """Open the port, serve what the store has, join the fleet. UnavailableError if the address
         cannot be used now."""
         tracker = self.tracker
         self.clients.open()
-        await self._agent.priorities.load()
+        await self._links.priorities.load()
         host, port = self.settings.listen
         if tracker is None:
             clients = ClientConnections(CLIENTS_MAX, CLIENTS_PER_HOST_MAX)
@@ -530,11 +535,11 @@ class Process:
             incarnation=(
                 next_incarnation(self.settings.data_folder, time.time()) if self.saved_names else 0
             ),
-            admits=self._admits,
+            admits=self._name_events.admits,
         )
         self.driver.drive(node, self._handlers())
         pace = LoopTurns()
-        for stored in await asyncio.to_thread(self.store.artifacts):
+        for stored in await in_thread(self.store.artifacts):
             await pace.step()  # there may be thousands
             if stored.state == "complete":
                 self.repairs.resume(stored)
@@ -549,7 +554,7 @@ class Process:
         if self.follower is not None:
             keep("follower", self.follower.run, is_vital=True)
         keep("cache", self.cached.run)
-        keep("trust", partial(self.trusting.watch, self._trust_changed))
+        keep("trust", partial(self.trusting.watch, self._name_events.trust_changed))
         keep("event loop", partial(watch_event_loop, self.metrics.lagged))
         self.trackers.start()
         if self.gossiping is not None and self._is_member:
@@ -596,15 +601,16 @@ class Process:
             self.tell(Leaving())
         self.driver.stop()  # else it would announce itself again
         if self.saved_names is not None:
-            await asyncio.to_thread(self.saved_names.save)
+            await in_thread(self.saved_names.save)
         await self.trackers.stop()
+        await self.artifacts.aclose()  # first, so that no cancelled holder has its data deleted
         await self.driver.cancel_tasks()
-        await self._agent.close()
+        await self._links.close()
         if self.gossiping is not None:
             self.gossiping.port.close()
-        await asyncio.to_thread(self.storing.stop)
+        await in_thread(self.storing.stop)
         if self.tracing is not None:
-            await asyncio.to_thread(self.tracing.close)
+            await in_thread(self.tracing.close)
         await self.clients.close()
 
     @property
@@ -657,7 +663,7 @@ async def open_process(
         trusting=trusting or trusting_of(settings, key),
         tracker=tracker,
         into=into,
-        on_transfer=on_transfer or (lambda transfer: None),
+        on_transfer=on_transfer,
     )
     guard = guard or Guard(
         strict=asks_for_token(settings), signed_only=asks_for_signatures(settings)

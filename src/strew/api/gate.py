@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 from aiohttp import hdrs, web
@@ -173,6 +173,13 @@ def host_rule(*names: str) -> HostRule:
     return admits
 
 
+class NamesView(Protocol):
+    """Knows the published names: strew.tracker.fleet.FleetView."""
+
+    @property
+    def index(self) -> NameIndex: ...
+
+
 class Gate:
     """Wraps handlers: see the module. One per application."""
 
@@ -186,7 +193,7 @@ class Gate:
         self._visitors = Budgets(STRANGER_PER_S, STRANGER_BURST)
         """Requests for the dashboard's files. No wrong credential counts here."""
         self._bodies = Room(BODIES_BYTES_MAX)
-        self.names: Callable[[], NameIndex] = NameIndex
+        self.fleet: NamesView | None = None
         """All that are known. A credential that is limited to some names reads nothing else."""
         self.upcoming: Callable[[str], str] = lambda artifact: ""
         """The name that a trusted notice gives an artifact; empty if there is none."""
@@ -195,6 +202,10 @@ class Gate:
         no database, even if others have none."""
         self._open: dict[str, set[asyncio.Timeout]] = {}
         """The ends of answers that stay open, by the token that they were opened with."""
+
+    def names(self) -> NameIndex:
+        """The names that this process knows."""
+        return self.fleet.index if self.fleet is not None else NameIndex()
 
     def routes(self, handlers: Mapping[str, Handler]) -> list[web.RouteDef]:
         """The rows of these handlers, for an application's router. KeyError for a handler that has

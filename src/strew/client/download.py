@@ -27,6 +27,7 @@ from strew.settings.settings import Settings
 from strew.tasks import Tasks, in_thread, uninterrupted
 
 if TYPE_CHECKING:
+    from strew.agent.artifacts.holds import Wish
     from strew.agent.artifacts.transfer import Transfer
     from strew.agent.process import Process
     from strew.store.disk import DiskStore
@@ -102,7 +103,6 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
         )
         # not in a thread: a cancellation would leave it open
         store = DiskStore(folder, keep_free=keep_free)
-        transfer: Transfer | None = None
         try:
             await in_thread(_abandon_others, store, job.manifest.id)
             settings = msgspec.structs.replace(
@@ -122,44 +122,43 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
                 trusting=trust_nobody(),
             ) as agent:
                 with closing(out.progress()) as progress:
-                    transfer, manifest = _fetch(agent, job, job.manifest), job.manifest
+                    wish, manifest = _fetch(agent, job, job.manifest), job.manifest
                     if manifest.is_provisional:
-                        manifest = await _final_manifest(agent, transfer, job, progress)
-                        transfer = _fetch(agent, job, manifest, converts=transfer)
+                        manifest = await _final_manifest(agent, wish.transfer, job, progress)
+                        wish = _fetch(agent, job, manifest, converts=wish)
+                    transfer = wish.transfer
                     await _watch(agent, transfer, job, progress, out)
                 await renewals.aclose()
                 if job.stays:
                     turn.end()
                 yield _outcome(transfer, manifest, store.notes(manifest.id))
         finally:
-            await uninterrupted(_close(store, job, transfer))
+            await uninterrupted(_close(store, job))
 
 
-async def _close(store: DiskStore, job: Job, transfer: Transfer | None) -> None:
+async def _close(store: DiskStore, job: Job) -> None:
     """Close the store of a download, and delete what will not be resumed."""
     with suppress(StrewError):
         if not job.resumes:
-            if transfer is not None and transfer.work is not None:
-                await asyncio.wait({transfer.work})
             await in_thread(_abandon_others, store, None)
         if job.manifest.is_provisional:
             await in_thread(store.abandon, job.manifest.id)
     await in_thread(store.close)
 
 
-def _fetch(
-    agent: Process, job: Job, manifest: Manifest, converts: Transfer | None = None
-) -> Transfer:
-    from strew.agent.artifacts.transfer import GivenPath
+def _fetch(agent: Process, job: Job, manifest: Manifest, converts: Wish | None = None) -> Wish:
+    from strew.agent.artifacts.targets import GivenPath
+    from strew.lifecycle.holds import HoldKind, Inside
 
     sources, only_sources = job.sources, bool(job.sources)
     if job.model is not None and not sources:
         sources = (job.model.client.address,)
         only_sources = is_local(sources[0])  # else all would come over the network twice
-    return agent.fetches.fetch(
+    return agent.artifacts.want(
         manifest.id,
-        GivenPath(job.target) if job.target is not None else None,
-        manifest=manifest.raw,
+        HoldKind.PATH,
+        GivenPath(job.target) if job.target is not None else Inside.STORE,
+        manifest=manifest,
         sources=sources,
         only_sources=only_sources,
         converts=converts,
@@ -175,7 +174,7 @@ async def _final_manifest(
         reading = tasks.submit(job.model.finish())
         while not (await asyncio.wait({reading}, timeout=POLL_S))[0]:
             for key in set(job.model.report.readers) - early.reader_keys:
-                agent.fetches.accept_reader(early, key)
+                agent.feeds.accept_reader(early, key)
             traffic = agent.swarms.traffic(early.artifact)
             progress.update(job.shown, _row(early, job.manifest.size_bytes, traffic))
             early.raise_if_failed()
@@ -186,7 +185,7 @@ async def _final_manifest(
 
 
 def _disk_error(transfer: Transfer) -> StrewError | None:
-    return transfer.disk_failed if transfer.stage == "paused" else None
+    return transfer.error if transfer.stage == "paused" else None
 
 
 async def _speaks_openly(job: Job) -> bool:

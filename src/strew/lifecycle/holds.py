@@ -67,6 +67,10 @@ class Inside(Enum):
     CACHE = "cache"
 
 
+TARGET_RANK: Final = 3
+"""The `Hold.rank` of a wish that may replace files outside the data folder."""
+
+
 @dataclass(frozen=True, slots=True, eq=False)
 class Hold:
     """One holder's claim to one artifact. The fields after `kind` matter to wishes only."""
@@ -88,7 +92,9 @@ class Hold:
         because a download to its place cannot finish."""
         if self.kind is HoldKind.NOTICE:
             return 0
-        return 1 if self.place is Inside.CACHE else 2 if self.place is Inside.STORE else 3
+        if isinstance(self.place, Inside):
+            return 1 if self.place is Inside.CACHE else 2
+        return TARGET_RANK
 
     def is_content_with(self, place: Hashable) -> bool:
         """Whether a complete copy at a place is all that this wish needs."""

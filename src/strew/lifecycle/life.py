@@ -493,7 +493,10 @@ class Life:
         plan = download.plan
         if serving is not None and serving.listed > plan.listed:
             return self._with_all_chunks(serving, notice)
-        origin = HoldKind.READING in plan.kinds or notice is not None
+        origin = notice is not None or any(
+            wish.kind is HoldKind.READING and (wish.place is Inside.STORE or not plan.listed)
+            for wish in self.wishes
+        )
         if serving is not None and serving.listed == plan.listed:
             origin |= serving.origin
         else:

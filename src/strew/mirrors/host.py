@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Set
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from typing import Any, Self
 
 from strew.agent.artifacts.feeding import Feed, OnData, Read
+from strew.agent.artifacts.holds import HoldHandle, Wish
 from strew.agent.artifacts.streaming import PIECE_BYTES
-from strew.agent.artifacts.transfer import Transfer
 from strew.agent.install.images import FetchImage, ImageAttempt
 from strew.agent.process import Process
 from strew.api.client import NodeClient
@@ -29,9 +28,12 @@ from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.protocol import Peer
 from strew.discovery.gossip.protocol import Member
 from strew.errors import StrewError
+from strew.lifecycle.holds import HoldKind, Inside
+from strew.lifecycle.states import LifeState
 from strew.protocol.addresses import is_dialable
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.publication import is_withdrawn
+from strew.store.cache.spool import Spool
 from strew.tasks import in_thread
 from strew.telemetry.view import TransferSummary
 
@@ -41,11 +43,10 @@ __all__ = ["PIECE_BYTES", "Download", "Feeding", "Hold", "Host", "ImageAttempt",
 class Hold:
     """Keeps an artifact from being deleted until `release`, or until the end of `with`."""
 
-    def __init__(self, process: Process, artifact: ArtifactId) -> None:
-        self.artifact = artifact
+    def __init__(self, process: Process, handle: HoldHandle) -> None:
+        self.artifact = handle.artifact
         self._process = process
-        self._releasing = ExitStack()
-        self._releasing.enter_context(process.swarms.use(artifact))
+        self._handle = handle
 
     def __enter__(self) -> Self:
         return self
@@ -55,7 +56,7 @@ class Hold:
 
     def release(self) -> None:
         """End the hold. Later calls do nothing."""
-        self._releasing.close()
+        self._handle.release()
 
     def read(self, offset: int, end: int) -> AsyncGenerator[bytes, None]:
         """The bytes of a range. The caller closes the generator. It raises NotFoundError if the
@@ -66,64 +67,52 @@ class Hold:
 class Download(Hold):
     """A hold on an artifact whose chunks are still arriving, from peers or from a feed."""
 
-    def __init__(self, process: Process, transfer: Transfer, holds: Counter[Transfer]) -> None:
-        super().__init__(process, transfer.artifact)
-        self._transfer = transfer
-        self._holds = holds
-        holds[transfer] += 1
-        self._releasing.callback(self._on_released)
-
-    def _on_released(self) -> None:
-        transfer = self._transfer
-        self._holds[transfer] -= 1
-        if not self._holds[transfer]:
-            del self._holds[transfer]
-            is_taken_over = transfer.successor is not None and transfer.successor in self._holds
-            if transfer.is_cached and not (is_taken_over or transfer.finished.done()):
-                self._process.fetches.drop(transfer)
+    def __init__(self, process: Process, wish: Wish) -> None:
+        super().__init__(process, wish)
+        self._wish = wish
 
     def read(self, offset: int, end: int) -> AsyncGenerator[bytes, None]:
         """The bytes of a range as they arrive, also across a conversion. The caller closes the
         generator. It raises the error of the download."""
-        return self._process.streams.read(self._transfer, offset, end)
+        return self._process.streams.read(self._wish.transfer, offset, end)
 
     # --- its course ------------------------------------------------------------------------------
 
     @property
     def finished(self) -> asyncio.Future[Any]:
         """Done when the artifact is complete on disk, or with the error of the download."""
-        return self._transfer.finished
+        return self._wish.finished
 
     def raise_if_failed(self) -> None:
         """Raise the error of the download, if it has failed or was stopped."""
-        self._transfer.raise_if_failed()
+        self._wish.raise_if_failed()
 
     async def joined(self) -> None:
         """Wait until this node is in the swarm. Raises the error of the download."""
-        await self._transfer.joined()
+        await self._wish.joined()
 
     @property
     def waits_since_s(self) -> float | None:
         """Since when it has waited for the next chunk; None if it does not wait for chunks."""
-        transfer = self._transfer
-        is_waiting = transfer.stage == "fetching" and not transfer.completed.is_set()
+        transfer = self._wish.transfer
+        is_waiting = transfer.state is LifeState.FILLING and transfer.is_running
         return transfer.progress_s if is_waiting else None
 
     @property
     def is_fed(self) -> bool:
         """Whether this node reads the bytes from their source."""
-        return self._transfer.is_read
+        return HoldKind.READING in self._wish.transfer.plan.kinds
 
     # --- peers -----------------------------------------------------------------------------------
 
     def name_peers(self, peers: Iterable[Peer]) -> None:
         """Tell the swarm of nodes that take part in it."""
-        self._process.fetches.name_peers(self._transfer, peers)
+        self._process.artifacts.name_peers(self._wish.transfer, peers)
 
     @property
     def has_peers(self) -> bool:
         """Whether any peer was named, or is connected."""
-        return bool(self._transfer.peers or self.neighbours())
+        return bool(self._wish.transfer.peers or self.neighbours())
 
     def neighbours(self) -> dict[PeerId, bool]:
         """The connected peers, and whether each has all chunks."""
@@ -136,34 +125,35 @@ class Download(Hold):
     @property
     def reader_keys(self) -> Set[bytes]:
         """The keys of the readers whose seals are accepted, besides that in the manifest."""
-        return self._transfer.reader_keys
+        return self._wish.transfer.reader_keys
 
     @property
     def unknown_seals(self) -> int:
         """How many chunks were dropped because they had the seal of another reader."""
-        return self._transfer.unknown_seals
+        return self._wish.transfer.unknown_seals
 
     def accept_reader(self, key: bytes) -> None:
         """Accept the seals of a reader that has taken over."""
-        self._process.fetches.accept_reader(self._transfer, key)
+        self._process.feeds.accept_reader(self._wish.transfer, key)
 
     async def convert(self, final: Manifest, peers: Iterable[Peer]) -> Download:
         """Go on in the final artifact, which takes over the data. The caller releases both."""
-        transfer = await self._process.fetches.convert(self._transfer, final.id, final.raw)
-        download = Download(self._process, transfer, self._holds)
+        download = Download(
+            self._process, self._process.artifacts.convert(self._wish, final.id, final)
+        )
         download.name_peers(peers)
         return download
 
     async def confirm(self) -> None:
         """After the conversion, raise InputChangedError if programs have read bytes of this copy
         that the final artifact does not have."""
-        if self._transfer.is_begun:
+        if self._wish.transfer.begun_s is not None:
             await in_thread(self._process.store.confirm, self.artifact)
 
     @asynccontextmanager
     async def taken_over(self) -> AsyncIterator[Feeding]:
         """Feed this artifact in place of its reader. Raises the error of the download."""
-        async with self._process.feeds.take_over(self._transfer) as feed:
+        async with self._process.feeds.take_over(self._wish) as feed:
             yield Feeding(feed, self)
 
 
@@ -185,7 +175,7 @@ class Feeding:
     async def finish(self) -> Download:
         """Convert to the final artifact, whose manifest peers can get from now on. The caller
         releases it. Raises InputChangedError if bytes are missing, UsageError or DiskError."""
-        return Download(self.download._process, await self._feed.finish(), self.download._holds)
+        return Download(self.download._process, await self._feed.finish())
 
 
 class Host:
@@ -193,21 +183,47 @@ class Host:
 
     def __init__(self, process: Process) -> None:
         self._process = process
-        self._holds: Counter[Transfer] = Counter()
         self.settings = process.settings
         self.store = process.store
         self.now = process.now
 
     # --- artifacts -------------------------------------------------------------------------------
 
-    def hold(self, artifact: ArtifactId) -> Hold:
-        """Keep an artifact from now on. The store need not have it yet."""
-        return Hold(self._process, artifact)
+    async def hold(self, artifact: ArtifactId) -> Hold:
+        """Keep whatever the store has of an artifact from now on. It need not have any of it."""
+        return Hold(self._process, await self._process.artifacts.secure(artifact))
 
     def download(self, manifest: Manifest, peers: Iterable[Peer]) -> Download:
         """Download an artifact from these peers into the cache, or join its running download."""
-        transfer = self._process.cached.fetch(manifest.id, peers, manifest.raw)
-        return Download(self._process, transfer, self._holds)
+        artifacts = self._process.artifacts
+        wish = artifacts.want(manifest.id, HoldKind.CACHE, Inside.CACHE, manifest=manifest)
+        artifacts.name_peers(wish.transfer, peers)
+        return Download(self._process, wish)
+
+    async def commit(self, spool: Spool) -> None:
+        """Make a spool its artifact, which the caller holds. If the store has an incomplete copy of
+        that artifact outside the cache, the spool gives it the missing chunks.
+
+        Raises UsageError for a name that no file can have, and DiskError."""
+        manifest, store = await in_thread(spool.commit), self.store
+
+        def is_stored() -> bool:
+            path = store.path_of(manifest.id)
+            return path is not None and path.exists() and store.bitfield(manifest.id).complete
+
+        def fill() -> Bitfield:
+            have = store.bitfield(manifest.id)
+            for index, length in enumerate(manifest.lengths):
+                if index not in have:
+                    store.put(manifest.id, index, spool.read(manifest.offset(index), length))
+            return store.bitfield(manifest.id)
+
+        if await in_thread(is_stored):
+            return
+        with self.download(manifest, ()) as download:
+            await download.joined()
+            self._process.swarms.offer(manifest.id, await in_thread(fill))
+            await asyncio.shield(download.finished)
 
     @asynccontextmanager
     async def feed(
@@ -218,28 +234,25 @@ class Host:
         is too large, or DiskError."""
         process = self._process
         async with process.feeds.begin(root, entries, cached=cached, earlier=earlier) as feed:
-            with Download(process, feed.transfer, self._holds) as download:
-                yield Feeding(feed, download)
+            yield Feeding(feed, Download(process, feed.wish))
 
     async def admit(self, size_bytes: int) -> None:
         """Make room in the cache for so many bytes. Raises NoRoomError if the disk is too full."""
-        await self._process.retention.admit_cached(size_bytes)
+        await self._process.space.admit_cached(size_bytes)
 
     async def keep_cache_limit(self) -> None:
         """Delete what the cache has above its limit, except what is held."""
-        await self._process.retention.keep_cache_limit()
+        await self._process.space.keep_cache_limit()
 
     async def serve_as_origin(self, manifest: Manifest) -> None:
         """Keep a complete artifact like an upload, and be its origin: it is about to get a name."""
         await self._process.retention.pushed(manifest.id)
-        if not self._process.swarms.serves_all(manifest.id):
-            self._process.swarms.seed(manifest, origin=True)
+        self._process.artifacts.serve(manifest, origin=True)
 
     def serve_from_cache(self, manifest: Manifest) -> None:
         """Be the origin of a complete cached artifact, for as long as the caller holds it."""
-        swarms = self._process.swarms
-        if manifest.id not in swarms:
-            swarms.open(manifest, Bitfield.full(manifest.chunk_count), origin=True, listed=False)
+        if manifest.id not in self._process.swarms:
+            self._process.artifacts.serve(manifest, origin=True, listed=False)
 
     async def latest_version(self, reference: str) -> Manifest | None:
         """The version that machines have if they follow this name, if the store has it too."""

@@ -34,6 +34,7 @@ from strew.store.chunks.states import STATES, CopyState
 from strew.store.compat.earlier_names import rename_earlier
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
+from strew.store.index.database import IndexRow
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import PLAIN, KeptAttributes, ScannedInput, scan
 from strew.store.install import installing, recovery
@@ -577,30 +578,49 @@ class DiskStore:
             limit_bytes=cache_limit_bytes, free_bytes=free_bytes, spare=spare, dry_run=dry_run
         )
         catalogue = self._catalogue
+        short_bytes = self._short_bytes(free_bytes)
+        if dry_run:
+            short_bytes -= sum(artifact.size_bytes for artifact in cached)
         is_after_download = bool(limit_bytes) and not free_bytes
         if is_after_download and not dry_run and catalogue.index.own_bytes() <= (limit_bytes or 0):
             return cached
-        rows = catalogue.index.all()
-        spare |= {row.artifact for row in rows if catalogue.is_unmounted(row)}
-
-        def is_busy(artifact: ArtifactId) -> bool:
-            return artifact in spare or catalogue.is_being_written(artifact)
-
-        short_bytes = free_bytes - free_bytes_at(str(self.folder)) if free_bytes else 0
-        if dry_run:
-            short_bytes -= sum(artifact.size_bytes for artifact in cached)
-        going = collection.choose(rows, limit_bytes, is_busy=is_busy, short_bytes=short_bytes)
+        going = self._choose(limit_bytes, short_bytes, spare)
         stored = catalogue.stored(going)
         if not dry_run:
             for row, artifact in zip(going, list(stored), strict=True):
                 with catalogue.lock_for(row.artifact), as_disk_errors("remove", row.root):
-                    if catalogue.index.get(row.artifact) == row and not is_busy(row.artifact):
+                    is_same = catalogue.index.get(row.artifact) == row
+                    if is_same and not catalogue.is_being_written(row.artifact):
                         catalogue.forget(row)
                     else:  # it was pinned, kept or installed since
                         stored.remove(artifact)
         if not dry_run and not is_after_download:
             self.clean_up()
         return cached + stored
+
+    def collectable(
+        self, limit_bytes: int | None, free_bytes: int, spare: frozenset[ArtifactId]
+    ) -> list[StoredArtifact]:
+        """The artifacts outside the cache that `gc` would delete with these arguments."""
+        if limit_bytes and not free_bytes and self._catalogue.index.own_bytes() <= limit_bytes:
+            return []
+        going = self._choose(limit_bytes, self._short_bytes(free_bytes), spare)
+        return self._catalogue.stored(going)
+
+    def _short_bytes(self, free_bytes: int) -> int:
+        return free_bytes - free_bytes_at(str(self.folder)) if free_bytes else 0
+
+    def _choose(
+        self, limit_bytes: int | None, short_bytes: int, spare: frozenset[ArtifactId]
+    ) -> list[IndexRow]:
+        catalogue = self._catalogue
+        rows = catalogue.index.all()
+        spare |= {row.artifact for row in rows if catalogue.is_unmounted(row)}
+
+        def is_busy(artifact: ArtifactId) -> bool:
+            return artifact in spare or catalogue.is_being_written(artifact)
+
+        return collection.choose(rows, limit_bytes, is_busy=is_busy, short_bytes=short_bytes)
 
     def free_lent(self, free_bytes: int) -> None:
         """If less than `free_bytes` are free, copy all borrowed chunks now. That frees the space of

@@ -12,17 +12,20 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 
-from strew.agent.artifacts.fetches import Fetches
+from strew.agent.artifacts.holds import Wish
+from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
-from strew.protocol.messages import BecameOrigin, ChunksFound, swarm_key_of
+from strew.lifecycle.holds import HoldKind, Inside
+from strew.protocol.messages import ChunksFound, swarm_key_of
 from strew.store.chunks.intake import ProvisionalWriter
 from strew.store.chunks.seals import Sealer
 from strew.store.store import ChunkStore
 from strew.swarm.layout import STAR_MAX
+from strew.tasks import Tasks, in_thread
 
 PEER_WITHIN_S = 2.0
 """A reader that takes over waits this long for each chunk that a peer has. Lower: the source sends
@@ -49,14 +52,16 @@ def long_chunk_bytes(machines: int, size_bytes: int) -> int:
 
 
 class Feeds:
-    """One for each agent. If the context of a feed ends before its `finish`, the provisional
-    artifact is deleted, and programs that read it get an error."""
+    """Opens feeds. If the context of a feed ends before its `finish`, the provisional artifact is
+    deleted unless it has other wishes, and programs that read it get an error."""
 
-    def __init__(self, driver: Driver, store: ChunkStore, swarms: Swarms, fetches: Fetches) -> None:
+    def __init__(
+        self, driver: Driver, store: ChunkStore, swarms: Swarms, artifacts: Artifacts
+    ) -> None:
         self._driver = driver
         self._store = store
         self._swarms = swarms
-        self._fetches = fetches
+        self._artifacts = artifacts
 
     @asynccontextmanager
     async def begin(
@@ -70,43 +75,39 @@ class Feeds:
         """Begin to read a file, or a folder with these entries; see `Manifest.provisional`.
 
         Content that is not `cached` is to be published, and is kept like an upload. Chunks whose
-        bytes `earlier` has are not sent: machines reuse them after converting. UsageError,
-        DiskError."""
+        bytes `earlier` has are not sent: machines reuse them after converting. Raises
+        UsageError if the content is too large, and DiskError."""
         sealer, node = Sealer(), self._driver.node
         machines = 1 + node.gossip.living if node is not None and node.gossip is not None else 1
-        manifest = await asyncio.to_thread(
+        manifest = await in_thread(
             Manifest.provisional, root, entries, sealer.key, partial(long_chunk_bytes, machines)
         )
-        transfer = Transfer(manifest.id, manifest=manifest, is_cached=cached, is_read=True)
-        async with self._feeding(
-            self._fetches.start(transfer, manifest.raw), sealer, earlier
-        ) as feed:
-            yield feed
+        place = Inside.CACHE if cached else Inside.STORE
+        with self._artifacts.want(manifest.id, HoldKind.READING, place, manifest=manifest) as wish:
+            yield await self._open(wish, sealer, earlier)
 
     @asynccontextmanager
-    async def take_over(self, transfer: Transfer) -> AsyncIterator[Feed]:
-        """Go on with a provisional transfer whose reader is gone. The other machines must accept
-        `Feed.key` (`Fetches.accept_reader`). The error of the transfer, if it has ended."""
-        async with self._feeding(transfer, Sealer(), None) as feed:
-            yield feed
+    async def take_over(self, download: Wish) -> AsyncIterator[Feed]:
+        """Go on with a provisional download whose reader is gone. The other machines must accept
+        `Feed.key` (`accept_reader`). Raises the error of the download, if it has ended."""
+        await download.joined()
+        with self._artifacts.want(download.artifact, HoldKind.READING, download.place) as wish:
+            self._artifacts.name_peers(wish.transfer, wish.transfer.peers)  # for the new origin
+            yield await self._open(wish, Sealer(), None)
 
-    @asynccontextmanager
-    async def _feeding(
-        self, transfer: Transfer, sealer: Sealer, earlier: Manifest | None
-    ) -> AsyncIterator[Feed]:
-        try:
-            await transfer.joined()
-            transfer.is_read = True
-            self._driver.tell(BecameOrigin(transfer.artifact))
-            self._fetches.name_peers(transfer, transfer.peers)
-            intake = await asyncio.to_thread(
-                self._store.open_intake, transfer.artifact, sealer, earlier
-            )
-            parts = (self._driver, self._store, self._swarms, self._fetches)
-            yield Feed(*parts, transfer, intake, sealer.key)
-        finally:
-            if transfer.successor is None:
-                self._fetches.drop(transfer)
+    async def _open(self, wish: Wish, sealer: Sealer, earlier: Manifest | None) -> Feed:
+        await wish.joined()
+        writer = await in_thread(self._store.open_intake, wish.artifact, sealer, earlier)
+        return Feed(
+            self._driver, self._store, self._swarms, self._artifacts, wish, writer, sealer.key
+        )
+
+    def accept_reader(self, transfer: Transfer, key: bytes) -> None:
+        """Another reader goes on with a provisional transfer: accept its seals."""
+        transfer.reader_keys.add(key)
+        transfer.progress_s = self._driver.now()
+        if transfer.begun_s is not None and transfer.is_running:
+            self._store.accept_reader(transfer.artifact, key)
 
 
 class Feed:
@@ -117,54 +118,53 @@ class Feed:
         driver: Driver,
         store: ChunkStore,
         swarms: Swarms,
-        fetches: Fetches,
-        transfer: Transfer,
-        intake: ProvisionalWriter,
+        artifacts: Artifacts,
+        wish: Wish,
+        writer: ProvisionalWriter,
         key: bytes,
     ) -> None:
         self._driver = driver
         self._store = store
         self._swarms = swarms
-        self._fetches = fetches
-        self._intake = intake
-        self.transfer = transfer
-        """The provisional one."""
-        assert transfer.manifest is not None
-        self.manifest = transfer.manifest
+        self._artifacts = artifacts
+        self._writer = writer
+        self.wish = wish
+        """The hold on the provisional artifact."""
+        self.transfer = wish.transfer
+        assert self.transfer.manifest is not None
+        self.manifest = self.transfer.manifest
         self.key = key
         """The public key of this reader."""
 
     @property
     def offset_bytes(self) -> int:
         """How much of the content is stored."""
-        return self._intake.offset_bytes
+        return self._writer.offset_bytes
 
     async def fill(self, read: Read, on_data: OnData = lambda data: None) -> None:
         """Store and send out all of the content. `read` is called at most once, for what the fleet
         lacks. `on_data` gets all bytes from the first, in order and in a thread, to hash them.
 
-        The errors of `read`; InputChangedError if it gives too much, or other bytes than an earlier
-        reader got; DiskError. After an error of `read`, another call goes on."""
+        Raises the errors of `read`, after which another call goes on. Raises InputChangedError if
+        it gives too much, or other bytes than an earlier reader got, and DiskError."""
         await self._take_known(on_data)
         if self.offset_bytes == self.manifest.size_bytes:
             return
         chunk_bytes = self.manifest.params.average_bytes
         offset_bytes, pieces = self.offset_bytes, list[bytes]()
         writing: asyncio.Future[None] | None = None
-        try:
-            async with aclosing(read(offset_bytes)) as source:
-                async for piece in source:
-                    pieces.append(piece)
-                    ends_chunk = offset_bytes % chunk_bytes + len(piece) >= chunk_bytes
-                    offset_bytes += len(piece)
-                    if ends_chunk:  # it is written while the next one is read
-                        if writing is not None:
-                            await asyncio.shield(writing)
-                        writing = asyncio.ensure_future(self._write(pieces, on_data))
-                        pieces = []
-        finally:
-            if writing is not None:
-                await asyncio.shield(writing)
+        async with Tasks() as tasks:
+            try:
+                async with aclosing(read(offset_bytes)) as source:
+                    async for piece in source:
+                        pieces.append(piece)
+                        ends_chunk = offset_bytes % chunk_bytes + len(piece) >= chunk_bytes
+                        offset_bytes += len(piece)
+                        if ends_chunk:  # it is written while the next one is read
+                            await _written(writing)
+                            writing, pieces = tasks.submit(self._write(pieces, on_data)), []
+            finally:
+                await _written(writing)
         await self._write(pieces, on_data)
 
     async def _take_known(self, on_data: OnData) -> None:
@@ -177,9 +177,7 @@ class Feed:
                     while self._swarms.is_only_at_peer(manifest.id, index):
                         await transfer.changed()
             length_bytes = manifest.offset(index + 1) - offset_bytes
-            data = await asyncio.to_thread(
-                self._store.read_range, manifest.id, offset_bytes, length_bytes
-            )
+            data = await in_thread(self._store.read_range, manifest.id, offset_bytes, length_bytes)
             if not data:
                 return
             await self._write([data], on_data)
@@ -188,22 +186,32 @@ class Feed:
         def write() -> list[int]:
             data = b"".join(pieces)
             on_data(data)
-            return self._intake.write(data)
+            return self._writer.write(data)
 
-        self.transfer.require_running()
-        ready = await asyncio.to_thread(write)
+        self.wish.require_running()
+        ready = await in_thread(write)
         if ready:
             self._driver.tell(ChunksFound(swarm_key_of(self.manifest.id), tuple(ready)))
         self.transfer.progress_s = self._driver.now()
         self.transfer.wake()
 
-    async def finish(self) -> Transfer:
-        """Convert to the final artifact, of which this node is the origin. Returns its transfer,
-        whose manifest other machines can get from here now; it has `finished` when all is on disk.
+    async def finish(self) -> Wish:
+        """Convert to the final artifact, of which this node is the origin. Other machines can get
+        its manifest from here now. The caller releases the returned wish, which is `finished` when
+        all is on the disk.
 
-        InputChangedError if content is missing; UsageError if it is too large; DiskError."""
-        self.transfer.require_running()
-        manifest = await asyncio.to_thread(self._intake.finish)
-        final = await self._fetches.convert(self.transfer, manifest.id, manifest.raw)
-        await final.joined()
+        Raises InputChangedError if content is missing, UsageError if it is too large, and
+        DiskError."""
+        self.wish.require_running()
+        manifest = await in_thread(self._writer.finish)
+        with contextlib.ExitStack() as unless_joined:
+            final = self._artifacts.convert(self.wish, manifest.id, manifest)
+            await unless_joined.enter_context(final).joined()
+            unless_joined.pop_all()
         return final
+
+
+async def _written(writing: asyncio.Future[None] | None) -> None:
+    """Wait for a chunk that is being written, and raise its error."""
+    if writing is not None:
+        await asyncio.shield(writing)

@@ -19,6 +19,7 @@ from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.pacing import Priority
 from strew.store.system.saved import SavedFile
+from strew.tasks import in_thread
 from strew.transfer.peer import PeerLink
 
 PRIORITIES_FILE = "priorities.json"
@@ -48,7 +49,7 @@ class Priorities:
 
     async def load(self) -> None:
         """Read the file, before the node joins any swarm."""
-        for priority in await asyncio.to_thread(self._file.load) or ():
+        for priority in await in_thread(self._file.load) or ():
             self._keep(priority)
 
     async def set(self, artifact: ArtifactId, *, is_background: bool) -> None:
@@ -100,7 +101,7 @@ class Priorities:
         async with self._saving:
             if not self._is_saved:
                 self._is_saved = True
-                await asyncio.to_thread(self._file.save, list(self._known.values()))
+                await in_thread(self._file.save, list(self._known.values()))
 
 
 def _rank(priority: Priority) -> tuple[int, bool]:

@@ -1,20 +1,22 @@
-"""Seeds what the store holds after a restart, and downloads again what was damaged or lost."""
+"""Serves what the store has after a restart, and downloads again what was damaged or lost."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import Callable
 
-from strew.agent.artifacts.fetches import Fetches
-from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.deleting import Deleter
+from strew.agent.artifacts.reports import report_notes
+from strew.agent.artifacts.runner import Artifacts
+from strew.agent.artifacts.targets import FollowedFolder
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import StrewError
+from strew.lifecycle.holds import HoldKind
 from strew.logs import Logger
 from strew.protocol.messages import ChunkRotten, StateChanged, swarm_key_of
 from strew.store.store import ChunkStore, StoredArtifact
+from strew.tasks import in_thread
 
 EDITED_NAMED_MAX = 5
 """Edited files listed in a message."""
@@ -23,25 +25,25 @@ _log = Logger(__name__)
 
 
 class Repairs:
-    """`on_damaged` is called for an artifact that lost chunks in the folder of followed names."""
+    """Finds out what is damaged, and who is to bring it back."""
 
     def __init__(
         self,
         driver: Driver,
         store: ChunkStore,
-        swarms: Swarms,
-        fetches: Fetches,
-        on_damaged: Callable[[ArtifactId], None],
+        artifacts: Artifacts,
+        deleter: Deleter,
+        folder: FollowedFolder,
     ) -> None:
         self._driver = driver
         self._store = store
-        self._swarms = swarms
-        self._fetches = fetches
-        self._on_damaged = on_damaged
+        self._artifacts = artifacts
+        self._deleter = deleter
+        self._folder = folder
         self._verifying: set[ArtifactId] = set()
 
     def resume(self, stored: StoredArtifact) -> None:
-        """Seed an artifact that was complete before a restart, or repair it."""
+        """Serve an artifact that was complete before a restart, or repair it."""
         try:
             manifest = self._store.manifest(stored.artifact)
             intact = self._store.bitfield(stored.artifact).complete
@@ -56,14 +58,14 @@ class Repairs:
                 self.fetch_again(stored)
             return
         if intact:
-            self._swarms.seed(manifest, origin=stored.pinned)
-            self._fetches.report_notes(stored.artifact)
+            self._artifacts.serve(manifest, origin=stored.pinned)
+            report_notes(self._driver, self._store, stored.artifact)
         else:
             self._driver.spawn(self.repair(manifest))
 
     def fetch_again(self, stored: StoredArtifact) -> None:
         """Download what is missing of an artifact in the store, which may be its manifest alone."""
-        earlier = self._fetches.transfers.get(stored.artifact)
+        earlier = self._artifacts.transfers.get(stored.artifact)
         if earlier is None or earlier.outcome != "failed":  # otherwise it is tried again
             _log.warning(
                 "published content is damaged or missing, asking other machines: push it again if "
@@ -71,8 +73,8 @@ class Repairs:
                 name=stored.name,
                 artifact=stored.artifact,
             )
-        transfer = self._fetches.fetch(stored.artifact)
-        transfer.becomes_origin |= stored.pinned  # it may be pushed again just now
+        kind = HoldKind.REPAIR if stored.pinned else HoldKind.REQUEST
+        self._artifacts.want(stored.artifact, kind)
 
     def verify(self, manifest: Manifest) -> None:
         """A chunk on this disk is damaged: verify all others of the artifact too, and download the
@@ -83,7 +85,7 @@ class Repairs:
 
     async def _verify(self, manifest: Manifest) -> None:
         try:
-            missing = await asyncio.to_thread(self._store.verify, manifest.id)
+            missing = await in_thread(self._store.verify, manifest.id)
             part = swarm_key_of(manifest.id)
             for index in missing:
                 self._driver.tell(ChunkRotten(part, index))
@@ -98,37 +100,32 @@ class Repairs:
     async def repair(self, manifest: Manifest) -> None:
         """Download missing chunks of an artifact that was complete. In the folder of followed names
         the follower does that. Edited files stay as they are until the next version."""
-        transfer = self._fetches.find(manifest.id)
+        artifact = manifest.id
+        transfer = self._artifacts.running.get(artifact)
         if transfer is not None:
-            if not transfer.is_placed:
+            if transfer.path is None:
                 return  # the transfer finds what is missing
             await asyncio.wait({transfer.finished})
-        stored = await asyncio.to_thread(self._store.find, manifest.id)
+        seen_s = self._driver.now()
+        stored = await in_thread(self._store.find, artifact)
         if stored is None:
             return
         if stored.cached:  # its source is read again when somebody asks for it
-            self._swarms.close(manifest.id)
-            with contextlib.suppress(StrewError):
-                await asyncio.to_thread(self._store.drop, manifest.id)
+            await self._deleter.free([stored], seen_s, evicts=True)
             return
-        if stored.kind == "external":
-            self._swarms.close(manifest.id)  # the publisher has edited its own files
-            return
-        edited: tuple[str, ...] = ()
-        if stored.kind == "installed":
-            edited = await asyncio.to_thread(self._store.edited, manifest.id)
-        if edited:
-            files = ", ".join(edited[:EDITED_NAMED_MAX]) + " ..." * (len(edited) > EDITED_NAMED_MAX)
-            _log.warning(
-                "edited on this machine, no longer seeded", name=manifest.name, files=files
-            )
-            self._swarms.close(manifest.id)
-            count = manifest.chunk_count
-            reason = f"edited on this machine: {files} (the next version keeps a copy)"
-            self._driver.tell(StateChanged(manifest.id, "seeding", reason, count, count))
-            return
-        if stored.kind == "held":
+        edited = await in_thread(self._store.edited, artifact) if stored.kind == "installed" else ()
+        if stored.kind == "held":  # its other chunks are served until the download begins
             self.fetch_again(stored)
             return
-        self._swarms.close(manifest.id)
-        self._on_damaged(manifest.id)
+        self._artifacts.stop_serving(artifact, seen_s)
+        if edited:
+            self._report_edited(manifest, edited)
+        elif stored.kind == "installed":  # otherwise the publisher has edited its own files
+            self._folder.damaged(artifact)
+
+    def _report_edited(self, manifest: Manifest, edited: tuple[str, ...]) -> None:
+        files = ", ".join(edited[:EDITED_NAMED_MAX]) + " ..." * (len(edited) > EDITED_NAMED_MAX)
+        _log.warning("edited on this machine, no longer seeded", name=manifest.name, files=files)
+        count = manifest.chunk_count
+        reason = f"edited on this machine: {files} (the next version keeps a copy)"
+        self._driver.tell(StateChanged(manifest.id, "seeding", reason, count, count))

@@ -1,16 +1,22 @@
-"""The swarms that this node takes part in, and their manifests."""
+"""The swarms that this node takes part in, and their manifests.
+
+This is the only module that opens and closes swarms, and it does so only for the runner of the
+artifacts' state machines (strew.agent.artifacts.runner). Everybody else only reads here.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 
 from strew.agent.driver import Driver
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
+from strew.discovery.announce.protocol import Peer
+from strew.lifecycle.messages import Terms
+from strew.node import PeersNamed, SourceNamed
 from strew.protocol.messages import (
+    BecameOrigin,
     ChunksFound,
     ChunksWanted,
     Closed,
@@ -23,17 +29,15 @@ from strew.security.trust.notice import Notice, encode_notice
 
 
 @dataclass(slots=True, eq=False)
-class Use:
-    """A program on this machine reads an artifact, and is at this offset."""
+class ReadPosition:
+    """The offset at which a program on this machine reads an artifact."""
 
     artifact: ArtifactId
-    offset_bytes: int = 0
-    is_known: bool = False
-    """Whether it has had to wait, so that the swarm is told of it."""
+    offset_bytes: int
 
 
 class Swarms:
-    """One for each agent."""
+    """The open swarms of a process."""
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
@@ -41,46 +45,63 @@ class Swarms:
         """By key of the swarm."""
         self.unlisted: set[ArtifactId] = set()
         """The artifacts of the open swarms that are not listed."""
-        self._uses: dict[ArtifactId, set[Use]] = {}
+        self._waiting: dict[ArtifactId, set[ReadPosition]] = {}
+        """The positions of the programs that have had to wait for a chunk."""
         self._notices: dict[str, Notice] = {}
         """By artifact, of those that are about to be published."""
 
     def __contains__(self, artifact: ArtifactId) -> bool:
         return swarm_key_of(artifact) in self.manifests
 
+    # --- for the runner --------------------------------------------------------------------------
+
     def open(
-        self,
-        manifest: Manifest,
-        have: Bitfield,
-        *,
-        origin: bool = False,
-        sources: tuple[tuple[str, int], ...] = (),
-        only_sources: bool = False,
-        notice: Notice | None = None,
-        listed: bool = True,
-        counters: dict[str, int] | None = None,
+        self, manifest: Manifest, have: Bitfield, terms: Terms, counters: dict[str, int]
     ) -> None:
-        """Join the swarm of an artifact, or update what this node has of it."""
-        self.manifests[swarm_key_of(manifest.id)] = manifest
-        if listed:
-            self.unlisted.discard(manifest.id)
-        else:
-            self.unlisted.add(manifest.id)
+        """Join the swarm of an artifact. Its `counters` go on from those of an earlier swarm."""
+        artifact = manifest.id
+        self.manifests[swarm_key_of(artifact)] = manifest
+        (self.unlisted.discard if terms.listed else self.unlisted.add)(artifact)
+        notice, reference = self._keep_notice(artifact, terms.notice)
         self._driver.tell(
             Opened(
-                *(manifest.id, manifest.wire_lengths(), have, origin, sources, only_sources),
-                *self._keep_notice(manifest.id, notice),
-                listed=listed,
-                traffic=counters or {},
+                artifact,
+                manifest.wire_lengths(),
+                have,
+                terms.origin,
+                terms.sources,
+                terms.only_sources,
+                notice,
+                reference,
+                listed=terms.listed,
+                traffic=counters,
             )
         )
-        if manifest.id in self._uses:
-            self._tell_wanted(manifest.id)
+        if artifact in self._waiting:
+            self._tell_wanted(artifact)
 
-    def set_notice(self, artifact: ArtifactId, notice: Notice | None) -> None:
-        """Set the notice that an open swarm passes on; None: its name has come."""
-        if artifact in self and self._notices.get(artifact) != notice:
-            self._driver.tell(NoticeChanged(artifact, *self._keep_notice(artifact, notice)))
+    def change(self, artifact: ArtifactId, before: Terms, terms: Terms) -> None:
+        """Give an open swarm another notice, more sources, or this node as its origin."""
+        if terms.notice != before.notice:
+            self._driver.tell(NoticeChanged(artifact, *self._keep_notice(artifact, terms.notice)))
+        if terms.origin and not before.origin:
+            self._driver.tell(BecameOrigin(artifact))
+        for source in terms.sources:
+            if source not in before.sources:
+                self._driver.tell(SourceNamed(artifact, source))
+
+    def close(self, artifact: ArtifactId, *, is_void: bool = False) -> None:
+        """Leave the swarm of an artifact. With `is_void`, peers are told that no name will follow
+        its notice."""
+        self._driver.tell(Closed(artifact, is_void and artifact in self._notices))
+        self.manifests.pop(swarm_key_of(artifact), None)
+        self._notices.pop(artifact, None)
+        self.unlisted.discard(artifact)
+
+    def name_peers(self, artifact: ArtifactId, peers: tuple[Peer, ...]) -> None:
+        """Tell an open swarm of machines that take part in it."""
+        if peers and artifact in self:
+            self._driver.tell(PeersNamed(artifact, peers))
 
     def _keep_notice(self, artifact: ArtifactId, notice: Notice | None) -> tuple[bytes, str]:
         """Returns the notice and its name, as events have them."""
@@ -90,41 +111,40 @@ class Swarms:
         self._notices[artifact] = notice
         return encode_notice(notice), notice.record.reference
 
-    def upcoming(self, artifact: str) -> str:
-        """The name in the notice of an artifact; empty if it has none."""
-        notice = self._notices.get(artifact)
-        return notice.record.reference if notice is not None else ""
+    # --- for everybody ---------------------------------------------------------------------------
 
-    def found(self, artifact: ArtifactId, have: Bitfield) -> None:
+    def offer(self, artifact: ArtifactId, have: Bitfield) -> None:
         """The store has these chunks, of which some came from no peer."""
         part = self._driver.participation(swarm_key_of(artifact))
         new = have.bits & ~part.swarm.have.bits if part is not None else 0
         if new:
             self._driver.tell(ChunksFound(swarm_key_of(artifact), tuple(Bitfield(have.size, new))))
 
-    def seed(self, manifest: Manifest, *, origin: bool) -> None:
-        """Join the swarm of an artifact that is complete here."""
-        self.open(manifest, Bitfield.full(manifest.chunk_count), origin=origin)
+    def withdraw_report(self, artifact: ArtifactId) -> None:
+        """Stop announcing the state of an artifact that is in no swarm, such as its failure."""
+        if artifact not in self:
+            self._driver.tell(Closed(artifact))
 
-    def close(self, artifact: ArtifactId, *, is_void: bool = False) -> None:
-        """Leave the swarm of an artifact; its data stays in the store. `is_void`: its notice, if it
-        has one, will be followed by no name."""
-        self._driver.tell(Closed(artifact, is_void and artifact in self._notices))
-        self.manifests.pop(swarm_key_of(artifact), None)
-        self._notices.pop(artifact, None)
-        self.unlisted.discard(artifact)
+    def listed(self) -> set[ArtifactId]:
+        """The artifacts of the open swarms that trackers and gossip know of."""
+        return {manifest.id for manifest in self.manifests.values()} - self.unlisted
+
+    def upcoming(self, artifact: str) -> str:
+        """The name in the notice of an artifact; empty if it has none."""
+        notice = self._notices.get(artifact)
+        return notice.record.reference if notice is not None else ""
+
+    def has_all(self, artifact: ArtifactId) -> bool:
+        """Whether this node is in the swarm of an artifact, and has all its chunks."""
+        part = self._driver.participation(swarm_key_of(artifact))
+        return part is not None and part.swarm.have.complete
 
     def is_origin(self, artifact: ArtifactId) -> bool:
         """Whether this node is an origin of the artifact, perhaps a filling one."""
         part = self._driver.participation(swarm_key_of(artifact))
         return part is not None and part.origin
 
-    def is_filling(self, artifact: ArtifactId) -> bool:
-        """Whether this node is an origin of the artifact, and lacks chunks or has a notice."""
-        is_unfinished = artifact in self._notices or not self.serves_all(artifact)
-        return self.is_origin(artifact) and is_unfinished and artifact not in self.unlisted
-
-    def is_held(self, artifact: ArtifactId) -> bool:
+    def is_announced(self, artifact: ArtifactId) -> bool:
         """Whether this node is in the swarm of an artifact, and not only by a notice or for its
         cache."""
         is_listed = artifact in self and artifact not in self.unlisted
@@ -154,15 +174,10 @@ class Swarms:
         return any(index in neighbour.have for neighbour in part.swarm.neighbours.values())
 
     def is_requested(self, artifact: ArtifactId) -> bool:
-        """Whether a program reads an artifact, or a connected peer still lacks some of it."""
+        """Whether a connected peer still lacks some of an artifact. That peer holds it."""
         part = self._driver.participation(swarm_key_of(artifact))
         neighbours = part.swarm.neighbours.values() if part is not None else ()
-        return artifact in self._uses or any(not other.have.complete for other in neighbours)
-
-    def requested(self, among: Iterable[ArtifactId] | None = None) -> frozenset[ArtifactId]:
-        """All these artifacts; of those that only peers lack, the ones `among` these."""
-        opened = (manifest.id for manifest in self.manifests.values()) if among is None else among
-        return frozenset((*self._uses, *filter(self.is_requested, opened)))
+        return any(not neighbour.have.complete for neighbour in neighbours)
 
     def counters(self, artifact: ArtifactId) -> dict[str, int]:
         """The bytes that an artifact's swarm has moved, as `open` takes them."""
@@ -189,41 +204,26 @@ class Swarms:
 
     # --- programs that read ----------------------------------------------------------------------
 
-    @contextmanager
-    def use(self, artifact: ArtifactId) -> Iterator[Use]:
-        """While this lasts, the artifact is not deleted for space, and its swarm stays open."""
-        use = Use(artifact)
-        self._uses.setdefault(artifact, set()).add(use)
-        try:
-            yield use
-        finally:
-            self._end_use(use)
+    def wait_at(self, position: ReadPosition) -> None:
+        """A program waits: request first what follows its offset, until `end_wait`."""
+        waiting = self._waiting.setdefault(position.artifact, set())
+        if position not in waiting:
+            waiting.add(position)
+            self._tell_wanted(position.artifact)
 
-    def move(self, use: Use, artifact: ArtifactId) -> None:
-        """The program goes on in another artifact, if this is one."""
-        if use.artifact != artifact:
-            self._end_use(use)
-            use.artifact, use.is_known = artifact, False
-            self._uses.setdefault(artifact, set()).add(use)
-
-    def want(self, use: Use) -> None:
-        """The program waits: request first what follows its offset."""
-        if not use.is_known:
-            use.is_known = True
-            self._tell_wanted(use.artifact)
-
-    def _end_use(self, use: Use) -> None:
-        uses = self._uses[use.artifact]
-        uses.discard(use)
-        if not uses:
-            del self._uses[use.artifact]
-        if use.is_known:
-            self._tell_wanted(use.artifact)
+    def end_wait(self, position: ReadPosition) -> None:
+        """A program has stopped reading an artifact."""
+        waiting = self._waiting.get(position.artifact, set())
+        if position in waiting:
+            waiting.remove(position)
+            if not waiting:
+                del self._waiting[position.artifact]
+            self._tell_wanted(position.artifact)
 
     def _tell_wanted(self, artifact: ArtifactId) -> None:
         key = swarm_key_of(artifact)
         manifest = self.manifests.get(key)
         if manifest is not None:
-            waiting = (use for use in self._uses.get(artifact, ()) if use.is_known)
-            at = {index for use in waiting for index in manifest.chunks_of(use.offset_bytes, 1)}
+            offsets = (position.offset_bytes for position in self._waiting.get(artifact, ()))
+            at = {index for offset in offsets for index in manifest.chunks_of(offset, 1)}
             self._driver.tell(ChunksWanted(key, tuple(sorted(at))))

@@ -31,6 +31,7 @@ from strew.protocol.publication import ArtifactText, Publication, is_withdrawn, 
 from strew.protocol.releases import is_active_name
 from strew.settings.settings import Settings
 from strew.store.system.saved import SavedFile
+from strew.tasks import in_thread
 
 VERSIONS_FILE = "versions.json"
 
@@ -202,9 +203,9 @@ class Versions:
             await pace.step()
         if known != self._by_name:
             self._by_name = known
-            await asyncio.to_thread(self._save, known)
+            await in_thread(self._save, known)
         elif self._clock.is_due():
-            await asyncio.to_thread(self._clock.save)
+            await in_thread(self._clock.save)
 
     def _save(self, known: dict[str, list[Version]]) -> None:
         """A disk error is only logged: then a version whose tag has moved may be deleted too

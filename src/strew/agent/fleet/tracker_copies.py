@@ -8,9 +8,10 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from strew.agent.artifacts.fetches import Fetches
 from strew.agent.artifacts.retention import Retention
+from strew.agent.artifacts.runner import Artifacts
 from strew.agent.fleet.known_names import KnownNames, run_checks
+from strew.lifecycle.holds import HoldKind
 from strew.store.store import ChunkStore
 from strew.tasks import in_thread
 
@@ -28,11 +29,11 @@ class TrackerCopies:
     """Downloads every named artifact to a tracker. The tracker's process starts `run` as a task."""
 
     def __init__(
-        self, names: KnownNames, store: ChunkStore, fetches: Fetches, retention: Retention
+        self, names: KnownNames, store: ChunkStore, artifacts: Artifacts, retention: Retention
     ) -> None:
         self._names = names
         self._store = store
-        self._fetches = fetches
+        self._artifacts = artifacts
         self._retention = retention
         self._seen = -1
         self._checks = 0
@@ -53,9 +54,9 @@ class TrackerCopies:
         stored = await in_thread(self._store.artifacts)
         complete = {entry.artifact for entry in stored if entry.state == "complete"}
         wanted = named - complete - await self._retention.surplus()
-        running = self._fetches.running
+        running = self._artifacts.running
         room = AT_ONCE - len(wanted & running.keys())
         waiting = sorted(wanted - running.keys())
         for artifact in waiting[: max(0, room)]:
-            self._fetches.fetch(artifact)
+            self._artifacts.want(artifact, HoldKind.REQUEST)
         self._is_behind = len(waiting) > room

@@ -335,7 +335,7 @@ class Trackers:
                 return
             published = news.publication
             self._on_published(published)
-            is_here = self._swarms.is_held(published.artifact)
+            is_here = self._swarms.is_announced(published.artifact)
             if is_here or (is_withdrawn(published) and self._is_tracker):
                 self._driver.tell(PublishedHere(published))
                 spread_s = news.spread_s
@@ -389,7 +389,7 @@ class Trackers:
                     last_error = error  # try the others
             if holders and denials == len(holders):
                 break
-            if attempt and not (self.addresses or transfer.sources or transfer.peers):
+            if attempt and not (self.addresses or transfer.plan.sources or transfer.peers):
                 break
             await asyncio.sleep(MANIFEST_RETRY_S)
         raise last_error
@@ -398,9 +398,9 @@ class Trackers:
         """The manifest from `client`, or from the peer that it redirects to if that one answers."""
         artifact, arriving = transfer.artifact, transfer.arriving
         hidden = is_loopback(self._settings.listen.host) and not is_loopback(client.address.host)
-        if transfer.is_cached:
+        if not transfer.plan.listed:
             return await client.held_manifest(artifact, arriving=arriving)
-        if hidden or transfer.only_sources:
+        if hidden or transfer.plan.only_sources:
             return await client.manifest(artifact, arriving)
         response = await client.seek_manifest(artifact, self._port.port, arriving)
         if isinstance(response, bytes):
@@ -422,12 +422,12 @@ class Trackers:
         """The sources of the transfer, the trackers and some peers, in the order to ask them."""
         node = self._driver.node
         assert node is not None
-        if transfer.is_cached:
+        if not transfer.plan.listed:
             return self._named_holders(transfer, node.me)
         trackers = [self.client(str(address)) for address in self.addresses]
-        first = (*transfer.sources, *((transfer.holder,) if transfer.holder else ()))
+        first = (*transfer.plan.sources, *((transfer.holder,) if transfer.holder else ()))
         sources: list[NodeClient] = [self._connections.at(Address(*a)) for a in first]
-        if transfer.only_sources:
+        if transfer.plan.only_sources:
             return sources
         known = node.book.known.get(swarm_key_of(transfer.artifact), {})
         peers = [Address(p.host, p.port) for p in known.values() if not p.failures]

@@ -5,18 +5,19 @@ it downloads to the hidden `.part` of the place, and no more: the follower takes
 when the name comes. Until then nothing is installed, deleted, or recorded about the name.
 
 An early download gives way to every other. It ends at any error, when a named one needs its place
-or its disk space, and when it makes no progress (strew.agent.artifacts.attempts); the machine then
-waits for the name. Retention deletes what it leaves.
+or its disk space, and when it makes no progress (strew.lifecycle.life). The machine then waits for
+the name, and retention deletes what the download has left.
 """
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import time
+from dataclasses import dataclass
 
-from strew.agent.artifacts.fetches import Fetches
-from strew.agent.artifacts.transfer import Awaited, Followed, Transfer
+from strew.agent.artifacts.holds import Wish
+from strew.agent.artifacts.runner import Artifacts
+from strew.agent.artifacts.targets import Followed
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.install.places import Places
@@ -26,6 +27,7 @@ from strew.discovery.announce.announcer import Nudge
 from strew.discovery.announce.patterns import follows
 from strew.discovery.announce.protocol import spread_of
 from strew.errors import StrewError
+from strew.lifecycle.holds import HoldKind
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.protocol.addresses import is_loopback
@@ -33,6 +35,7 @@ from strew.protocol.messages import Declined, Invited
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
 from strew.security.trust.notice import decode_notice
+from strew.tasks import in_thread
 from strew.transfer.paths import is_own_address
 
 RUNNING_MAX = 8
@@ -47,25 +50,35 @@ ANNOUNCE_WITHIN_S = 1.0
 _log = Logger(__name__)
 
 
+@dataclass(slots=True)
+class _Early:
+    """A download by a notice whose name has not come. It may have ended."""
+
+    wish: Wish
+    place: Followed
+    has_data: bool = True
+    """False once its data was deleted, or given to the download of its final artifact."""
+
+
 class EarlyDownloads:
-    """One for each node that follows the names that match `patterns`."""
+    """Acts on the notices of names that match `patterns`."""
 
     def __init__(
         self,
         patterns: tuple[str, ...],
         places: Places,
         driver: Driver,
-        fetches: Fetches,
+        artifacts: Artifacts,
         names: KnownNames,
         trusting: Trusting,
     ) -> None:
         self._patterns = patterns
         self._places = places
         self._driver = driver
-        self._fetches = fetches
+        self._artifacts = artifacts
         self._names = names
         self._trusting = trusting
-        self._begun: BoundedMap[ArtifactId, Transfer] = BoundedMap(REMEMBERED_MAX)
+        self._begun: BoundedMap[ArtifactId, _Early] = BoundedMap(REMEMBERED_MAX)
 
     async def on_invited(self, invited: Invited) -> None:
         """Begin the download, or decline."""
@@ -74,11 +87,12 @@ class EarlyDownloads:
             notice = passed_on.record
             reason = self._objection(notice, invited)
             if not reason:
-                place = await asyncio.to_thread(self._places.upcoming, notice)
-                known = self._fetches.find(invited.artifact)
-                if known is not None and not known.is_beside_publisher:
+                place = await in_thread(self._places.upcoming, notice)
+                known = self._artifacts.running.get(invited.artifact)
+                if known is not None and not (known.plan.is_early and known.plan.only_sources):
                     return  # it joins the swarm soon
-                reason = self._objection(notice, invited) or self._obstacle(place, known)
+                reason = "it comes from the publisher on this machine" if known is not None else ""
+                reason = self._objection(notice, invited) or reason or self._obstacle(place)
         except StrewError as error:
             reason = error.message
         if reason:
@@ -86,21 +100,25 @@ class EarlyDownloads:
             self._driver.tell(Declined(invited.artifact))
             return
         _log.info("fetching early", reference=notice.reference, artifact=notice.artifact)
-        transfer = Transfer(
-            notice.artifact,
-            place=Awaited(place),
-            notice=passed_on,
-            holder=invited.address if invited.address[1] else None,
-            chunk_count=notice.chunk_count,
-            predecessor=self.make_way(place),
-        )
         publisher = passed_on.publisher
-        if publisher is not None and _is_here(publisher[0], invited):
-            transfer.sources, transfer.is_beside_publisher = (publisher,), True
+        # from a publisher on this machine it takes all chunks, and sends none before the name has
+        # come, because the upload needs all of the uplink
+        sources = (publisher,) if publisher is not None and _is_here(publisher[0], invited) else ()
+        if sources:
             self._driver.tell(Declined(notice.artifact))  # so that no plan counts on this machine
-        self._begun[notice.artifact] = self._fetches.start(transfer)
+        wish = self._artifacts.want(
+            notice.artifact,
+            HoldKind.NOTICE,
+            place,
+            sources=sources,
+            only_sources=bool(sources),
+            holder=invited.address if invited.address[1] else None,
+            notice=passed_on,
+            converts=self.make_way(place),
+        )
+        self._begun[notice.artifact] = _Early(wish, place)
         with contextlib.suppress(StrewError):  # its end is logged
-            await transfer.joined()
+            await wish.joined()
             gossip = self._driver.node.gossip if self._driver.node is not None else None
             members = gossip.living if gossip is not None else 0
             self._driver.tell(Nudge(ANNOUNCE_WITHIN_S + spread_of(members)))
@@ -119,53 +137,61 @@ class EarlyDownloads:
             return "the artifact has a name already"
         return ""
 
-    def _obstacle(self, place: Followed, known: Transfer | None) -> str:
+    def _obstacle(self, place: Followed) -> str:
         """Why no early download to a place can begin now; empty if it can."""
-        if known is not None:
-            return "it comes from the publisher on this machine"
-        notice = place.publication
-        for transfer in self._begun.values():
-            other = _awaited(transfer)
-            # else machines that gave up a download would invite each other to it again
-            if other and _is_same(other, place) and other.publication.version >= notice.version:
+        version = place.publication.version
+        for early in self._begun.values():
+            # otherwise machines that gave up a download would invite each other to it again
+            if _is_same(early.place, place) and early.place.publication.version >= version:
                 return "a download by this notice, or by a later one, has begun before"
-        running = self._fetches.running.values()
-        if any(isinstance(t.place, Followed) and _is_same(t.place, place) for t in running):
+        running = self._artifacts.running.values()
+        named = (transfer.followed for transfer in running if not transfer.plan.is_early)
+        if any(other is not None and _is_same(other, place) for other in named):
             return "another version is being downloaded to its place"
-        if sum(transfer.is_early for transfer in running) >= RUNNING_MAX:
+        if sum(transfer.plan.is_early for transfer in running) >= RUNNING_MAX:
             return f"{RUNNING_MAX} downloads wait for their names already"
         return ""
 
-    def make_way(self, place: Followed) -> Transfer | None:
+    def named(self, artifact: ArtifactId) -> Wish | None:
+        """The name of an artifact has come. Returns the wish of its early download, which the
+        caller releases once the name holds the artifact."""
+        early = self._begun.pop(artifact, None)
+        return early.wish if early is not None else None
+
+    def make_way(self, place: Followed) -> Wish | None:
         """A download to a place begins: delete what was downloaded early of other artifacts for the
         same place. A provisional one under the same name is returned instead, to be converted."""
         record, provisional = place.publication, None
-        for transfer in self._begun.values():
-            other = _awaited(transfer)
-            if other is None or transfer.artifact == record.artifact or transfer.is_abandoned:
+        for artifact, early in self._begun.items():
+            if artifact == record.artifact or not early.has_data:
                 continue
-            notice = other.publication
+            notice = early.place.publication
             facts = (record.reference, record.name, record.size_bytes)
             is_alike = facts == (notice.reference, notice.name, notice.size_bytes)
-            if is_alike and transfer.is_provisional and provisional is None:
-                provisional = transfer
-            elif _is_same(other, place):
-                self._fetches.drop(transfer)
+            if is_alike and early.wish.transfer.is_provisional and provisional is None:
+                provisional, early.has_data = early.wish, False
+            elif _is_same(early.place, place):
+                self._drop(early)
         return provisional
 
     def on_voided(self, artifact: ArtifactId) -> None:
         """The reader of a provisional artifact has failed: delete it, and tell the neighbours. If
         that is a lie, this machine gets all of it when the name comes."""
-        transfer = self._begun.get(artifact)
-        if transfer is not None and transfer.is_provisional and transfer.successor is None:
-            self._fetches.drop(transfer, is_void=True)
+        early = self._begun.get(artifact)
+        if early is not None and early.wish.transfer.is_provisional:
+            self._drop(early, is_void=True)
 
     def trust_changed(self) -> None:
         """Delete what was downloaded by notices that are no longer trusted."""
-        for transfer in self._begun.values():
-            place = _awaited(transfer)
-            if place is not None and self._trusting.trust.notice_refusal(place.publication):
-                self._fetches.drop(transfer)
+        for early in self._begun.values():
+            if self._trusting.trust.notice_refusal(early.place.publication):
+                self._drop(early)
+
+    def _drop(self, early: _Early, *, is_void: bool = False) -> None:
+        if early.has_data:
+            early.has_data = False
+            early.wish.release(is_void=is_void)
+            self._artifacts.abandon(early.wish.artifact)  # if it has ended before
 
 
 def _is_here(publisher: str, invited: Invited) -> bool:
@@ -173,11 +199,6 @@ def _is_here(publisher: str, invited: Invited) -> bool:
     if is_loopback(publisher):
         return is_loopback(invited.address[0])
     return is_own_address(publisher)
-
-
-def _awaited(transfer: Transfer) -> Followed | None:
-    """The place of a download that has not got its name."""
-    return transfer.place.followed if isinstance(transfer.place, Awaited) else None
 
 
 def _is_same(one: Followed, other: Followed) -> bool:

@@ -18,9 +18,11 @@ import time
 from collections.abc import Collection
 from pathlib import Path
 
-from strew.agent.artifacts.fetches import Fetches
+from strew.agent.artifacts.holds import Wish
+from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.transfer import Followed, Transfer
+from strew.agent.artifacts.targets import Followed
+from strew.agent.artifacts.transfer import Transfer
 from strew.agent.artifacts.versions import Versions
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
@@ -35,6 +37,7 @@ from strew.content.paths import display_name
 from strew.content.reference import parse_name
 from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import DiskError, IntegrityError, StrewError
+from strew.lifecycle.holds import TARGET_RANK, HoldKind
 from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
@@ -44,6 +47,7 @@ from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer, version_in
 from strew.store.store import ChunkStore, StoredArtifact
+from strew.tasks import in_thread
 
 CHECK_EVERY_S = 3.0
 """Interval of checks for deleted files and links. Lower: they are restored sooner, but each check
@@ -72,7 +76,8 @@ _log = Logger(__name__)
 
 
 class Follower:
-    """See the module. `run` checks regularly."""
+    """Holds the artifacts that belong in the folder until they are there. `run` checks
+    regularly."""
 
     def __init__(
         self,
@@ -83,7 +88,7 @@ class Follower:
         driver: Driver,
         store: ChunkStore,
         swarms: Swarms,
-        fetches: Fetches,
+        artifacts: Artifacts,
         names: KnownNames,
         trusting: Trusting,
         versions: Versions | None,
@@ -97,16 +102,18 @@ class Follower:
         self._driver = driver
         self._store = store
         self._swarms = swarms
-        self._fetches = fetches
+        self._artifacts = artifacts
         self._names = names
         self._trusting = trusting
         self._versions = versions
-        self.early = EarlyDownloads(patterns, places, driver, fetches, names, trusting)
+        self.early = EarlyDownloads(patterns, places, driver, artifacts, names, trusting)
         if versions is not None:
             hooks.on_success = versions.succeeded
         self._due = asyncio.Event()
         self._checking = asyncio.Lock()
         self._wanted = Wanted(places)
+        self._wishes: dict[ArtifactId, Wish] = {}
+        """The downloads that are under way by a name."""
         self._open: set[str] = set()
         """Places that may lack what belongs there, or of which that was not reported."""
         self._all_s = -math.inf
@@ -188,7 +195,7 @@ class Follower:
         if not self.wants(artifact):
             self._since_s.pop(artifact, None)
             return None
-        return self._fetches.transfers.get(artifact)
+        return self._artifacts.transfers.get(artifact)
 
     def installed(self, publication: Publication, path: Path) -> bool:
         """An artifact was put into the folder. Whether its state is reported from here."""
@@ -203,7 +210,10 @@ class Follower:
             if not is_pointer(record.reference) and follows(self._patterns, record.reference)
         ]
         return self._hooks.installed(
-            *(publication.name, parse_name(version.reference), publication, path),
+            publication.name,
+            parse_name(version.reference),
+            publication,
+            path,
             pushed=pushed[-1] if pushed else publication,
         )
 
@@ -235,7 +245,7 @@ class Follower:
         """Compare names and folder once."""
         async with self._checking:
             if not self._has_earlier:
-                earlier = await asyncio.to_thread(self._earlier)
+                earlier = await in_thread(self._earlier)
                 if not self._has_earlier:  # else the trusted keys have changed
                     self._has_earlier = True
                     self._wanted.set_earlier(earlier)
@@ -248,9 +258,9 @@ class Follower:
             lost: set[ArtifactId] = set()
             if with_files:
                 self._files_s = now
-                lost.update(await asyncio.to_thread(self._store.lost_places))
+                lost.update(await in_thread(self._store.lost_places))
                 self._open |= self._wanted.places_of(lost)
-            missing = await self._look(lost)
+            missing = await self._look(lost, now)
             if self._activator is not None:
                 await self._activator.update(self._names.index(), with_links=with_files)
             else:
@@ -271,31 +281,28 @@ class Follower:
         self._cancel_replaced()
         self._report_refused(names)
 
-    def _under_way(self) -> dict[ArtifactId, Transfer]:
-        """The running transfers, except early ones: these are still to be taken over."""
-        running = self._fetches.running.items()
-        return {artifact: transfer for artifact, transfer in running if not transfer.is_early}
-
-    async def _look(self, lost: Collection[ArtifactId]) -> list[Publication]:
-        """What is missing at the open places; `lost` artifacts were deleted there. The others of
-        these places are reported, and closed."""
-        by_place, running = self._wanted.by_place, self._under_way()
+    async def _look(self, lost: Collection[ArtifactId], seen_s: float) -> list[Publication]:
+        """What is missing at the open places; `lost` artifacts were deleted there at `seen_s`.
+        The other open places are reported, and closed."""
+        by_place = self._wanted.by_place
         self._open &= by_place.keys()
         idle = {
             place: publication
             for place in self._open
-            if (publication := by_place[place]).artifact not in running
+            if (publication := by_place[place]).artifact not in self._wishes
         }
-        is_settled = not self._fetches.is_cancelling
-        placed = await asyncio.to_thread(
+        is_settled = not self._artifacts.is_leaving(TARGET_RANK)
+        placed = await in_thread(
             self._placed, {publication.artifact for publication in idle.values()}
         )
         missing = []
         for place, publication in idle.items():
             if publication.artifact in lost:
-                self._lost(publication)
+                self._lost(publication, seen_s)
             elif publication.artifact in self._damaged:
                 self._since_s[publication.artifact] = -math.inf
+            elif publication.artifact in placed and publication.artifact in self._artifacts.running:
+                continue  # it is looked at again when that transfer has ended
             elif publication.artifact in placed and await self._report_placed(publication):
                 if is_settled:
                     self._open.discard(place)
@@ -324,19 +331,15 @@ class Follower:
         return earlier
 
     def _cancel_replaced(self) -> None:
-        """Cancel downloads whose name was withdrawn, is no longer trusted, or names something else.
-        A download that was requested from certain sources only, or for the cache, is restarted once
-        a followed name needs it: these sources could hold it up."""
-        for artifact, transfer in self._fetches.running.items():
-            is_wanted = artifact in self._wanted
-            needs_peers = transfer.is_cached and not self._swarms.is_held(artifact)
-            is_held_up = (transfer.only_sources or needs_peers) and is_wanted
-            is_overtaken = transfer.reference and not is_wanted
-            is_ours = not (transfer.becomes_origin or transfer.is_placed)
-            if is_ours and (is_held_up or is_overtaken):
-                _log.info("download cancelled", reference=transfer.reference, artifact=artifact)
-                self._fetches.abandon(artifact)
-                transfer.finished.add_done_callback(lambda _: self._due.set())  # it may come back
+        """Give up the downloads whose name was withdrawn, is no longer trusted, or names something
+        else."""
+        for artifact in [artifact for artifact in self._wishes if artifact not in self._wanted]:
+            wish = self._wishes.pop(artifact)
+            if wish.transfer.path is None:
+                _log.info(
+                    "download cancelled", reference=wish.transfer.reference, artifact=artifact
+                )
+            wish.release()
 
     def _placed(self, artifacts: Collection[ArtifactId]) -> set[ArtifactId]:
         """The artifacts that the store's index has in the folder. To be called in a thread."""
@@ -352,7 +355,7 @@ class Follower:
         """Report an artifact that is in place, unless its download has done so. False if its
         manifest is lost: then it has to be downloaded."""
         artifact = publication.artifact
-        transfer = self._fetches.transfers.get(artifact)
+        transfer = self._artifacts.transfers.get(artifact)
         if transfer is not None and transfer.outcome == "done":
             if transfer.version < publication.version:  # it got another name since
                 transfer.version = publication.version
@@ -362,32 +365,34 @@ class Follower:
             return True
         # it was there before this process started, or its download was cancelled at the last moment
         try:
-            manifest = await asyncio.to_thread(self._store.manifest, artifact)
+            manifest = await in_thread(self._store.manifest, artifact)
             path = self._store.path_of(artifact)
         except StrewError:
             path = None
         if path is None:
             self._since_s[artifact] = -math.inf
             return False
-        if artifact not in self._swarms:
-            self._swarms.seed(manifest, origin=False)
-        self._fetches.found(publication, manifest, path)
+        if artifact in self._artifacts.running:
+            return True  # it has begun meanwhile, and the next look at all places reports it
+        self._artifacts.serve(manifest, origin=False)
+        self._artifacts.report_found(publication, manifest, path)
+        self.installed(publication, path)
         return True
 
-    def _lost(self, publication: Publication) -> None:
+    def _lost(self, publication: Publication, seen_s: float) -> None:
         """The files of an artifact were deleted: leave its swarm and download it again at once."""
         artifact = publication.artifact
         self._since_s[artifact] = -math.inf
         if artifact in self._swarms:
-            self._swarms.close(artifact)
+            self._artifacts.stop_serving(artifact, seen_s)
             _log.warning("files were deleted, downloading them again", name=publication.name)
 
     def _is_due(self, publication: Publication, now: float) -> bool:
         """Whether to start the download now."""
         artifact = publication.artifact
-        transfer = self._fetches.transfers.get(artifact)
-        if transfer is not None and not transfer.finished.done():
-            return transfer.is_early  # else it was started meanwhile
+        transfer = self._artifacts.transfers.get(artifact)
+        if transfer is not None and transfer.is_running:
+            return artifact not in self._wishes  # the name joins the download of others
         if transfer is not None and transfer.outcome == "failed" and transfer.ended_s is not None:
             return now - transfer.ended_s >= RETRY.pause_s(self._failures.get(artifact, 0) + 1)
         if transfer is not None:
@@ -398,7 +403,7 @@ class Follower:
 
     def _next_to_begin(self, due: list[Publication], now: float) -> list[Publication]:
         """As many as may begin now, the newest if not all. The end of a download causes a check."""
-        running = (transfer for transfer in self._under_way().values() if not transfer.is_quiet)
+        running = (wish.transfer for wish in self._wishes.values())
         room = BEGUN_MAX - sum(now - transfer.started_s < BEGUN_FOR_S for transfer in running)
         return due if len(due) <= room else heapq.nlargest(room, due, key=rank)
 
@@ -407,8 +412,8 @@ class Follower:
         older than the recorded minimum version. DiskError."""
         good = await self._trusting.begin(publications, time.time())
         followed = [record for record in good if follows(self._patterns, record.reference)]
-        under_way = self._under_way().keys()
-        return await asyncio.to_thread(self._places.targets, followed, under_way)
+        under_way = set(self._wishes)
+        return await in_thread(self._places.targets, followed, under_way)
 
     async def _begin(self, publications: list[Publication]) -> None:
         """Start the downloads that are permitted, and report why the others are not."""
@@ -421,8 +426,7 @@ class Follower:
         good = {place.publication.artifact for place in places}
         for place in places:
             artifact = place.publication.artifact
-            known = self._fetches.find(artifact)
-            if self.wants(artifact) and (known is None or known.is_early):  # it may be news
+            if self.wants(artifact) and artifact not in self._wishes:  # it may be news
                 self._fetch(place)
         for publication in publications:
             if publication.artifact not in good:
@@ -431,7 +435,7 @@ class Follower:
     def _fetch(self, place: Followed) -> None:
         publication = place.publication
         artifact = publication.artifact
-        earlier = self._fetches.transfers.get(artifact)
+        earlier = self._artifacts.transfers.get(artifact)
         if earlier is not None and earlier.outcome == "failed":
             self._failures[artifact] = self._failures.get(artifact, 0) + 1
         self._since_s.pop(artifact, None)
@@ -439,14 +443,24 @@ class Follower:
         self._damaged.discard(artifact)
         hint = self._hints.get(artifact)
         _log.info("fetching", reference=publication.reference, artifact=artifact)
-        transfer = self._fetches.fetch(
+        early = self.early.named(artifact)
+        wish = self._wishes[artifact] = self._artifacts.want(
             artifact,
+            HoldKind.NAME,
             place,
             manifest=hint.manifest if hint is not None else b"",
+            sources=early.hold.sources if early is not None else (),
             holder=hint.holder if hint is not None else None,
             converts=self.early.make_way(place),
         )
-        transfer.finished.add_done_callback(lambda _: self._due.set())
+        if early is not None:
+            early.release()
+        wish.finished.add_done_callback(lambda _: self._on_ended(wish))
+
+    def _on_ended(self, wish: Wish) -> None:
+        if self._wishes.get(wish.artifact) is wish:
+            del self._wishes[wish.artifact]
+        self._due.set()
 
     # --- reports ---------------------------------------------------------------------------------
 
@@ -472,7 +486,7 @@ class Follower:
     def _is_only_stored(self, artifact: ArtifactId) -> bool:
         """Whether this node has all of an artifact because it was pushed or fetched to its store,
         and not by a followed name. What was in the folder before such a push is still there."""
-        transfer = self._fetches.transfers.get(artifact)
+        transfer = self._artifacts.transfers.get(artifact)
         is_done = transfer is not None and transfer.outcome == "done" and not transfer.reference
         return is_done and artifact in self._swarms and not self._placed((artifact,))
 
@@ -493,5 +507,4 @@ class Follower:
         """Withdraw reports of artifacts that are no longer missing."""
         for artifact in self._reported.keys() - missing - self._untrusted:
             del self._reported[artifact]
-            if artifact not in self._swarms:
-                self._swarms.close(artifact)
+            self._swarms.withdraw_report(artifact)

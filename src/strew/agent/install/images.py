@@ -14,7 +14,6 @@ again; another push does. A restart repeats what has failed.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import heapq
 import math
 import time
@@ -25,7 +24,8 @@ from itertools import count
 
 import msgspec
 
-from strew.agent.artifacts.fetches import Fetches
+from strew.agent.artifacts.deleting import Deleter
+from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames, run_checks
@@ -35,6 +35,7 @@ from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import decoded, spread_of
 from strew.discovery.announce.rate_limit import ANNOUNCE_EVERY_S
 from strew.errors import IntegrityError, StrewError, UnavailableError
+from strew.lifecycle.holds import HoldKind
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.node import Obtain
@@ -55,6 +56,7 @@ from strew.protocol.releases import Deployment, number_of
 from strew.settings.settings import Settings
 from strew.store.store import CacheUsage, ChunkStore
 from strew.store.system.saved import SavedFile
+from strew.tasks import Tasks, in_thread
 
 PREFETCHED_FILE = "prefetched.json"
 
@@ -120,7 +122,7 @@ def patterns_of(settings: Settings, peer: PeerId) -> tuple[str, ...]:
 
 
 class Prefetches:
-    """One for each process. Without `patterns` it only deletes the files of replaced names."""
+    """Fetches the images that `patterns` match, and deletes the files of replaced names."""
 
     def __init__(
         self,
@@ -129,7 +131,8 @@ class Prefetches:
         driver: Driver,
         store: ChunkStore,
         swarms: Swarms,
-        fetches: Fetches,
+        artifacts: Artifacts,
+        deleter: Deleter,
         names: KnownNames,
         trusting: Trusting,
     ) -> None:
@@ -139,7 +142,8 @@ class Prefetches:
         self._driver = driver
         self._store = store
         self._swarms = swarms
-        self._fetches = fetches
+        self._artifacts = artifacts
+        self._deleter = deleter
         self._names = names
         self._trusting = trusting
         self._due = asyncio.Event()
@@ -190,31 +194,28 @@ class Prefetches:
 
     async def run(self, fetch: FetchImage) -> None:
         """Fetch what the names say, until cancelled."""
-        saved = await asyncio.to_thread(self._file.load)
+        saved = await in_thread(self._file.load)
         self._fetched.update(saved or {})
         try:
-            await run_checks(partial(self._check, fetch), self._due, CHECK_EVERY_S)
+            async with Tasks() as tasks:
+                await run_checks(partial(self._check, fetch, tasks), self._due, CHECK_EVERY_S)
         finally:
-            tasks = [job.task for job in self._jobs.values() if job.task is not None]
             self._jobs.clear()
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _check(self, fetch: FetchImage) -> None:
+    async def _check(self, fetch: FetchImage, tasks: Tasks) -> None:
         names, now = self._names.index(), self._driver.now()
         replaced = self._read_names(names)
         self._update_jobs(now)
         for artifact, job in reversed(self._jobs.items()):
             is_turn = artifact in self._hints or now - job.since_s >= START_WITHIN_S
             if job.task is None and artifact not in self._fetched and is_turn:
-                job.task = self._driver.spawn(self._run(job, fetch))
+                job.task = tasks.start(self._run(job, fetch))
         refusals = self._refusals(names)
         for artifact, reason in refusals.items():
             self._report(artifact, "failed", reason)
         for artifact in self._reported - self._jobs.keys() - refusals.keys():
             self._reported.remove(artifact)
-            self._swarms.close(layers_id(artifact))
+            self._swarms.withdraw_report(layers_id(artifact))
         self._report_progress(now)
         await self._report_fetched(now)
         for artifact in replaced:
@@ -250,8 +251,8 @@ class Prefetches:
             job = job or _Job(record, now)
             self._jobs[record.artifact], job.record = job, record
         for job in before.values():
-            if job.task is not None and job.task.cancel():
-                self._fetches.abandon(job.record.artifact)
+            if job.task is not None:
+                job.task.cancel()
 
     def _refusals(self, names: NameIndex) -> dict[ArtifactId, str]:
         """Why names are not trusted, unless they were replaced since."""
@@ -268,11 +269,11 @@ class Prefetches:
     async def _delete(self, artifact: ArtifactId) -> None:
         """Delete the file of a push that another one has replaced. That of a withdrawn name goes as
         any artifact does (strew.agent.artifacts.retention)."""
-        names = self._names.index()
-        if not (names.has_artifact(artifact) or names.was_withdrawn(artifact)):
-            self._swarms.close(artifact)
-            with contextlib.suppress(StrewError):  # it is not here, or goes when the disk is full
-                await asyncio.to_thread(self._store.uninstall, artifact)
+        seen_s = self._driver.now()
+        stored = await in_thread(self._store.find, artifact)
+        if stored is not None and not self._names.index().was_withdrawn(artifact):
+            # if it is still held, it goes when the disk is full
+            await self._deleter.delete(stored, seen_s, "another image was pushed")
 
     # --- one image -------------------------------------------------------------------------------
 
@@ -308,19 +309,22 @@ class Prefetches:
 
     async def _prefetch_in(self, record: Publication) -> Prefetch:
         """The content of the file that a name names, from the fleet. StrewError."""
-        await asyncio.to_thread(self._trusting.require, record, time.time())
+        await in_thread(self._trusting.require, record, time.time())
         artifact, hint = record.artifact, self._hints.get(record.artifact)
-        with self._swarms.use(artifact):
+        with await self._artifacts.secure(artifact):
             if not self._swarms.serves_all(artifact):
                 manifest, holder = (hint.manifest, hint.holder) if hint else (b"", None)
-                transfer = self._fetches.fetch(artifact, manifest=manifest, holder=holder)
+                kind = HoldKind.REQUEST
                 try:
-                    await asyncio.shield(transfer.finished)
+                    with self._artifacts.want(
+                        artifact, kind, manifest=manifest, holder=holder
+                    ) as wish:
+                        await asyncio.shield(wish.finished)
                 except IntegrityError:
                     raise
                 except StrewError as error:  # the machines that have it may come back
                     raise UnavailableError(error.message, hint=error.hint) from None
-            body = await asyncio.to_thread(self._store.read_range, artifact, 0, FILE_BYTES_MAX)
+            body = await in_thread(self._store.read_range, artifact, 0, FILE_BYTES_MAX)
         return decoded(body, _decoder, "description of an image")
 
     # --- reports ---------------------------------------------------------------------------------
@@ -351,14 +355,14 @@ class Prefetches:
         if not self._is_saved:
             self._is_saved = True
             self._fetched.update(fetched)  # so that these are forgotten last
-            await asyncio.to_thread(self._file.save, dict(self._fetched))
-        usage = await asyncio.to_thread(self._store.cache.usage)
+            await in_thread(self._file.save, dict(self._fetched))
+        usage = await in_thread(self._store.cache.usage)
         if usage != self._usage and now >= self._look_s:
             count = sum(len(image.parts) for image in fetched.values())
             self._usage, self._look_s = usage, now + count * CHECK_S_PER_PART
         else:
             fetched = {key: fetched[key] for key in fetched if not self._jobs[key].is_looked_at}
-        for artifact, is_here in (await asyncio.to_thread(self._are_here, fetched)).items():
+        for artifact, is_here in (await in_thread(self._are_here, fetched)).items():
             self._jobs[artifact].is_looked_at = True
             if is_here:
                 self._report(artifact, "seeding", steps=STEPS)

@@ -7,10 +7,12 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from strew.agent.artifacts.cached import CachedTransfers
+from strew.agent.artifacts.cached import CachedSwarms
 from strew.agent.artifacts.retention import Retention
 from strew.agent.driver import Driver
+from strew.agent.fleet.known_names import KnownNames
 from strew.agent.install.following import Follower
+from strew.agent.install.images import Prefetches
 from strew.agent.trust.securing import Security
 from strew.agent.trust.trusting import Trusting
 from strew.errors import DiskError
@@ -23,15 +25,18 @@ _log = Logger(__name__)
 
 
 class NameEvents:
-    """`follower` is None in a process that follows no names, `security` in profile lab."""
+    """Routes these events. `follower` is None if no name is followed, and `security` is None in
+    profile lab."""
 
     def __init__(
         self,
         driver: Driver,
+        names: KnownNames,
         trusting: Trusting,
         retention: Retention,
-        cached: CachedTransfers,
+        cached: CachedSwarms,
         follower: Follower | None,
+        prefetches: Prefetches,
         security: Security | None,
     ) -> None:
         self._driver = driver
@@ -39,6 +44,8 @@ class NameEvents:
         self._retention = retention
         self._cached = cached
         self._follower = follower
+        self._names = names
+        self._prefetches = prefetches
         self._security = security
 
     def handlers(self) -> dict[type, Callable[[Any], None]]:
@@ -51,7 +58,9 @@ class NameEvents:
         }
 
     def _obtain(self, action: Obtain) -> None:
-        if self._follower is not None:
+        if not action.publication.name:  # a record without a file name is a container image
+            self._prefetches.on_name(action)
+        elif self._follower is not None:
             self._follower.on_name(action)
 
     def _invited(self, action: Invited) -> None:
@@ -83,9 +92,11 @@ class NameEvents:
 
     def admits(self, publication: Publication) -> bool:
         """Whether a publication is trusted; if not, the follower reports that."""
+        self._names.refresh_soon()
         is_trusted = self._trusting.admits(publication)
         if not is_trusted and self._follower is not None:
             self._follower.refused(publication)
+        self._prefetches.on_record(publication, is_trusted=is_trusted)
         return is_trusted
 
     def trust_changed(self) -> None:
@@ -93,3 +104,4 @@ class NameEvents:
         self._driver.tell(TrustChanged())
         if self._follower is not None:
             self._follower.trust_changed()
+        self._prefetches.trust_changed()

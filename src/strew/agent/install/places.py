@@ -14,7 +14,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Protocol
 
-from strew.agent.artifacts.transfer import Followed
+from strew.agent.artifacts.targets import Followed
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.discovery.announce.patterns import follows
 from strew.errors import NotFoundError

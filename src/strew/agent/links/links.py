@@ -3,14 +3,15 @@ on them."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from strew.agent.artifacts.priorities import Priorities
+from strew.agent.artifacts.repairs import Repairs
+from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
-from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.links.arrivals import Arrivals
 from strew.agent.links.manifests import LinkManifests
@@ -19,8 +20,7 @@ from strew.agent.observe.metrics import AgentMetrics
 from strew.agent.observe.sampling import Sampler
 from strew.agent.trust.securing import Security
 from strew.content.digest import ArtifactId
-from strew.content.manifest import Manifest
-from strew.errors import DiskError, NotFoundError, StrewError
+from strew.errors import NotFoundError, StrewError
 from strew.fleet import FleetKey
 from strew.logs import Logger
 from strew.node.sites import NEAR_S
@@ -64,8 +64,7 @@ _log = Logger(__name__)
 
 
 class Links:
-    """The owner of the port's links. `repair` downloads the damaged chunks of an artifact again;
-    `disk_failed` pauses its transfer. The priorities of artifacts are saved in `saves_in`."""
+    """The owner of the port's links. The priorities of artifacts are saved in `saves_in`."""
 
     def __init__(
         self,
@@ -75,7 +74,8 @@ class Links:
         store: ChunkStore,
         storing: StoreThread,
         swarms: Swarms,
-        transfers: Mapping[ArtifactId, Transfer],
+        artifacts: Artifacts,
+        repairs: Repairs,
         metrics: AgentMetrics,
         buckets: Buckets,
         security: Security | None,
@@ -83,21 +83,22 @@ class Links:
         payload_threads: Threads,
         pacer: Pacer,
         saves_in: Path | None,
-        repair: Callable[[Manifest], None],
-        disk_failed: Callable[[ArtifactId, DiskError], None],
     ) -> None:
         self._driver = driver
         self._store = store
         self._storing = storing
         self._swarms = swarms
-        self._transfers = transfers
+        self._artifacts = artifacts
+        self._transfers = artifacts.running
         self._metrics = metrics
-        self._repair = repair
+        self._repairs = repairs
         self.port = Port(identity, key, self, buckets, security, payload_threads)
         self._pacer = pacer
         self.link_manifests = LinkManifests(driver, self.port.links, swarms.manifests)
         self.priorities = Priorities(driver, self.port.links, pacer.background, saves_in)
-        self.sampler = Sampler(identity.node, driver, self.port, buckets, store, transfers)
+        self.sampler = Sampler(
+            identity.node, driver, self.port, buckets, store, artifacts.transfers
+        )
         self._arrivals = Arrivals(
             driver,
             store,
@@ -105,7 +106,7 @@ class Links:
             swarms.manifests,
             self.sampler,
             metrics,
-            disk_failed,
+            artifacts.on_write_failed,
             self._on_stored,
             self._on_unknown_seal,
         )
@@ -129,6 +130,11 @@ class Links:
         self._pacer.stop()
         await self.port.close()
         await in_thread(self._arrivals.stop)
+
+    def addresses_in(self, artifact: ArtifactId) -> frozenset[tuple[str, int]]:
+        """The addresses of the connected peers in the swarm of an artifact."""
+        links = map(self.port.links.get, self._swarms.neighbours(artifact))
+        return frozenset((link.host, link.port) for link in links if link is not None)
 
     # --- actions ---------------------------------------------------------------------------------
 
@@ -194,10 +200,7 @@ class Links:
             self._transfers[artifact].unknown_seals += 1
 
     def _completed(self, action: Completed) -> None:
-        manifest = self._swarms.manifests[action.swarm]
-        transfer = self._transfers.get(manifest.id)
-        if transfer is not None:
-            transfer.completed.set()
+        self._artifacts.on_filled(self._swarms.manifests[action.swarm].id)
 
     def _recheck(self, action: Recheck) -> None:
         manifest = self._swarms.manifests.get(action.swarm)
@@ -219,7 +222,7 @@ class Links:
                 _log.warning("stored chunk is damaged", artifact=manifest.id, index=action.index)
                 self._metrics.verify_failures.inc()
             self._driver.tell(ChunkRotten(action.swarm, action.index))
-            self._repair(manifest)
+            self._repairs.verify(manifest)
 
         self._storing.submit(look, done, apart=True)  # a folder may have many files
 

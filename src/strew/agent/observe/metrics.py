@@ -22,12 +22,13 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from strew import __version__
-from strew.agent.artifacts.transfer import Outcome, Transfer
+from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.observe.sampling import Sampler
 from strew.content.digest import ArtifactId
 from strew.discovery.gossip.protocol import Message
 from strew.errors import StrewError
+from strew.lifecycle.messages import Outcome
 from strew.logs import Logger
 from strew.protocol.messages import Ban, Banned
 from strew.security.trust.policy import RefusalKind

@@ -279,7 +279,7 @@ class Sampler:
 
     def on_begin(self, transfer: Transfer) -> None:
         """A fetch begins: record it anew."""
-        if transfer.is_cached:
+        if not transfer.plan.listed:
             return
         self.forget(transfer.artifact)
         self.stats_of(transfer.artifact)
@@ -295,12 +295,12 @@ class Sampler:
 
     def on_found(self, transfer: Transfer, have: Bitfield, lengths: Sequence[int]) -> None:
         """A transfer has these chunks before it asks peers."""
-        if not transfer.is_cached:
+        if transfer.plan.listed:
             self.stats_of(transfer.artifact).found(have, lengths)
 
     def on_stage(self, transfer: Transfer) -> None:
         """A transfer has entered another stage."""
-        if transfer.is_cached:
+        if not transfer.plan.listed:
             return
         reason = f": {transfer.reason}" if transfer.stage == "paused" else ""
         self.events.note(f"{_name(transfer)}: {transfer.stage}{reason}")
@@ -308,7 +308,7 @@ class Sampler:
     def on_end(self, transfer: Transfer) -> None:
         """A transfer is done or has failed."""
         stats = self.all_stats.get(transfer.artifact)
-        if stats is None or transfer.is_cached:
+        if stats is None or not transfer.plan.listed:
             return
         failed = transfer.stage == "failed"
         self._count_writes(stats)
@@ -428,7 +428,7 @@ def _urgency(stats: TransferStats) -> tuple[bool, bool, float]:
 def _is_sampled(transfer: Transfer) -> bool:
     """Whether an artifact is sampled. Cached artifacts are not, because they are so many that they
     would push out all others."""
-    return not (transfer.finished.done() or transfer.is_cached)
+    return transfer.is_running and transfer.plan.listed
 
 
 def _is_lacked(part: Participation) -> bool:

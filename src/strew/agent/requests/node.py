@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from strew.agent.artifacts.retention import Retention
+from strew.agent.artifacts.space import Space
 from strew.agent.driver import Driver
 from strew.agent.fleet.gossip_fleet import NodeGossip
 from strew.agent.fleet.gossiping import Gossiping
@@ -45,7 +45,7 @@ class NodeRequests:
         identity: Identity,
         gossip: NodeGossip,
         trusting: Trusting,
-        retention: Retention,
+        space: Space,
         gossiping: Gossiping | None,
         security: Security | None,
         nodes: Callable[[], Iterable[NodeReport]],
@@ -61,7 +61,7 @@ class NodeRequests:
         self._identity = identity
         self._gossip = gossip
         self._trusting = trusting
-        self._retention = retention
+        self._space = space
         self._gossiping = gossiping
         self._security = security
 
@@ -100,7 +100,7 @@ class NodeRequests:
                 f"the key that is to sign {reference} is not trusted here",
                 hint="push with --sign-with and a trusted key, or 'strew key trust KEY' here",
             )
-        free_bytes = await self._retention.room_bytes()
+        free_bytes = await self._space.room_bytes()
         if request.size_bytes > free_bytes:
             raise DiskError(
                 f"not enough space for {request.name!r} on the disk that keeps what is pushed: "

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 
-from strew.agent.artifacts.fetches import Fetches
+from strew.agent.artifacts.runner import Artifacts
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.trust.trusting import Trusting
 from strew.api.problem import refusal_of_decision, untrusted_record
@@ -24,16 +24,16 @@ from strew.transfer.paths import is_own_address
 
 
 class Notices:
-    """`tracker` is that of this process, if it is one."""
+    """Checks and signs notices. `tracker` is that of this process, if it is one."""
 
     def __init__(
         self,
-        fetches: Fetches,
+        artifacts: Artifacts,
         names: KnownNames,
         trusting: Trusting,
         tracker: Tracker | None,
     ) -> None:
-        self._fetches = fetches
+        self._artifacts = artifacts
         self._names = names
         self._trusting = trusting
         self._tracker = tracker
@@ -41,7 +41,7 @@ class Notices:
     async def give(self, reference: str, request: NoticeRequest) -> Publication:
         """As strew.api.transfers.Transfers.give_notice."""
         artifact = request.artifact
-        transfer = self._fetches.transfers.get(artifact)
+        transfer = self._artifacts.running.get(artifact)
         if transfer is not None and transfer.is_filling:
             await transfer.located.wait()
         if transfer is None or not transfer.is_filling or transfer.manifest is None:
@@ -57,14 +57,14 @@ class Notices:
         refused = misfit(notice, ArtifactFacts.from_manifest(manifest, now_s))
         if refused is not None:
             raise refusal_of_decision(refused)
-        publisher = next(iter(transfer.sources), None)
+        publisher = next(iter(transfer.plan.sources), None)
         if publisher is not None and is_own_address(publisher[0]):
             publisher = None  # the upload uses no link
         passed_on = Notice(notice, publisher)
         if len(encode_notice(passed_on)) > NOTICE_BYTES_MAX:
             raise UsageError(f"the notice of {reference} has more than {NOTICE_BYTES_MAX} bytes")
-        if self._tracker is not None:
-            transfer.peers = await self._tracker.followers_of(reference)
+        followers = await self._tracker.followers_of(reference) if self._tracker is not None else ()
         if transfer.is_filling:  # it may have ended meanwhile
-            self._fetches.spread(transfer, passed_on)
+            self._artifacts.give_notice(artifact, passed_on)
+            self._artifacts.name_peers(transfer, followers)
         return notice

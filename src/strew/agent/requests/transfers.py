@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from strew.agent.artifacts.attempts import Attempts
-from strew.agent.artifacts.fetches import Fetches
 from strew.agent.artifacts.priorities import Priorities
+from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
@@ -21,31 +20,30 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.discovery.gossip.gossip import Gossip
 from strew.errors import DeniedError, NotFoundError, UsageError
+from strew.lifecycle.holds import HoldKind
 from strew.protocol.addresses import is_dialable, parse_ip
 from strew.protocol.publication import Publication
 
 
 class TransferRequests:
-    """strew.api.transfers.Transfers. `follower` is None in a process that follows no names."""
+    """Implements strew.api.transfers.Transfers. `follower` is None if no name is followed."""
 
     def __init__(
         self,
         driver: Driver,
         swarms: Swarms,
-        fetches: Fetches,
+        artifacts: Artifacts,
         trackers: Trackers,
         sampler: Sampler,
-        attempts: Attempts,
         notices: Notices,
         follower: Follower | None,
         priorities: Priorities,
     ) -> None:
         self._driver = driver
         self._swarms = swarms
-        self._fetches = fetches
+        self._artifacts = artifacts
         self._trackers = trackers
         self._sampler = sampler
-        self._attempts = attempts
         self._notices = notices
         self._follower = follower
         self._priorities = priorities
@@ -62,13 +60,17 @@ class TransferRequests:
                 f"{request.artifact} has no name that is followed and trusted here",
                 hint="push it under such a name, or ask without 'install'",
             )
-        transfer = transfer or self._fetches.fetch(
-            request.artifact, sources=request.sources, only_sources=request.only_sources
-        )
+        if transfer is None:
+            transfer = self._artifacts.want(
+                request.artifact,
+                HoldKind.REQUEST,
+                sources=request.sources,
+                only_sources=request.only_sources,
+            ).transfer
         return self._report(transfer)
 
     def receive(self, manifest: Manifest, source: Address) -> Report:
-        return self._report(self._fetches.publish_from(manifest, source))
+        return self._report(self._artifacts.receive(manifest, source).transfer)
 
     async def give_notice(self, reference: str, request: NoticeRequest) -> Publication:
         return await self._notices.give(reference, request)
@@ -77,7 +79,7 @@ class TransferRequests:
         await self._priorities.set(artifact, is_background=request.background)
 
     def transfer(self, artifact: ArtifactId) -> Report:
-        transfer = self._fetches.transfers.get(artifact)
+        transfer = self._artifacts.transfers.get(artifact)
         if transfer is None:
             raise NotFoundError(f"{artifact} was not fetched by this process")
         return self._report(transfer)
@@ -85,7 +87,8 @@ class TransferRequests:
     def _report(self, transfer: Transfer) -> Report:
         traffic = self._swarms.traffic(transfer.artifact)
         if traffic and transfer.is_upload:  # its publisher asks whether the two are connected
-            traffic["neighbours"] = self._attempts.linked_sources(transfer)
+            linked = self._artifacts.linked(transfer.artifact)
+            traffic["neighbours"] = len(linked.intersection(transfer.plan.sources))
         return {
             "artifact": transfer.artifact,
             "stage": transfer.stage,

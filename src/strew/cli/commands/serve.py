@@ -149,7 +149,7 @@ async def _run(
             _warn_of_names_left(settings, out)
         if settings.join or database is not None:
             tracker.takes_over = True
-            copies = TrackerCopies(agent.names, disk, agent.fetches, agent.retention)
+            copies = TrackerCopies(agent.names, disk, agent.artifacts, agent.retention)
             agent.driver.keep("copies", copies.run)
         with stop_signal() as stopped:  # before anything is printed that others react to
             record_address(settings, address)

@@ -92,7 +92,7 @@ class Migration:
         spool = await in_thread(self._host.store.cache.take, path, FILE_NAME)
         with contextlib.closing(spool):
             manifest = await in_thread(spool.manifest)
-            with self._host.hold(manifest.id):
+            with await self._host.hold(manifest.id):
                 await in_thread(spool.commit)
                 content = CompleteContent(key, record, manifest.id)
                 await StoredContents(self._host).remember(content, checked=None)

@@ -203,8 +203,8 @@ class Intake:
     async def store_spool(self, spool: Spool) -> None:
         """Store a spool that has all bytes. Its artifact is held before the cache has it."""
         manifest = await in_thread(spool.manifest)
-        with self.host.hold(manifest.id):
-            await in_thread(spool.commit)
+        with await self.host.hold(manifest.id):
+            await self.host.commit(spool)
             await self.store(manifest.id)
 
     # --- the end ---------------------------------------------------------------------------------
@@ -227,7 +227,7 @@ class Intake:
         """Save the key, when all bytes are hashed and the final artifact is complete. Raises
         InputChangedError if programs have got bytes that this artifact does not have, and
         IntegrityError if it cannot be verified."""
-        content, hold = self.content, self._stack.enter_context(self.host.hold(final))
+        content, hold = self.content, self._stack.enter_context(await self.host.hold(final))
         if self._promised not in (None, final):
             raise InputChangedError("the source has another content now", hint="try again")
         if content.stage is ContentStage.UNCONFIRMED and content.provisional is not None:

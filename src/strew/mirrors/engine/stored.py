@@ -32,7 +32,7 @@ async def look_up(
         return accept(entry, stored) if stored is not None and stored.state == "complete" else None
 
     with ExitStack() as unless_found:
-        hold = unless_found.enter_context(host.hold(entry.artifact))
+        hold = unless_found.enter_context(await host.hold(entry.artifact))
         found = await in_thread(check)
         if found is None:
             return None

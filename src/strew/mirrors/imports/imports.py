@@ -248,7 +248,9 @@ class Imports:
                     with contextlib.suppress(StrewError):  # the content says what that means
                         await content.provisional.joined()
                         job.update(provisional=content.provisional.artifact)
-                return self._host.hold(await content.stored()), content.stage is ContentStage.STORED
+                return await self._host.hold(
+                    await content.stored()
+                ), content.stage is ContentStage.STORED
             finally:
                 job.content = None
 

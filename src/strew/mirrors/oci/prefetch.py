@@ -165,7 +165,7 @@ class Prefetcher:
             with self._contents.open(AtLocation(part.location())) as content:
                 contents[part.descriptor.digest] = content
                 artifact = await content.stored()
-                holds.enter_context(self._host.hold(artifact))
+                holds.enter_context(await self._host.hold(artifact))
                 return artifact
 
         async def store(part: ImagePart) -> ArtifactId:

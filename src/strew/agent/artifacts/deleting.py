@@ -1,0 +1,211 @@
+"""Deletes artifacts from the store. No other module of the agent does.
+
+Whoever wants an artifact gone has read the store earlier, so its reasons may be stale. Therefore
+the artifact's state machine decides: it refuses if anything holds the artifact, or if the artifact
+has changed since. The holds of names and peers are read in the same step. While the files are
+deleted, new wishes wait.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterable
+from itertools import islice
+from pathlib import Path
+
+from strew.agent.artifacts.runner import Artifacts, Deletion, Owned
+from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.targets import FollowedFolder
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.artifacts.versions import Versions
+from strew.agent.fleet.known_names import KnownNames
+from strew.agent.install.places import remove_empty_folder, remove_unused_folders
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.errors import StrewError
+from strew.lifecycle.holds import HoldKind
+from strew.lifecycle.messages import Deleted, Serving
+from strew.logs import Logger
+from strew.store.store import ChunkStore, StoredArtifact
+from strew.tasks import in_thread
+
+AT_ONCE = 4
+"""Artifacts that are deleted at the same time. Each takes one of the process's few threads."""
+
+CACHE_HOLDS = (HoldKind.CACHE, HoldKind.READING, HoldKind.PROGRAM)
+"""The holds on a cached artifact, which give way when it is damaged or a release needs its room."""
+
+_log = Logger(__name__)
+
+
+class NameHolds:
+    """Says which artifacts are held by a published name."""
+
+    def __init__(
+        self, names: KnownNames, versions: Versions | None, folder: FollowedFolder
+    ) -> None:
+        self._names = names
+        self._versions = versions
+        self._folder = folder
+
+    def __contains__(self, stored: StoredArtifact) -> bool:
+        """An incomplete artifact in the folder of followed names must also belong there, because an
+        early download may get a name that this machine does not install."""
+        is_for_folder = stored.state == "partial" and stored.kind == "installed"
+        if is_for_folder and not self._folder.wants(stored.artifact):
+            return False
+        is_named = self._names.index().has_artifact(stored.artifact)
+        return is_named and not self.is_surplus(stored.artifact)
+
+    def is_surplus(self, artifact: ArtifactId) -> bool:
+        """Whether the settings `keep` and `keep_for` no longer keep a version."""
+        return self._versions is not None and self._versions.is_surplus(artifact)
+
+
+class Deleter:
+    """Orders deletions, and carries out those that the state machines allow. `has_releases` says
+    whether each version in the folder of followed names has a folder of its own."""
+
+    def __init__(
+        self,
+        store: ChunkStore,
+        swarms: Swarms,
+        artifacts: Artifacts,
+        named: NameHolds,
+        *,
+        has_releases: bool,
+    ) -> None:
+        self._store = store
+        self._swarms = swarms
+        self._artifacts = artifacts
+        self._named = named
+        self._has_releases = has_releases
+
+    # --- orders ----------------------------------------------------------------------------------
+
+    async def delete(self, stored: StoredArtifact, seen_s: float, why: str) -> bool:
+        """Delete an artifact that the store listed at `seen_s`, unless it is held. Files that were
+        edited stay. Returns whether it was deleted; errors are only logged."""
+        deletion = Deletion(stored, seen_s, why)
+        self._order(deletion, [HoldKind.NAME] if stored in self._named else [])
+        await self._artifacts.until_deleted(stored.artifact)
+        return deletion.is_done
+
+    async def free(
+        self, candidates: Iterable[StoredArtifact], seen_s: float, *, evicts: bool = False
+    ) -> list[StoredArtifact]:
+        """Delete artifacts for their space, and return those that were deleted. Here a name holds
+        only what is pinned or kept. With `evicts`, the holds on cached artifacts are revoked."""
+        deletions = [Deletion(stored, seen_s, "") for stored in candidates]
+        waiting = iter(deletions)
+        while batch := list(islice(waiting, AT_ONCE)):
+            for deletion in batch:
+                if evicts:
+                    self._artifacts.revoke(deletion.stored.artifact, CACHE_HOLDS)
+                    self._artifacts.stop_serving(deletion.stored.artifact, seen_s)
+                self._order(deletion, [])
+            for deletion in batch:
+                await self._artifacts.until_deleted(deletion.stored.artifact)
+        return [deletion.stored for deletion in deletions if deletion.is_done]
+
+    def _order(self, deletion: Deletion, standing: list[HoldKind]) -> None:
+        if self._swarms.is_requested(deletion.stored.artifact):
+            standing.append(HoldKind.PEER)
+        self._artifacts.delete(deletion, standing)
+
+    # --- the work --------------------------------------------------------------------------------
+
+    async def remove(self, owned: Owned, *, only_incomplete: bool) -> Deleted:
+        """Delete the files of an artifact whose state machine has ordered it."""
+        deletion, transfer = owned.deletion, owned.transfer
+        stored = None
+        try:
+            if only_incomplete:
+                stored = await in_thread(self._abandon, owned.artifact)
+            else:
+                assert deletion is not None
+                stored = await in_thread(self._remove_listed, deletion)
+        except StrewError as error:
+            _log.warning("cannot delete an artifact", artifact=owned.artifact, reason=str(error))
+        if stored is not None and (stored.state, stored.kind) == ("partial", "installed"):
+            assert stored.path is not None
+            self._remove_folders(stored.path)
+        elif transfer is not None and only_incomplete:
+            self.remove_folders_of(transfer)
+        if stored is not None and (stored.state == "partial" or not only_incomplete):
+            return Deleted()
+        remains = await in_thread(self._servable, owned.artifact)
+        if remains is None:
+            return Deleted()
+        owned.manifest, serving = remains
+        return Deleted(serving)
+
+    def _abandon(self, artifact: ArtifactId) -> StoredArtifact | None:
+        """Delete the incomplete data of an artifact. Returns what the store had of it."""
+        stored = self._store.find(artifact)
+        if stored is not None:
+            self._store.abandon(artifact)
+        return stored
+
+    def _remove_listed(self, deletion: Deletion) -> StoredArtifact | None:
+        """Delete an artifact, unless it was completed, pinned or kept since it was listed."""
+        listed, artifact = deletion.stored, deletion.stored.artifact
+        stored = self._store.find(artifact)
+        if stored is None or (stored.state, stored.kind) != (listed.state, listed.kind):
+            return None
+        if stored.pinned > listed.pinned or stored.kept > listed.kept:
+            return None
+        left: tuple[str, ...] = ()
+        if stored.state == "partial":
+            self._store.abandon(artifact)
+        else:
+            left = self._store.uninstall(artifact)
+            if stored.path is not None:
+                remove_empty_folder(stored.path)
+        deletion.is_done = True
+        if deletion.why:
+            _log.info("deleted", artifact=artifact, name=stored.name, why=deletion.why)
+        if left:
+            _log.warning("edited files were not deleted", name=stored.name, files=", ".join(left))
+        return stored
+
+    def _servable(self, artifact: ArtifactId) -> tuple[Manifest, Serving] | None:
+        """How to serve an artifact of which the store has an intact complete copy."""
+        with contextlib.suppress(StrewError):
+            stored = self._store.find(artifact)
+            is_complete = stored is not None and stored.state == "complete" and not stored.cached
+            if stored is not None and is_complete and self._store.bitfield(artifact).complete:
+                return self._store.manifest(artifact), Serving(origin=stored.pinned)
+        return None
+
+    def remove_folders_of(self, transfer: Transfer) -> None:
+        """Delete the empty folders that were made for a download that has ended."""
+        if transfer.followed is not None and transfer.manifest is not None:
+            self._remove_folders(transfer.followed.target(transfer.manifest))
+
+    def _remove_folders(self, path: Path) -> None:
+        """Delete the empty folders of a download to `path` that was given up, unless another one
+        may be about to use them."""
+        if not self._has_releases:
+            return
+        places = (transfer.followed for transfer in self._artifacts.running.values())
+        in_use = {place.folder for place in places if place is not None}
+        if not any(path.is_relative_to(folder.parent) for folder in in_use):
+            remove_unused_folders(path)
+        elif path.parent not in in_use:
+            remove_empty_folder(path)
+
+
+def abandon_elsewhere(store: ChunkStore, artifact: ArtifactId, target: Path | None) -> None:
+    """Delete an interrupted download to another place than `target`, which the store would
+    otherwise finish. None is the store's own folder. Only the step that opens a copy calls this."""
+    stored = store.find(artifact)
+    if stored is None or stored.state != "partial":
+        return
+    if target is None:
+        is_there = stored.kind == "held"
+    else:
+        is_there = os.path.realpath(target) == os.path.realpath(stored.path or "")
+    if not is_there:
+        store.abandon(artifact)

@@ -1,0 +1,182 @@
+"""Tells the fleet, the log, the metrics and the command of this process how transfers go."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Container
+
+from strew.agent.artifacts.deleting import Deleter
+from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.targets import FollowedFolder
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.driver import Driver
+from strew.agent.fleet.trackers import Trackers
+from strew.agent.observe.metrics import AgentMetrics
+from strew.agent.observe.sampling import Sampler
+from strew.agent.observe.tracing import Tracing
+from strew.agent.trust.manifest_signatures import fetch_signatures
+from strew.agent.trust.trusting import Trusting
+from strew.content.bitfield import Bitfield
+from strew.content.digest import ArtifactId
+from strew.errors import StrewError
+from strew.lifecycle.holds import FILLING_KINDS
+from strew.logs import Logger
+from strew.protocol.messages import Declined, StateChanged
+from strew.store.store import ChunkStore, StoredArtifact
+
+_log = Logger(__name__)
+
+
+class Reports:
+    """The reporter of strew.agent.artifacts.runner.
+
+    `on_transfer` is called once for each transfer that is not quiet, unless its artifact is among
+    the `internal` ones, which mean nothing to users.
+    """
+
+    def __init__(
+        self,
+        driver: Driver,
+        store: ChunkStore,
+        swarms: Swarms,
+        *,
+        folder: FollowedFolder,
+        deleter: Deleter,
+        trackers: Trackers,
+        trusting: Trusting,
+        sampler: Sampler,
+        metrics: AgentMetrics,
+        tracing: Tracing | None,
+        on_transfer: Callable[[Transfer], None] | None,
+        internal: Container[ArtifactId],
+    ) -> None:
+        self._driver = driver
+        self._store = store
+        self._swarms = swarms
+        self._folder = folder
+        self._deleter = deleter
+        self._trackers = trackers
+        self._trusting = trusting
+        self._sampler = sampler
+        self._metrics = metrics
+        self._tracing = tracing
+        self._on_transfer = on_transfer
+        self._internal = internal
+
+    def began(self, transfer: Transfer) -> None:
+        """A transfer begins."""
+        self._sampler.on_begin(transfer)
+        self.changed_plan(transfer, was_quiet=True)
+
+    def changed_plan(self, transfer: Transfer, *, was_quiet: bool) -> None:
+        """A transfer has other wishes now, such as the name that an early download waited for."""
+        is_news = was_quiet and not transfer.is_quiet and transfer.artifact not in self._internal
+        if is_news and self._on_transfer is not None:
+            self._on_transfer(transfer)
+
+    def changed_stage(self, transfer: Transfer) -> None:
+        """A transfer has entered another stage."""
+        self._sampler.on_stage(transfer)
+        if transfer.stage != "paused":
+            return
+        self._report_stuck(transfer, "paused")
+        # it is retried every few seconds, perhaps for days
+        if transfer.stages[-1][0] == "paused" and _pauses(transfer) == 1:
+            _log.warning("paused", artifact=transfer.artifact, reason=str(transfer.error))
+
+    def resumed(self, transfer: Transfer, stored: StoredArtifact | None) -> None:
+        """Report what an earlier run has left of a download, because verifying it takes a while."""
+        if stored is not None and stored.state == "partial" and stored.have_chunks:
+            counts = stored.have_chunks, stored.chunk_count
+            reason = "verifying what an earlier run wrote"
+            self._driver.tell(StateChanged(transfer.artifact, "fetching", reason, *counts))
+
+    def converted(self, provisional: Transfer, final: Transfer) -> None:
+        """What was recorded of a provisional artifact counts for its final one."""
+        self._sampler.on_conversion(provisional.artifact, final.artifact)
+
+    def has_chunks(self, transfer: Transfer, have: Bitfield) -> None:
+        """A transfer has these chunks before it asks peers."""
+        assert transfer.manifest is not None
+        self._sampler.on_found(transfer, have, transfer.manifest.lengths)
+
+    def has_all_chunks(self, transfer: Transfer) -> None:
+        """A swarm with all chunks counts as seeding, which is true only when they are in place."""
+        if transfer.plan.listed or transfer.artifact in self._swarms.unlisted:
+            self._driver.tell(StateChanged(transfer.artifact, "fetching"))
+
+    def cached(self, transfer: Transfer) -> None:
+        """An artifact is complete in the cache."""
+        if transfer.artifact in self._swarms.unlisted:
+            self._driver.tell(StateChanged(transfer.artifact, "seeding"))
+
+    def placed(self, transfer: Transfer) -> None:
+        """An artifact is in its place."""
+        followed, path = transfer.followed, transfer.path
+        assert path is not None
+        if followed is None or not self._folder.installed(followed.publication, path):
+            self._driver.tell(StateChanged(transfer.artifact, "seeding"))
+            report_notes(self._driver, self._store, transfer.artifact)
+
+    def found(self, transfer: Transfer) -> None:
+        """A transfer that is done stands for an artifact that was in its place already."""
+        self.changed_plan(transfer, was_quiet=True)
+        self._metrics.transfer_ended(transfer)
+
+    def ended(self, transfer: Transfer) -> None:
+        """A transfer is done, has failed or was stopped."""
+        artifact = transfer.artifact
+        if transfer.outcome != "done":
+            self._report_end(transfer)
+        elif transfer.reference:
+            self._driver.spawn(fetch_signatures(self._trusting, self._trackers, transfer))
+        transfer.bytes_by_source = self._sampler.bytes_by_source(artifact)
+        if transfer.outcome == "stopped":
+            self._sampler.forget(artifact)
+        else:
+            self._sampler.on_end(transfer)
+        if not (transfer.plan.is_early or transfer.is_provisional):
+            self._metrics.transfer_ended(transfer)
+        if self._tracing is not None and not transfer.is_quiet:
+            self._tracing.transfer_ended(transfer, self._driver.now())
+
+    def _report_end(self, transfer: Transfer) -> None:
+        """Tell those concerned of a transfer that has ended without its artifact."""
+        artifact, plan, has_failed = transfer.artifact, transfer.plan, transfer.outcome == "failed"
+        if has_failed and not transfer.is_quiet and plan.kinds - FILLING_KINDS:
+            self._report_stuck(transfer, "failed")
+            return
+        if has_failed and transfer.is_upload:  # only the publisher has to know, and it does
+            _log.warning("upload ended", artifact=artifact, reason=str(transfer.error))
+        if artifact not in self._swarms:
+            self._swarms.withdraw_report(artifact)
+        elif not transfer.is_quiet and self._swarms.has_all(artifact):
+            self._driver.tell(StateChanged(artifact, "seeding"))  # of its copy at another place
+        if plan.is_early and transfer.successor is None:
+            _log.info("early download ended", artifact=artifact, reason=str(transfer.error))
+            self._driver.tell(Declined(artifact))
+            self._deleter.remove_folders_of(transfer)
+
+    def _report_stuck(self, transfer: Transfer, state: str) -> None:
+        """Report to the fleet why a transfer is paused or has failed, also before it has joined its
+        swarm."""
+        count = transfer.followed.publication.chunk_count if transfer.followed is not None else 0
+        if transfer.manifest is not None:
+            count = transfer.manifest.chunk_count
+        have = 0
+        with contextlib.suppress(StrewError):  # the store may not know it yet
+            have = self._store.bitfield(transfer.artifact).count
+        self._driver.tell(StateChanged(transfer.artifact, state, str(transfer.error), have, count))
+
+
+def _pauses(transfer: Transfer) -> int:
+    return sum(stage == "paused" for stage, _ in transfer.stages)
+
+
+def report_notes(driver: Driver, store: ChunkStore, artifact: ArtifactId) -> None:
+    """Log and report the store's warnings about files that were put in place."""
+    notes = store.notes(artifact)
+    for note in notes:
+        _log.warning("installed, with a message about its files", artifact=artifact, message=note)
+    if notes:
+        driver.tell(StateChanged(artifact, "seeding", "; ".join(notes)))

@@ -1,0 +1,301 @@
+"""The work that the state machines order (strew.lifecycle.messages.Work), one method for each.
+
+A step that is cancelled returns only when the store's thread no longer works for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from pathlib import Path
+from typing import Never
+
+from strew.agent.artifacts.deleting import Deleter, abandon_elsewhere
+from strew.agent.artifacts.holds import Wish
+from strew.agent.artifacts.reports import Reports
+from strew.agent.artifacts.retention import Retention
+from strew.agent.artifacts.runner import Artifacts, Owned
+from strew.agent.artifacts.space import Space
+from strew.agent.artifacts.swarms import Swarms
+from strew.agent.artifacts.targets import Followed, GivenPath
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.driver import Driver
+from strew.agent.fleet.trackers import Trackers
+from strew.content.bitfield import Bitfield
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.errors import DiskError, IntegrityError, StrewError, UsageError
+from strew.lifecycle.holds import FILLING_KINDS, WISHES, HoldKind, Inside
+from strew.lifecycle.messages import (
+    Begin,
+    Delete,
+    Finish,
+    Flush,
+    Locate,
+    Located,
+    MakeRoom,
+    Pinned,
+    Prepared,
+    Reuse,
+    RoomMade,
+    Settle,
+    Work,
+    WorkDone,
+    WorkFailed,
+    WorkResult,
+)
+from strew.store.index import manifests
+from strew.store.store import ChunkStore
+from strew.tasks import Step, Tasks, in_thread, stoppable
+
+OFFER_EVERY_S = 0.1
+"""How often an origin tells its swarm of the chunks that it has reused."""
+
+
+class Steps:
+    """The worker of strew.agent.artifacts.runner."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        store: ChunkStore,
+        swarms: Swarms,
+        artifacts: Artifacts,
+        *,
+        trackers: Trackers,
+        retention: Retention,
+        space: Space,
+        deleter: Deleter,
+        reports: Reports,
+    ) -> None:
+        self._driver = driver
+        self._store = store
+        self._swarms = swarms
+        self._artifacts = artifacts
+        self._trackers = trackers
+        self._retention = retention
+        self._space = space
+        self._deleter = deleter
+        self._reports = reports
+
+    async def run(self, owned: Owned, work: Work) -> WorkResult:
+        """Do one piece of work. Raises StrewError if another attempt would fail too."""
+        if isinstance(work, Delete):
+            return await self._deleter.remove(owned, only_incomplete=work.only_incomplete)
+        transfer = owned.transfer
+        assert transfer is not None
+        try:
+            match work:
+                case Locate():
+                    return await self._locate(owned, transfer)
+                case Begin():
+                    return await self._begin(owned, transfer, work)
+                case Reuse():
+                    return await self._reuse(transfer)
+                case Flush():
+                    await in_thread(self._store.flush, owned.artifact)
+                case Finish():
+                    return await self._finish(transfer)
+                case Settle():
+                    await self._settle(transfer, work)
+                case MakeRoom(lead, error):
+                    return RoomMade(await self._space.make_room(lead, error, self._retention.check))
+        except DiskError as error:
+            return WorkFailed(error, is_passing=True)
+        return WorkDone()
+
+    async def _locate(self, owned: Owned, transfer: Transfer) -> Located:
+        manifest = transfer.manifest or owned.manifest
+        if manifest is None:
+            offered = (wish.manifest for wish in owned.wishes.values())
+            raw = next((raw for raw in offered if raw and isinstance(raw, bytes)), b"")
+            raw = raw or await in_thread(self._stored_manifest, owned.artifact)
+            manifest = await manifests.parse(raw or await self._trackers.manifest(transfer))
+        if manifest.id != owned.artifact:
+            raise IntegrityError(f"manifest of {owned.artifact} has another digest")
+        owned.manifest = manifest
+        transfer.locate(manifest)
+        return Located(manifest.is_provisional)
+
+    def _stored_manifest(self, artifact: ArtifactId) -> bytes:
+        """The manifest of a download that was begun before a restart; empty if there is none."""
+        try:
+            return self._store.manifest(artifact).raw
+        except StrewError:
+            return b""
+
+    async def _begin(self, owned: Owned, transfer: Transfer, begin: Begin) -> Prepared:
+        manifest, lead = transfer.manifest, owned.wishes.get(begin.lead)
+        converting = owned.wishes.get(begin.converting) if begin.converting else None
+        assert manifest is not None
+        if lead is None:
+            raise UsageError("the wish for this download has ended")
+        provisional = await self._end_provisional(owned, converting) if converting else None
+        # a cancelled download could still put an older version in this place, and has its space
+        await self._artifacts.until_left(begin.lead.rank)
+        if not transfer.is_quiet:
+            self._reports.resumed(transfer, await in_thread(self._store.find, manifest.id))
+        async with contextlib.AsyncExitStack() as admission:
+            is_new = lead.place is Inside.CACHE and provisional is None
+            if is_new and await in_thread(self._store.find, manifest.id) is None:
+                await admission.enter_async_context(self._space.admitted(manifest.size_bytes))
+            have = await in_thread(_open_copy, self._store, manifest, lead, provisional)
+        if converting is not None:
+            converting.end_conversion()
+        transfer.begun_s = self._driver.now()
+        transfer.wake()
+        for key in transfer.reader_keys:
+            self._store.accept_reader(manifest.id, key)
+        if have.complete or manifest.is_provisional or provisional is not None:
+            self._reports.has_chunks(transfer, have)
+        return Prepared(have.complete)
+
+    async def _end_provisional(self, owned: Owned, wish: Wish) -> ArtifactId | None:
+        """End the download whose files a wish brings. Returns its artifact, if they are of use."""
+        provisional, transfer = wish.provisional, wish.transfer
+        if provisional is None:
+            return None
+        if transfer.is_provisional:  # another reading: nothing says that it has the same bytes
+            provisional.successor = None
+            wish.end_conversion()
+        elif provisional.is_running:
+            self._reports.converted(provisional, transfer)
+            self._artifacts.carry_over(provisional.artifact, owned)
+        self._artifacts.revoke(provisional.artifact, WISHES)
+        self._artifacts.abandon(provisional.artifact)
+        await self._artifacts.until_left(wish.hold.rank, provisional.artifact)
+        is_of_use = provisional.begun_s is not None and not transfer.is_provisional
+        return provisional.artifact if is_of_use else None
+
+    async def _reuse(self, transfer: Transfer) -> Prepared:
+        artifact, plan = transfer.artifact, transfer.plan
+        borrows = (
+            plan.is_filling and plan.lead.place is Inside.STORE
+        )  # it is read by the store only
+
+        def reuse(step: Step) -> int:
+            return self._store.reuse(artifact, lambda index: step(), borrows=borrows)
+
+        async with Tasks() as tasks:
+            if plan.is_filling:
+                tasks.start(self._offer_reused(artifact))
+            transfer.reused_bytes += await stoppable(reuse)
+        have = self._store.bitfield(artifact)
+        self._reports.has_chunks(transfer, have)
+        return Prepared(have.complete)
+
+    async def _offer_reused(self, artifact: ArtifactId) -> Never:
+        while True:
+            await asyncio.sleep(OFFER_EVERY_S)
+            if artifact in self._swarms:
+                self._swarms.offer(artifact, self._store.bitfield(artifact))
+
+    async def _finish(self, transfer: Transfer) -> WorkResult:
+        try:
+            transfer.path = await in_thread(self._store.finish, transfer.artifact)
+        except UsageError as error:
+            if self._store.bitfield(transfer.artifact).complete:
+                raise
+            return WorkFailed(error, is_passing=True)  # chunks were damaged since they were written
+        transfer.ended_s = self._driver.now()
+        return WorkDone()
+
+    async def _settle(self, transfer: Transfer, settle: Settle) -> None:
+        """The files are in place: keep the limits of the store, and tell the fleet."""
+        artifact = transfer.artifact
+        if settle.lead.place is Inside.CACHE:
+            self._reports.cached(transfer)
+            await self._space.keep_cache_limit()
+            return
+        if settle.kinds & FILLING_KINDS:
+            await self._retention.pushed(artifact)
+        elif HoldKind.REPAIR in settle.kinds:
+            await in_thread(self._store.pin, artifact)
+        await self._space.keep_store_limit()
+        stored = await in_thread(self._store.find, artifact)
+        is_here = artifact in await self._leave_replaced()  # first, so that one announce has both
+        if is_here and stored is not None and stored.pinned:
+            self._artifacts.tell(artifact, Pinned())
+        if is_here:  # otherwise a newer version has taken its place meanwhile
+            self._reports.placed(transfer)
+        await self._retention.arrived()
+
+    async def _leave_replaced(self) -> set[ArtifactId]:
+        """Stop serving the artifacts that a newer version has replaced. Returns those that are in
+        the store."""
+        seen_s = self._driver.now()
+        stored = await in_thread(self._store.ids)
+        for artifact in self._swarms.listed() - stored:
+            self._artifacts.stop_serving(artifact, seen_s)
+        return stored
+
+
+def _open_copy(
+    store: ChunkStore, manifest: Manifest, wish: Wish, provisional: ArtifactId | None
+) -> Bitfield:
+    """Open the store's copy at the place of a wish, and return the chunks that it has. The copy may
+    replace files at that place, but no others that were put in place.
+
+    Raises UsageError if the wish may not write there, and DiskError. To be called in a thread.
+    """
+    place, target = wish.place, None
+    match place:
+        case Inside():
+            _require_untouched(store, manifest)
+            abandon_elsewhere(store, manifest.id, None)
+        case GivenPath():
+            target = place.path
+        case Followed():
+            target = place.target(manifest)
+            if wish.hold.kind is HoldKind.NOTICE:
+                _require_new(store, manifest, target)
+            _open_folder(store, target.parent, place)
+            abandon_elsewhere(store, manifest.id, target)
+    return store.begin(manifest, target, provisional=provisional, cached=place is Inside.CACHE)
+
+
+def _require_untouched(store: ChunkStore, manifest: Manifest) -> None:
+    """Raise UsageError if the artifact is in place here but damaged or edited: fetching it into the
+    store would overwrite these files."""
+    stored = store.find(manifest.id)
+    if stored is None or stored.kind != "installed" or stored.state != "complete":
+        return
+    whole = store.bitfield(manifest.id).complete and not store.edited(manifest.id)
+    if not whole or store.discrepancies(manifest.id):
+        raise UsageError(
+            f"{manifest.name} is installed here, but was edited",
+            hint="the next version of it can be fetched",
+        )
+
+
+def _require_new(store: ChunkStore, manifest: Manifest, target: Path) -> None:
+    """Raise UsageError if the store could repair files in place, or take a user's files at the
+    target for the artifact. Only a name permits that."""
+    stored = store.find(manifest.id)
+    if stored is not None and stored.state == "complete":
+        raise UsageError(f"{manifest.id} is on this machine already")
+    if not os.path.lexists(target):
+        return
+    path = Path(os.path.realpath(target))
+    beside = store.artifacts_below(path.parent)
+    if not any(other.path == path and other.state == "complete" for other in beside):
+        raise UsageError(f"{str(target)!r} was not installed by strew")
+
+
+def _open_folder(store: ChunkStore, folder: Path, place: Followed) -> None:
+    """Create the folder of followed names, or of one version, if it is missing."""
+    problem = store.disk_problem(folder)
+    if place.is_release and not problem:  # the folder is new: ask about those of other versions
+        others = store.artifacts_below(place.folder.parent)
+        beside = {stored.path.parent for stored in others if stored.path is not None}
+        problem = next(filter(None, map(store.disk_problem, beside)), "")
+    if problem:
+        raise DiskError(problem, hint="mount it; the download then continues")
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise DiskError(
+            f"cannot create folder {str(folder)!r}: {error.strerror}",
+            hint="create it, and let this user write to it",
+        ) from None

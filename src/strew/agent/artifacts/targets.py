@@ -1,0 +1,79 @@
+"""The places outside the store to which an artifact can be downloaded."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.protocol.name_index import NameIndex
+from strew.protocol.publication import Publication
+from strew.store.store import StoredArtifact
+
+
+@dataclass(frozen=True, slots=True)
+class GivenPath:
+    """A path given on the command line."""
+
+    path: Path
+
+
+@dataclass(frozen=True, slots=True)
+class Followed:
+    """A place in the folder of a node that follows names.
+
+    With a name's hold it allows files there to be replaced. The follower asks for that only after
+    it has checked that the name is followed and trusted, and not older than the last version. With
+    a notice's hold, `publication` is the notice, and only the hidden `.part` may be written.
+    """
+
+    folder: Path
+    publication: Publication
+    is_release: bool = False
+    """The folder is for this version alone, and is the published folder if it is one."""
+
+    def target(self, manifest: Manifest) -> Path:
+        """The path of the installed file or folder."""
+        if self.is_release and manifest.is_tree:
+            return self.folder
+        return self.folder / manifest.root.path
+
+
+class FollowedFolder(Protocol):
+    """The keeper of the folder of followed names: strew.agent.install.following."""
+
+    def wants(self, artifact: ArtifactId) -> bool:
+        """Whether an artifact belongs in the folder."""
+
+    def keeps(self, stored: StoredArtifact) -> bool:
+        """Whether a surplus artifact stays for now: it is active, or is about to be replaced."""
+
+    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
+        """Whether another artifact has the name under which this one was installed beside it."""
+
+    def installed(self, publication: Publication, path: Path) -> bool:
+        """An artifact was put into the folder. Returns True if the follower reports its state."""
+
+    def damaged(self, artifact: ArtifactId) -> None:
+        """An artifact in the folder has lost chunks."""
+
+
+class NoFolder:
+    """The `FollowedFolder` of a process that follows no names."""
+
+    def wants(self, artifact: ArtifactId) -> bool:
+        return False
+
+    def keeps(self, stored: StoredArtifact) -> bool:
+        return False
+
+    def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
+        return False
+
+    def installed(self, publication: Publication, path: Path) -> bool:
+        return False
+
+    def damaged(self, artifact: ArtifactId) -> None:
+        pass
