@@ -10,6 +10,7 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -49,6 +50,9 @@ COMPLETIONS = {
     "zsh": "usr/share/zsh/site-functions/_strew",
 }
 
+Progress = Callable[[str], None]
+"""Is told of each step as it begins."""
+
 
 def packaged(version: str) -> str:
     """A version in the form of both kinds of packages, where ~ sorts before the release."""
@@ -58,10 +62,11 @@ def packaged(version: str) -> str:
 VERSION = packaged(__version__)
 
 
-def lay_out(scratch: Path, machine: str) -> Path:
+def lay_out(scratch: Path, machine: str, progress: Progress) -> Path:
     """Make the tree in a folder below `scratch`."""
     tree = scratch / "tree"
-    _install_wheels(scratch, tree, machine)
+    _install_wheels(scratch, tree, machine, progress)
+    progress("adding units, settings, completions and the manual page")
     _write(tree / LIBRARY / "bin/strew", PROGRAM)
     _write(tree / LIBRARY / "pyvenv.cfg", ENVIRONMENT)
     _link(tree / LIBRARY / "bin/python", "../../../bin/python3")
@@ -85,7 +90,7 @@ def lay_out(scratch: Path, machine: str) -> Path:
     return tree
 
 
-def _install_wheels(scratch: Path, tree: Path, machine: str) -> None:
+def _install_wheels(scratch: Path, tree: Path, machine: str, progress: Progress) -> None:
     """Install strew with its manual and `deploy`, and its libraries with the compiled modules of
     all versions of Python."""
     library = tree / LIBRARY
@@ -96,12 +101,14 @@ def _install_wheels(scratch: Path, tree: Path, machine: str) -> None:
     }
     env = os.environ | pins
     wheels = scratch / "wheel"
+    progress(f"building strew {VERSION} for {machine}")
     subprocess.run([*pip, "wheel", "--no-deps", "-w", wheels, ROOT], env=env, check=True)
     (wheel,) = wheels.iterdir()
     platforms = [f"--platform=manylinux_2_{minor}_{machine}" for minor in GLIBC]
     platforms.append(f"--platform=manylinux2014_{machine}")
     packages = library / "lib/python3/site-packages"
-    for version in PYTHONS:
+    for number, version in enumerate(PYTHONS, 1):
+        progress(f"fetching the libraries for Python {version} ({number} of {len(PYTHONS)})")
         target = scratch / version
         python = [f"--python-version={version}", "--implementation=cp", "--only-binary=:all:"]
         command: list[str | Path] = [*pip, "install", "--no-compile", "--target", target]

@@ -97,7 +97,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
     machine = os.uname().machine
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("SOURCE_DATE_EPOCH", "1700000000")
-        tree = lay_out(scratch, machine)
+        tree = lay_out(scratch, machine, print)
         for release in (1, 2):
             for kind in (deb, rpm):
                 into = scratch / kind.__name__ / str(release)
