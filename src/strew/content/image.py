@@ -58,6 +58,10 @@ _DOCKER_HUB_NAMES = frozenset((_DOCKER_HUB_HOST, "index.docker.io", "registry.hu
 _REGISTRY = re.compile(
     r"(?P<host>[a-z0-9_][a-z0-9_.-]{0,252}|\[[0-9a-f:.]{2,45}\])(?::(?P<port>[0-9]{1,5}))?"
 )
+_SOURCE = re.compile(
+    r"(?:(?P<scheme>(?i:https?))://)?(?P<host>[^/]+)(?P<path>(?:/[\w~-][\w.~-]{0,99}){0,16})/*",
+    re.ASCII,
+)
 _PART = r"[a-z0-9]+(?:(?:\.|__?|-+)[a-z0-9]+)*"
 _REPOSITORY = re.compile(rf"{_PART}(?:/{_PART})*")
 _TAG = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,127}")
@@ -148,7 +152,7 @@ def names_registry(part: str) -> bool:
 
 
 def parse_registry(text: str) -> str:
-    """HOST or HOST:PORT in one spelling. UsageError."""
+    """HOST or HOST:PORT in one spelling. Raises UsageError for any other text."""
     found = _REGISTRY.fullmatch(text.lower())
     if found is None or not 0 < int(found["port"] or 1) <= PORT_MAX:
         raise UsageError(f"{quoted(text)} names no registry", hint="write HOST or HOST:PORT")
@@ -159,7 +163,7 @@ def parse_registry(text: str) -> str:
 
 
 def repository_at(registry: str, name: str) -> Repository:
-    """A repository of a registry from `parse_registry`. UsageError."""
+    """A repository of a registry from `parse_registry`. Raises UsageError for an invalid name."""
     if len(name) > REPOSITORY_CHARS_MAX or not _REPOSITORY.fullmatch(name):
         raise UsageError(
             f"{quoted(name)} names no repository of images",
@@ -170,8 +174,8 @@ def repository_at(registry: str, name: str) -> Repository:
 
 
 def parse_image(text: str) -> Image:
-    """[REGISTRY/]NAME[:TAG][@DIGEST], as `docker pull` reads it; oci:// may come first.
-    UsageError."""
+    """[REGISTRY/]NAME[:TAG][@DIGEST], as `docker pull` reads it; oci:// may come first. Raises
+    UsageError for any other text."""
     rest = re.sub(r"(?i)^(?:oci|docker)://", "", text.strip())
     rest, at, digest = rest.partition("@")
     if at and not is_digest(digest.lower()):  # not quoted: a password may stand before the @
@@ -189,6 +193,9 @@ def registry_urls(upstreams: Iterable[str]) -> dict[str, str]:
     by their names. Its wildcards and networks are left out."""
     urls = {name: f"https://{name}" for name in PUBLIC_REGISTRIES}
     for text in upstreams:
+        if source := source_in(text):
+            urls.setdefault(source[0], f"https://{source[0]}")
+            continue
         scheme, _, host = text.rpartition("://")
         host = f"[{host[:-4]}]" if ":" in host and host.endswith("/128") else host
         host = host if ":" in host else host.removesuffix("/32")
@@ -196,6 +203,34 @@ def registry_urls(upstreams: Iterable[str]) -> dict[str, str]:
             name = parse_registry(host)
             urls[name] = text if scheme else urls.get(name, f"https://{name}")
     return urls | {DOCKER_HUB: f"https://{_DOCKER_HUB_HOST}"}
+
+
+def parse_source(text: str) -> str:
+    """The URL of a mirror or cache in one spelling: that of its API, whose path has the part v2. As
+    in containerd, /v2 is added to a path without it. Raises UsageError for any other text."""
+    found = _SOURCE.fullmatch(text)
+    if found is None or "@" in text:  # not quoted: a password may stand before the @
+        raise UsageError(
+            "the source of a registry must be a URL without a password or query",
+            hint="write such as docker.io=https://cache.example.org",
+        )
+    scheme, path = (found["scheme"] or "https").lower(), found["path"]
+    host = parse_registry(found["host"])
+    if scheme == "http":
+        host = f"{host}:443" if found["host"].endswith(":443") else host.removesuffix(":80")
+    host = _DOCKER_HUB_HOST if host == DOCKER_HUB else host
+    return f"{scheme}://{host}{path}{'' if '/v2/' in f'{path}/' else '/v2'}"
+
+
+def source_in(upstream: str) -> tuple[str, str] | None:
+    """The registry and the URL in a value REGISTRY=URL of the setting `mirror-upstream`."""
+    registry, equals, url = upstream.partition("=")
+    return (registry, url) if equals else None
+
+
+def registry_sources(upstreams: Iterable[str]) -> dict[str, str]:
+    """The mirrors and caches from which registries are read, by the names of these registries."""
+    return dict(filter(None, map(source_in, upstreams)))
 
 
 def is_registry_url(name: str, url: str) -> bool:
@@ -223,7 +258,7 @@ def platforms_of(machine: str) -> list[Platform]:
 
 def entries_for(entries: Sequence[Descriptor], platforms: Sequence[Platform]) -> list[Descriptor]:
     """The entries of an index that a machine needs: the best for one of its platforms, or else all
-    that are for none, as those of artifacts. NotFoundError."""
+    that are for none, as those of artifacts. Raises NotFoundError if there is neither."""
     for wanted in platforms:
         for entry in entries:
             if entry.platform == wanted:

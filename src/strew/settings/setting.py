@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from strew.content.image import parse_image, parse_registry
+from strew.content.image import parse_image, parse_registry, parse_source, source_in
 from strew.content.reference import NODE_PORT, Address, parse_address
 from strew.errors import UsageError, may_be_key, quoted
 from strew.protocol.releases import LabelText
@@ -145,7 +145,11 @@ def parse_network(text: str) -> str:
 
 def parse_upstream(text: str) -> str:
     """A host name, `*.` and a host name, or a network as `parse_network`. A host with a port, or
-    without TLS, is returned as a URL: that matters for a registry."""
+    without TLS, is returned as a URL: that matters for a registry. REGISTRY=URL names the mirror or
+    cache from which a registry is read."""
+    if source := source_in(text):
+        url = parse_source(source[1].strip())
+        return f"{parse_registry(source[0].strip())}={url}"
     with contextlib.suppress(UsageError):
         return parse_network(text)
     found = re.fullmatch(r"(?:(https?)://)?([^/*@]+)/*", text.lower())

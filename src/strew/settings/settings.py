@@ -608,7 +608,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "host that --mirror url and 'strew push ADDRESS' may read from, redirects included; "
             "*.HOST for all below it, an address or network for hosts that are not on the "
             "internet; for --mirror oci a registry besides the public ones: HOST, HOST:PORT, or "
-            "http://HOST:PORT without TLS",
+            "http://HOST:PORT without TLS; REGISTRY=URL reads a registry from a mirror or cache",
             unit="host or network",
             many=MIRROR_HOSTS_MAX,
             raising="programs on this machine reach more through it",

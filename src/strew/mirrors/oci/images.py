@@ -211,7 +211,7 @@ class Images:
     async def _login(self, repository: Repository) -> Login | None:
         async def read() -> Login | None:
             try:
-                return await in_thread(login_of_machine, repository)
+                return await in_thread(login_of_machine, self.registries.at_source(repository))
             except ConfigurationError as error:
                 _log.warning("no login for a registry", reason=str(error))
                 return None
@@ -297,7 +297,7 @@ class Images:
         login of this machine. Its manifests can be read with `manifest`."""
         repository = image.repository
         self.registries.url_of(repository.registry)
-        login = await in_thread(login_of_machine, repository)
+        login = await in_thread(login_of_machine, self.registries.at_source(repository))
 
         async def describe(rights: Rights) -> ImagePart:
             session = self.registries.session(repository, rights.login)

@@ -35,7 +35,8 @@ class Profile(NamedTuple):
     command: tuple[str, ...] = ()
 
     def credentials(self) -> dict[str, Any]:
-        """Run the command, as for `credential_process`. ConfigurationError."""
+        """Run the command, as for `credential_process`. Raises ConfigurationError if it prints
+        no credentials."""
         try:
             done = subprocess.run(
                 self.command,
@@ -64,7 +65,8 @@ class Profile(NamedTuple):
 
 
 def profile_in(environ: Mapping[str, str]) -> Profile:
-    """The chosen profile, where no variable says otherwise. ConfigurationError."""
+    """The chosen profile, where no variable says otherwise. Raises ConfigurationError if it is
+    missing or cannot be used."""
     name = environ.get("AWS_PROFILE") or "default"
     written = _section(environ, name)
     config = {

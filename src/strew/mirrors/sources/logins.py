@@ -11,7 +11,7 @@ import subprocess
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
 import msgspec
 
@@ -29,6 +29,8 @@ UNIT_LOGINS_FILE = "registries.json"
 """A credential of the systemd units."""
 
 _DOCKER_HUB_KEY = "https://index.docker.io/v1/"
+_OAUTH_KEYS = (f"{_DOCKER_HUB_KEY}access-token", f"{_DOCKER_HUB_KEY}refresh-token")
+"""`docker login` in a browser saves these beside the login. No registry accepts them."""
 _HELPER = re.compile(r"\w[\w.-]*", re.ASCII)
 
 
@@ -74,13 +76,13 @@ class _Auth(msgspec.Struct):
         return Login.decode(self.auth)
 
 
-class _AuthFile(msgspec.Struct, rename="camel"):
-    auths: dict[str, _Auth] | None = None
-    cred_helpers: dict[str, str] | None = None
-    creds_store: str = ""
+class _AuthFile(msgspec.Struct):
+    auths: dict[str, dict[str, Any] | None] = {}
+    credhelpers: dict[str, str | None] = {}
+    credsstore: str = ""
 
 
-class _HelperAnswer(msgspec.Struct, rename="pascal"):
+class _HelperAnswer(msgspec.Struct):
     username: str = ""
     secret: str = ""
 
@@ -94,21 +96,33 @@ def login_in(header: str) -> Login | None:
 def login_of_machine(
     repository: Repository, environ: Mapping[str, str] = os.environ
 ) -> Login | None:
-    """The login of the first file that has one. To be called in a thread. ConfigurationError."""
+    """The login of the first file that has one. To be called in a thread. Raises
+    ConfigurationError for a file that cannot be read, or a credential helper that fails."""
     for path in _paths(environ):
-        found = _read(path)
-        helpers = {_scope(key): name for key, name in (found.cred_helpers or {}).items()}
-        if helper := helpers.get(repository.registry):
-            return _from_helper(helper, repository.registry)
-        logins = {_scope(key): auth.login() for key, auth in (found.auths or {}).items()}
-        scope = str(repository)
-        while scope and logins.get(scope) is None:
-            scope = scope.rpartition("/")[0]
-        if scope:
-            return logins[scope]
-        if found.creds_store and repository.registry in logins:
-            return _from_helper(found.creds_store, repository.registry)
+        if login := _login_in(*_read(path), repository):
+            return login
     return None
+
+
+def _login_in(
+    file: _AuthFile, logins: Mapping[str, Login | None], repository: Repository
+) -> Login | None:
+    """As in docker, a credential helper comes before the logins in the file itself."""
+    registry, scope = repository.registry, str(repository)
+    helpers = {_scope(key): name for key, name in file.credhelpers.items()}
+    if helper := helpers.get(registry):
+        return _from_helper(helper, registry)
+    while scope and logins.get(scope) is None:
+        scope = scope.rpartition("/")[0]
+    written = logins[scope] if scope else None
+    if file.credsstore and registry not in helpers and scope in ("", registry):
+        try:
+            return _from_helper(file.credsstore, registry) or written
+        except ConfigurationError:
+            # The store is asked about every registry. Its failure must not keep public images away.
+            if registry in logins and written is None:
+                raise
+    return written
 
 
 def _paths(environ: Mapping[str, str]) -> Iterator[Path]:
@@ -132,17 +146,32 @@ def _paths(environ: Mapping[str, str]) -> Iterator[Path]:
     yield home / ".docker/config.json"
 
 
-def _read(path: Path) -> _AuthFile:
+def _read(path: Path) -> tuple[_AuthFile, dict[str, Login | None]]:
+    """A file, and its logins by scope. Of several entries for one scope, one with a login counts,
+    and of these the one whose key docker would write."""
     try:
-        if not os.path.exists(path):
-            return _AuthFile()
-        return msgspec.json.decode(decode_text(path.read_bytes()).strip() or "{}", type=_AuthFile)
+        text = decode_text(path.read_bytes()).strip() if os.path.exists(path) else ""
+        file = msgspec.convert(_as_in_go(msgspec.json.decode(text or "{}")), _AuthFile)
+        logins: dict[str, Login | None] = {}
+        for key in sorted(file.auths, key=lambda key: (key != _DOCKER_HUB_KEY, "://" in key)):
+            scope = _scope(key)
+            if key not in _OAUTH_KEYS and logins.get(scope) is None:
+                logins[scope] = msgspec.convert(_as_in_go(file.auths[key]), _Auth).login()
+        return file, logins
     except OSError as error:
         raise ConfigurationError(f"cannot read {str(path)!r}: {error.strerror}") from None
     except (msgspec.DecodeError, UnicodeDecodeError):
         raise ConfigurationError(
             f"{str(path)!r} is not a file of logins", hint="write it with 'docker login'"
         ) from None
+
+
+def _as_in_go(values: Any) -> Any:
+    """An object of JSON as docker reads it: the case of keys does not count, and null is no
+    value."""
+    if not isinstance(values, dict):
+        return {} if values is None else values
+    return {key.lower(): value for key, value in values.items() if value is not None}
 
 
 def _scope(key: str) -> str:
@@ -173,7 +202,7 @@ def _from_helper(name: str, registry: str) -> Login | None:
         if done.returncode and b"credentials not found" in done.stdout:
             return None
         done.check_returncode()
-        found = msgspec.json.decode(done.stdout, type=_HelperAnswer)
+        found = msgspec.convert(_as_in_go(msgspec.json.decode(done.stdout)), _HelperAnswer)
     except (OSError, subprocess.SubprocessError, msgspec.DecodeError, UnicodeDecodeError):
         # its output may have secrets
         raise ConfigurationError(f"{program} gave no login for {registry}", hint=hint) from None

@@ -1,7 +1,8 @@
 """Requests to container registries: which may be read, their tokens, and what a name stands for.
 
 Registries redirect to content delivery networks whose names change. So a redirect may lead to any
-host on the internet, over TLS. No credentials go there, and digests decide what is accepted.
+host on the internet, over TLS. A listed registry in a private network may also lead to other hosts
+there. No credentials go to these hosts, and digests decide what is accepted.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ import hashlib
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal, NamedTuple
 from urllib.parse import urlencode
@@ -30,6 +31,7 @@ from strew.content.image import (
     is_digest,
     names_registry,
     parse_registry,
+    registry_sources,
     registry_urls,
 )
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError
@@ -58,11 +60,15 @@ A token that is not shared is kept for both."""
 
 REMEMBERED_MAX = 10_000
 
+SERVERS_MAX = 3
+"""Servers whose challenges one request meets: the registry, and those to which it redirects."""
+
 Once = Callable[[str, Callable[[], Awaitable[tuple[str, float]]]], Awaitable[str]]
 """See strew.mirrors.coordination.coordinator.Coordinator.once."""
 
 _PARAMETER = re.compile(r'([\w-]+)\s*=\s*(?:"([^"]*)"|([^\s,]*))', re.ASCII)
 _BEARER = re.compile(r"(?:^|,)\s*bearer\s", re.IGNORECASE)
+_NAME_IN_PATH = re.compile(r"/v2/(.+)/(?:manifests|blobs|tags|referrers)/[^/]+")
 _TOKEN = re.compile(r"[!-~]+")
 _BLOB_STARTS, _START_BYTES = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"{"), 4
 """Of gzip, zstd and JSON."""
@@ -101,16 +107,20 @@ class Registries:
         once: Once | None = None,
     ) -> None:
         self.urls = registry_urls(upstreams)
-        self._urls = {name: URL(url) for name, url in self.urls.items()}
+        self.sources = registry_sources(upstreams)
+        """The URLs of the mirrors and caches that replace registries."""
+        self._urls = {name: URL(url) for name, url in (self.urls | self.sources).items()}
         self._hosts = Allowed([text for text in upstreams if "://" not in text])
         listed = {
             url.host or ""
             for name, url in self._urls.items()
-            if name not in PUBLIC_REGISTRIES or name in upstreams
+            if name not in PUBLIC_REGISTRIES or name in upstreams or name in self.sources
         }
-        self.upstream = Upstream(Allowed(upstreams, listed, is_open=True), on_bytes)
+        allowed = Allowed([*upstreams, *self.sources.values()], listed, is_open=True)
+        self.upstream = Upstream(allowed, on_bytes)
         self._once = once
-        self._challenges: BoundedMap[Repository, _Challenge] = BoundedMap(REMEMBERED_MAX)
+        self._challenges: BoundedMap[tuple[object, ...], _Challenge] = BoundedMap(REMEMBERED_MAX)
+        """By `Session.key`."""
         self._tokens: Recent[tuple[str, float]] = Recent(REMEMBERED_MAX)
 
     async def close(self) -> None:
@@ -121,7 +131,7 @@ class Registries:
     def registry_in(self, part: str) -> str | None:
         """The registry that the first part of a name stands for; None if it is a namespace. Clients
         cannot write a port there: see `as_path`. A host alone also stands for its only listed port.
-        UsageError."""
+        Raises UsageError for an invalid host or port."""
         host, _, port = part.rpartition(PORT_MARK)
         if host and port.isdecimal():
             registry = parse_registry(f"{host}:{port}")
@@ -135,7 +145,7 @@ class Registries:
         return with_port[0] if len(with_port) == 1 and not is_listed else registry
 
     def url_of(self, registry: str) -> URL:
-        """Where a registry is. DeniedError if it may not be read."""
+        """Where a registry is read. Raises DeniedError if it may not be read."""
         if registry in self._urls:
             return self._urls[registry]
         plain = self._urls.get(registry[:-3] if registry.endswith(":80") else f"{registry}:80")
@@ -151,41 +161,54 @@ class Registries:
             ) from None
         return url
 
+    def at_source(self, repository: Repository) -> Repository:
+        """The repository whose login applies: a mirror or cache has logins of its own."""
+        source = self.sources.get(repository.registry)
+        if source is None:
+            return repository
+        host, _, path = source.partition("://")[2].partition("/")
+        name = f"{path}/{repository.name}".partition("v2/")[2]
+        return Repository(parse_registry(host), name)
+
     def session(self, repository: Repository, login: Login | None) -> Session:
-        """Requests to a repository, anonymous without a login. DeniedError."""
+        """Requests to a repository, anonymous without a login. Raises DeniedError if its registry
+        may not be read."""
         return Session(self, self.url_of(repository.registry), repository, login)
 
     async def authorization(self, session: Session, *, rejected: bool = False) -> dict[str, str]:
         """The header for the next request; none before the repository has asked for one. If the
-        last one was `rejected`, this node requests a token itself. StrewError."""
-        challenge, login = self._challenges.get(session.repository), session.login
+        last one was `rejected`, this node requests a token itself. Raises StrewError if the
+        token server gives none."""
+        challenge, login = self._challenges.get(session.key), session.login
         if challenge is None or not challenge.realm:
             return {hdrs.AUTHORIZATION: login.header} if challenge and login else {}
-        key = (session.repository, challenge, login and login.digest)
+        key = (session.key, challenge, login and login.digest)
         if rejected:
             self._tokens.forget(key)
         request = partial(self._token, session, challenge, is_own=rejected)
         try:
             token, _ = await self._tokens.get(key, request, lambda found: found[1])
         except StrewError:
-            self.forget_challenge(session.repository)
+            self.forget_challenge(session)
             raise
         return {hdrs.AUTHORIZATION: f"Bearer {token}"}
 
-    def challenged(self, repository: Repository, response: aiohttp.ClientResponse) -> None:
+    def challenged(self, session: Session, response: aiohttp.ClientResponse) -> None:
         """Note how a repository wants to be asked (RFC 6750, section 3)."""
         challenge = _Challenge()
+        named = _NAME_IN_PATH.search(response.url.path)
+        usual_scope = f"repository:{named[1] if named else session.repository.name}:pull"
         for header in response.headers.getall(hdrs.WWW_AUTHENTICATE, ()):
             if (found := _BEARER.search(header)) is not None:
                 pairs = reversed(_PARAMETER.findall(header, found.end()))
                 values = {name.lower(): in_quotes or plain for name, in_quotes, plain in pairs}
-                scope = values.get("scope") or f"repository:{repository.name}:pull"
+                scope = values.get("scope") or usual_scope
                 challenge = _Challenge(values.get("realm", ""), values.get("service", ""), scope)
-        self._challenges[repository] = challenge
+        self._challenges[session.key] = challenge
 
-    def forget_challenge(self, repository: Repository) -> None:
+    def forget_challenge(self, session: Session) -> None:
         """Ask without credentials next time: the registry may have another token server by now."""
-        self._challenges.pop(repository, None)
+        self._challenges.pop(session.key, None)
 
     async def _token(
         self, session: Session, challenge: _Challenge, *, is_own: bool
@@ -222,10 +245,12 @@ class Registries:
                 method=hdrs.METH_POST,
                 body=urlencode([*fields, ("client_id", "strew")]).encode(),
                 follows=same_origin,
+                via=session.via,
             )
         else:
             url = url.with_query([*url.query.items(), *fields])
-            opening = self.upstream.open(url, {hdrs.AUTHORIZATION: login.header} if login else {})
+            shown = {str(hdrs.AUTHORIZATION): login.header} if login else {}
+            opening = self.upstream.open(url, shown, via=session.via)
         async with opening as response:
             if response.status != 200:
                 raise refusal_in(response, url.host or "")
@@ -242,6 +267,18 @@ class Session:
     repository: Repository
     login: Login | None
     is_away: bool = False
+    redirected_by: tuple[URL, ...] = ()
+    """The registry, if it has redirected to the server at `base`."""
+
+    @property
+    def key(self) -> tuple[object, ...]:
+        """Names the repository at this server."""
+        return self.repository, *_origin(self.base)
+
+    @property
+    def via(self) -> tuple[URL, ...]:
+        """See upstream.Upstream.open."""
+        return *self.redirected_by, self.base
 
     @property
     def on_bytes(self) -> Callable[[int], None]:
@@ -252,8 +289,12 @@ class Session:
         return self.registries.upstream.windows
 
     def url(self, below: str) -> URL:
-        """Of /v2/NAME/BELOW, whose parts were checked."""
-        return url_from(f"{self.base}/v2/{self.repository.name}/{below}")
+        """Of /v2/NAME/BELOW, whose parts were checked. A mirror or cache may serve several
+        registries, and is told which one is meant, as by containerd."""
+        registry, name = self.repository
+        if registry not in self.registries.sources:
+            return url_from(f"{self.base}/v2/{name}/{below}")
+        return url_from(f"{self.base}/{name}/{below}").extend_query(ns=registry)
 
     @asynccontextmanager
     async def open(
@@ -264,25 +305,43 @@ class Session:
         method: str = hdrs.METH_GET,
         follows: Follows = always,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """The answer to a request, after the registry's challenge was met."""
+        """The answer to a request, after the registry's challenge was met. A server to which the
+        registry redirects gets an anonymous token of its own, and never the login."""
         if self.is_away:
             raise UnavailableError(f"{self.repository.registry} does not answer")
-        registries, is_own = self.registries, _origin(url) == _origin(self.base)
-        shown = await registries.authorization(self) if is_own else {}
+        for servers_left in reversed(range(SERVERS_MAX)):
+            session = self
+            if _origin(url) != _origin(self.base):
+                session = replace(self, base=url.origin(), login=None, redirected_by=self.via)
+            async with session._open(url, headers, method, follows) as response:
+                if not (servers_left and _is_challenge_of_other(response, url)):
+                    yield response
+                    return
+                url = response.url
+
+    @asynccontextmanager
+    async def _open(
+        self, url: URL, headers: Mapping[str, str], method: str, follows: Follows
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """The answer to a request at `base`, after the challenge of that server was met."""
+        registries = self.registries
+        shown = await registries.authorization(self)
         for tries_left in (2, 1, 0):  # without a token, with one that is known, with a new one
             sent = {hdrs.ACCEPT: ANY_MANIFEST, **headers, **shown}
             async with AsyncExitStack() as stack:
-                opening = registries.upstream.open(url, sent, method=method, follows=follows)
+                opening = registries.upstream.open(
+                    url, sent, method=method, follows=follows, via=self.via
+                )
                 response = await stack.enter_async_context(opening)
-                if is_own and self._is_challenge(response, shown):
+                if self._is_challenge(response, shown):
                     before = shown
                     if not shown:  # after an expired token nvcr.io names a server that gives none
-                        registries.challenged(self.repository, response)
+                        registries.challenged(self, response)
                     if tries_left:
                         shown = await registries.authorization(self, rejected=bool(shown))
                     if shown != before:
                         continue
-                    registries.forget_challenge(self.repository)
+                    registries.forget_challenge(self)
                 yield response
                 return
 
@@ -333,6 +392,12 @@ def same_origin(response: aiohttp.ClientResponse, target: URL) -> bool:
 
 def _origin(url: URL) -> tuple[object, ...]:
     return url.scheme, url.host, url.port
+
+
+def _is_challenge_of_other(response: aiohttp.ClientResponse, asked: URL) -> bool:
+    """Whether a redirect has led to another server that wants a token."""
+    wants_token = any(map(_BEARER.search, response.headers.getall(hdrs.WWW_AUTHENTICATE, ())))
+    return response.status == 401 and wants_token and _origin(response.url) != _origin(asked)
 
 
 def _needs_get(kind: Kind, url: URL, head: aiohttp.ClientResponse) -> bool:

@@ -4,15 +4,23 @@ A name is resolved once, every address of it is checked, and the connection goes
 a name cannot lead to this machine or a closed network between check and connection. Each redirect
 is checked like the first request. Nothing of an address but its host is ever logged: queries may
 contain signatures.
+
+A proxy resolves the name again. The addresses that this machine finds for it are still checked, and
+TLS proves that the proxy has connected to the host of that name.
 """
 
 from __future__ import annotations
 
+import asyncio
 import ipaddress
+import os
 import socket
+import ssl
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
+from enum import IntEnum
+from functools import partial
 from urllib.parse import quote, urlsplit, urlunsplit
 
 import aiohttp
@@ -21,7 +29,12 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
 from strew import __version__
+from strew.content.image import source_in
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError, UsageError
+from strew.mirrors.sources.authorities import context_for
+from strew.mirrors.sources.proxy import Proxy, proxy_for
+from strew.mirrors.sources.recent import Recent
+from strew.tasks import in_thread
 from strew.transfer.window import SourceWindows
 
 REDIRECTS_MAX = 10
@@ -34,14 +47,39 @@ SILENCE_S = 60.0
 READ_BYTES = 1 << 20
 """Taken from a connection at once. Lower: more work for each byte."""
 
+RESOLVE_WITHIN_S = 2.0
+"""Behind a proxy, the name server may never answer for names on the internet."""
+
+KNOWN_S = 60.0
+"""For so long the place of a host and the authorities of a registry are not looked up again."""
+
+KNOWN_MAX = 1000
+
 _REDIRECTS = frozenset((301, 302, 303, 307, 308))
 _UNQUOTED = "%/?:@!$&'()*+,;=[]"
 _NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
+_COMPANY = tuple(
+    map(
+        ipaddress.ip_network,
+        ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"),
+    )
+)
+_METADATA = tuple(map(ipaddress.ip_network, ("100.100.100.200", "fd00:ec2::/32", "fd20:ce::254")))
+"""The services of clouds that give out credentials, and whose addresses are not link-local."""
 
 IPAddress = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 Follows = Callable[[aiohttp.ClientResponse, URL], bool]
 """Whether to follow an answer's redirect to this target."""
+
+
+class Place(IntEnum):
+    """Where a host is. A listed registry may send this node to hosts that are no closer than it."""
+
+    OUTSIDE = 0
+    """On the internet, or at an address that no registry may lead to, such as a link-local one."""
+    COMPANY = 1
+    MACHINE = 2
 
 
 def always(_answer: aiohttp.ClientResponse, _target: URL) -> bool:
@@ -57,11 +95,13 @@ class Allowed:
     def __init__(
         self, upstreams: Sequence[str], own: Collection[str] = (), *, is_open: bool = False
     ) -> None:
-        self._own = own
+        self.own = own
         self._is_open = is_open
         self._networks = []
         self._names = set()
         for listed in upstreams:
+            if source_in(listed) is not None:
+                continue
             text = urlsplit(listed).hostname or "" if "://" in listed else listed
             try:
                 self._networks.append(ipaddress.ip_network(text))
@@ -69,7 +109,7 @@ class Allowed:
                 self._names.add(text)
 
     def check_host(self, host: str, *, has_tls: bool = False) -> None:
-        """DeniedError unless the host is allowed."""
+        """Raise DeniedError unless the host is allowed."""
         name = host.lower().rstrip(".")
         address, is_open = _address_of(name), self._is_open and has_tls
         if address is not None:
@@ -87,10 +127,11 @@ class Allowed:
             hint=f"start it with --mirror-upstream {name[:100]}" if name.isascii() else "",
         )
 
-    def check_address(self, host: str, text: str) -> None:
-        """DeniedError for an address that is not on the internet, unless its network is listed."""
+    def check_address(self, host: str, text: str, reach: Place = Place.OUTSIDE) -> None:
+        """Raise DeniedError for an address that is not on the internet, unless its network is
+        listed or its place is within `reach`."""
         address = _address_of(text)
-        if host in self._own:
+        if host in self.own or Place.OUTSIDE < _place_of(text) <= reach:
             return
         if address is not None and (_is_public(address) or self._lists(address)):
             return
@@ -120,11 +161,33 @@ def _is_public(address: IPAddress) -> bool:
     return address.is_global and not address.is_multicast
 
 
+def _place_of(text: str) -> Place:
+    address = _address_of(text)
+    if address is None or any(address in network for network in _METADATA):
+        return Place.OUTSIDE
+    if address.is_loopback:
+        return Place.MACHINE
+    return Place.COMPANY if any(address in network for network in _COMPANY) else Place.OUTSIDE
+
+
+async def _resolve(host: str) -> list[str]:
+    """The addresses of a host; none if this machine cannot find them in time."""
+    if _address_of(host) is not None:
+        return [host]
+    try:
+        async with asyncio.timeout(RESOLVE_WITHIN_S):
+            found = await asyncio.get_running_loop().getaddrinfo(host, 0, type=socket.SOCK_STREAM)
+    except (OSError, ValueError):
+        return []
+    return [str(address[0]) for *_, address in found]
+
+
 class _CheckedResolver(AbstractResolver):
     """Resolves names for connections, and checks every address."""
 
-    def __init__(self, allowed: Allowed) -> None:
+    def __init__(self, allowed: Allowed, reach: Place) -> None:
         self._allowed = allowed
+        self._reach = reach
         self._resolver = aiohttp.ThreadedResolver()
 
     async def resolve(
@@ -132,7 +195,7 @@ class _CheckedResolver(AbstractResolver):
     ) -> list[ResolveResult]:
         found = await self._resolver.resolve(host, port, family)
         for result in found:
-            self._allowed.check_address(host, result["host"])
+            self._allowed.check_address(host, result["host"], self._reach)
         return found
 
     async def close(self) -> None:
@@ -147,19 +210,19 @@ class Upstream:
         self.allowed = allowed
         self.on_bytes = on_bytes
         self.windows = SourceWindows(time.monotonic)
-        self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(resolver=_CheckedResolver(self.allowed), limit=0),
-            cookie_jar=aiohttp.DummyCookieJar(),
-            timeout=aiohttp.ClientTimeout(
-                total=None, sock_connect=CONNECT_WITHIN_S, sock_read=SILENCE_S
-            ),
-            auto_decompress=False,
-            read_bufsize=READ_BYTES,
-        )
+        self._direct = {reach: _session(_CheckedResolver(allowed, reach)) for reach in Place}
+        """By reach: a connection that one request may open must not be reused by all others."""
+        self._proxied = _session(aiohttp.ThreadedResolver())
+        """It connects only to the proxy, which may be at any address."""
+        self._addresses: Recent[list[str]] = Recent(KNOWN_MAX)
+        self._contexts: Recent[ssl.SSLContext] = Recent(KNOWN_MAX)
 
     async def close(self) -> None:
         """Close all connections."""
-        await self._session.close()
+        for session in (self._proxied, *self._direct.values()):
+            await session.close()
+        await self._addresses.close()
+        await self._contexts.close()
 
     @asynccontextmanager
     async def open(
@@ -170,22 +233,38 @@ class Upstream:
         method: str = hdrs.METH_GET,
         body: bytes | None = None,
         follows: Follows = always,
+        via: Sequence[URL] = (),
     ) -> AsyncIterator[aiohttp.ClientResponse]:
-        """The answer to a request, after the redirects that `follows` agrees to. DeniedError,
-        UnavailableError."""
+        """The answer to a request, after the redirects that `follows` agrees to. If the request is
+        for a registry, `via` has that registry and then the servers that have led from it to `url`.
+
+        Raises DeniedError for a host that may not be read, or UnavailableError."""
         sent = {
             hdrs.ACCEPT_ENCODING: "identity",
             hdrs.USER_AGENT: f"strew/{__version__}",
             **headers,
         }
-        host = url.host or ""
+        proxy: Proxy | None = None
         try:
             for _ in range(REDIRECTS_MAX + 1):
-                host = self.check(url)
-                if self._session.closed:
+                via = (*via, url) if via else ()
+                reach = await self._reach(via)
+                self.check(url, reach)
+                if proxy := proxy_for(url, os.environ):
+                    await self._check_for_proxy(url.raw_host or "", reach)
+                context = await self._context(via) if url.scheme == "https" else True
+                session = self._proxied if proxy else self._direct[reach]
+                if session.closed:
                     raise UnavailableError("this process stops", hint="try again")
-                async with self._session.request(
-                    method, url, headers=sent, data=body, allow_redirects=False
+                async with session.request(
+                    method,
+                    url,
+                    headers=sent,
+                    data=body,
+                    allow_redirects=False,
+                    ssl=context,
+                    proxy=proxy.url if proxy else None,
+                    proxy_headers=proxy.headers if proxy else None,
                 ) as answer:
                     location = answer.headers.get(hdrs.LOCATION, "")
                     is_redirect = answer.status in _REDIRECTS and location
@@ -197,11 +276,12 @@ class Upstream:
                         sent.pop(hdrs.AUTHORIZATION, None)
                     url = target
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
-            raise unreadable(host, error) from None
-        raise UnavailableError(f"{host} redirects more than {REDIRECTS_MAX} times")
+            raise unreadable(url.host or "", error, proxy) from None
+        raise UnavailableError(f"{url.host} redirects more than {REDIRECTS_MAX} times")
 
-    def check(self, url: URL) -> str:
-        """The host of a URL that may be read. UsageError, DeniedError."""
+    def check(self, url: URL, reach: Place = Place.OUTSIDE) -> None:
+        """Raise UsageError for a URL of a kind that is never read, or DeniedError if its host is
+        not allowed. A host to which a registry has led within `reach` need not be listed."""
         if url.scheme not in ("http", "https") or not url.host:
             raise UsageError("only http and https URLs can be read")
         if url.user is not None or url.password is not None:
@@ -209,13 +289,59 @@ class Upstream:
                 "the URL contains a password, which other nodes would get to know",
                 hint="leave out what stands before the @",
             )
-        self.allowed.check_host(url.host, has_tls=url.scheme == "https")
-        return url.host
+        if reach is Place.OUTSIDE:
+            self.allowed.check_host(url.host, has_tls=url.scheme == "https")
+
+    async def _reach(self, via: Sequence[URL]) -> Place:
+        """The place of the last server, if a listed registry vouches for it; else OUTSIDE. Each
+        step must stay in a private network, come no closer to this machine, and keep TLS."""
+        if not via or via[0].host not in self.allowed.own or via[-1].host in self.allowed.own:
+            return Place.OUTSIDE
+        reach = Place.MACHINE
+        for url in via:
+            places = set(map(_place_of, await self._addresses_of(url.raw_host or "")))
+            place = places.pop() if len(places) == 1 else Place.OUTSIDE
+            if not Place.OUTSIDE < place <= reach or url.scheme not in ("https", via[0].scheme):
+                return Place.OUTSIDE
+            reach = place
+        return reach
+
+    async def _check_for_proxy(self, host: str, reach: Place) -> None:
+        """Raise DeniedError for a host in a closed network. Behind a proxy, names on the internet
+        often have no address on this machine; a name without a dot is never one of these."""
+        if host in self.allowed.own:
+            return
+        addresses = await self._addresses_of(host)
+        if not addresses and "." not in host.rstrip("."):
+            raise DeniedError(f"{host[:100]!a} is not a name on the internet")
+        for address in addresses:
+            self.allowed.check_address(host, address, reach)
+
+    async def _addresses_of(self, host: str) -> list[str]:
+        return await self._addresses.get(host, partial(_resolve, host), KNOWN_S)
+
+    async def _context(self, via: Sequence[URL]) -> ssl.SSLContext:
+        registry = (via[0].host_port_subcomponent or "") if via else ""
+        read = partial(in_thread, context_for, registry)
+        return await self._contexts.get(registry, read, KNOWN_S)
+
+
+def _session(resolver: AbstractResolver) -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(
+        connector=aiohttp.TCPConnector(resolver=resolver, limit=0),
+        cookie_jar=aiohttp.DummyCookieJar(),
+        timeout=aiohttp.ClientTimeout(
+            total=None, sock_connect=CONNECT_WITHIN_S, sock_read=SILENCE_S
+        ),
+        auto_decompress=False,
+        read_bufsize=READ_BYTES,
+    )
 
 
 def url_from(text: str) -> URL:
     """A URL as people and servers write it, without its fragment. Spaces and other raw characters
-    are quoted as browsers do; what is quoted stays as it is, since it may be signed. ValueError."""
+    are quoted as browsers do; what is quoted stays as it is, since it may be signed. Raises
+    ValueError if the text is not a URL."""
     parts = urlsplit(text.strip())
     path, query = (quote(part, _UNQUOTED, errors="surrogateescape") for part in parts[2:4])
     host = parts.netloc if parts.netloc.isascii() else URL(f"//{parts.netloc}").raw_authority
@@ -226,7 +352,7 @@ def url_from(text: str) -> URL:
 
 
 async def read_body(pieces: AsyncIterable[bytes], bytes_max: int) -> bytes:
-    """All of a small answer. ProtocolError."""
+    """All of a small answer. Raises ProtocolError if it has more than `bytes_max` bytes."""
     body = bytearray()
     async for piece in pieces:
         body += piece
@@ -235,7 +361,7 @@ async def read_body(pieces: AsyncIterable[bytes], bytes_max: int) -> bytes:
     return bytes(body)
 
 
-def unreadable(host: str, error: Exception) -> UnavailableError:
+def unreadable(host: str, error: Exception, proxy: Proxy | None = None) -> UnavailableError:
     """The error for a failed connection. The library's text is not used: it has the whole URL."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         reason = getattr(error.certificate_error, "verify_message", "") or "not valid"
@@ -249,6 +375,13 @@ def unreadable(host: str, error: Exception) -> UnavailableError:
             f"no TLS connection to {host}: {reason}", hint="if it has no TLS, write http://"
         )
     reason = getattr(error, "strerror", None) or type(error).__name__
+    if proxy is not None:
+        if isinstance(error, aiohttp.ClientHttpProxyError):
+            reason = f"it answered {error.status}"
+        return UnavailableError(
+            f"{host} cannot be read through the proxy {proxy.url.host}: {reason}",
+            hint="check HTTPS_PROXY and NO_PROXY of that process",
+        )
     return UnavailableError(f"{host} cannot be read: {reason}", hint="try again later")
 
 

@@ -68,7 +68,8 @@ class Urls:
         await self._checked.close()
 
     async def location(self, url: URL) -> Location:
-        """Where a mirror gets this URL. A signed one is checked first. StrewError."""
+        """Where a mirror gets this URL. A signed one is checked first. Raises StrewError if the
+        URL may not be read, or if that check fails."""
         self._upstream.check(url)
         location = Location(self._upstream, url, str(url.with_query(None))[:PART_OF_MAX])
         unsigned = without_signature(url)
@@ -82,7 +83,8 @@ class Urls:
         return replace(location, fixed=True, known=known, identity=identity)
 
     async def remote(self, url: URL, sha256: str = "") -> Remote:
-        """The file at a URL, which must have this digest if one is given. StrewError."""
+        """The file at a URL, which must have this digest if one is given. Raises StrewError if it
+        cannot be read."""
         address = hashlib.sha256(f"{without_signature(url)} {sha256}".encode()).hexdigest()
         source = Location(self._upstream, url, expected=Expected(sha256=sha256)).source()
         try:

@@ -1,0 +1,45 @@
+"""The certificate authorities that are trusted for sources: those of the system, and for a registry
+also those that the container runtimes of this machine trust for it."""
+
+from __future__ import annotations
+
+import os
+import ssl
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+
+RUNTIME_FOLDERS = tuple(
+    Path("/etc", runtime, "certs.d") for runtime in ("containerd", "docker", "containers")
+)
+"""Each has a folder for each registry, in which the files *.crt are authorities."""
+
+
+def context_for(registry: str) -> ssl.SSLContext:
+    """The TLS settings for a registry at HOST or HOST:PORT, or for other sources if that is empty.
+    It reads files, so call it in a thread."""
+    host, colon, port = registry.rpartition(":")
+    names = (registry, f"{host}_{port}_") if colon else (registry, f"{registry}:443")
+    texts = []
+    for folder in (above / name for above in RUNTIME_FOLDERS for name in names if registry):
+        with suppress(OSError):
+            for path in sorted(folder.glob("*.crt")):
+                with suppress(OSError):
+                    texts.append(path.read_text("ascii", errors="ignore"))
+    system = tuple(os.environ.get(name) for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"))
+    return _context(tuple(texts), system)
+
+
+@lru_cache(maxsize=64)
+def _context(authorities: tuple[str, ...], _system: object) -> ssl.SSLContext:
+    """Connections are reused only within one context, so the same authorities get the same one."""
+    context = ssl.create_default_context()
+    # Runtimes accept an authority without keyUsage, which Python refuses from 3.13 on, and an
+    # intermediate one without its root.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.set_alpn_protocols(["http/1.1"])
+    for text in authorities:
+        with suppress(ssl.SSLError, ValueError):  # the file has no certificate
+            context.load_verify_locations(cadata=text)
+    return context
