@@ -56,6 +56,7 @@ from strew.agent.links.links import Links
 from strew.agent.links.storing import StoreThread
 from strew.agent.observe.metrics import AgentMetrics, Readings, watch_event_loop
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
+from strew.agent.observe.this_machine import ThisMachine
 from strew.agent.observe.tracing import tracing_of
 from strew.agent.requests.node import NodeRequests
 from strew.agent.requests.notices import Notices
@@ -147,6 +148,7 @@ class Process:
         self.identity = Identity(peer or PeerId(secrets.token_hex(16)), settings.zone)
         self.clients = Clients(key, self.security, signed_only=settings.signed_requests)
         self.metrics = AgentMetrics()
+        self._machine = ThisMachine(settings, self.metrics.image_pulls)
         trusting.on_refusal = self.metrics.name_refused
         self.tracing = tracing_of(settings, self.identity.node)
         self.driver = Driver(loop)
@@ -281,6 +283,7 @@ class Process:
             self.port,
             self.swarms,
             self._site,
+            self._machine,
             self.link_manifests,
             trackers,
             announces=announces,
@@ -440,6 +443,7 @@ class Process:
             self.security,
             fleet.nodes,
             self._site,
+            self._machine,
         )
         notices = Notices(self.artifacts, self.names, self.trusting, tracker)
         transfers = TransferRequests(

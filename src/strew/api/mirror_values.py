@@ -217,9 +217,12 @@ CHECK_REPOSITORY = "strew-doctor/check"
 class ImageMirror(msgspec.Struct, frozen=True):
     """What a node says about its mirror of images. `registries` are URLs by name. In each of them,
     the node itself has the image CHECK_REPOSITORY@`check_digest`. `served` and `refused` count the
-    requests for manifests and blobs of one repository."""
+    requests for manifests and blobs of one repository. `sources` are the mirrors and caches from
+    which the node reads registries, and `state` is as `images` among the facts of its machine."""
 
     registries: dict[str, str]
     check_digest: str
     served: int = 0
     refused: int = 0
+    sources: dict[str, str] = {}
+    state: str = ""

@@ -17,6 +17,7 @@ from strew.agent.artifacts.feeding import Feed, OnData, Read
 from strew.agent.artifacts.holds import HoldHandle, Wish
 from strew.agent.artifacts.streaming import PIECE_BYTES
 from strew.agent.install.images import FetchImage, ImageAttempt
+from strew.agent.observe.image_pulls import ImagePulls
 from strew.agent.process import Process
 from strew.api.client import NodeClient
 from strew.content.bitfield import Bitfield
@@ -37,7 +38,16 @@ from strew.store.cache.spool import Spool
 from strew.tasks import in_thread
 from strew.telemetry.view import TransferSummary
 
-__all__ = ["PIECE_BYTES", "Download", "Feeding", "Hold", "Host", "ImageAttempt", "Process"]
+__all__ = [
+    "PIECE_BYTES",
+    "Download",
+    "Feeding",
+    "Hold",
+    "Host",
+    "ImageAttempt",
+    "ImagePulls",
+    "Process",
+]
 
 
 class Hold:
@@ -186,6 +196,7 @@ class Host:
         self.settings = process.settings
         self.store = process.store
         self.now = process.now
+        self.image_pulls = process.metrics.image_pulls
 
     # --- artifacts -------------------------------------------------------------------------------
 

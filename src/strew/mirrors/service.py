@@ -37,6 +37,7 @@ from strew.mirrors.host import Host, Process
 from strew.mirrors.hub import Hub, reasons_for_clients
 from strew.mirrors.imports.imports import ImportHandlers, Imports
 from strew.mirrors.imports.stored_files import find_file
+from strew.mirrors.oci.evidence import Evidence
 from strew.mirrors.oci.images import Images
 from strew.mirrors.oci.prefetch import Prefetcher
 from strew.mirrors.oci.registry import RegistryHandlers
@@ -193,8 +194,9 @@ class _Running:
         self._sender = Sender(self.resumes)
         self.images = Images(settings, self.contents, host.count_source_bytes)
         asks_login = settings.oci_private == "challenge"
+        evidence = Evidence(self.images.registries, host.image_pulls, asks_login=asks_login)
         self.registry = RegistryHandlers(
-            self.images, self.contents, self._sender, asks_login=asks_login
+            self.images, self.contents, self._sender, evidence, asks_login=asks_login
         )
         self.prefetcher = Prefetcher(host, self.images, self.contents)
         self.imports = Imports(

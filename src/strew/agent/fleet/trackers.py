@@ -114,6 +114,7 @@ class Trackers:
         port: Port,
         swarms: Swarms,
         site: SiteReporter,
+        machine: ThisMachine,
         link_manifests: LinkManifests,
         addresses: tuple[tuple[str, int], ...],
         *,
@@ -124,7 +125,7 @@ class Trackers:
         on_date: Callable[[float], None],
     ) -> None:
         self._settings = settings
-        self._machine = ThisMachine(settings)
+        self._machine = machine
         self._driver = driver
         self._connections = clients
         self._port = port

@@ -24,6 +24,7 @@ from prometheus_client.registry import Collector
 from strew import __version__
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
+from strew.agent.observe.image_pulls import ImagePulls
 from strew.agent.observe.sampling import Sampler
 from strew.content.digest import ArtifactId
 from strew.discovery.gossip.protocol import Message
@@ -79,6 +80,7 @@ class AgentMetrics:
             "Bytes read from sources outside the fleet, see strew.mirrors",
             registry=registry,
         )
+        self.image_pulls = ImagePulls(registry)
         self.verify_failures = Counter(
             "strew_chunk_verify_failures",
             "Chunks with a wrong digest, received or on disk",

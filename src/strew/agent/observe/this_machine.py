@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from strew import __version__
+from strew.agent.observe.image_pulls import ImagePulls
 from strew.discovery.announce.protocol import NAME_CHARS_MAX, MachineFacts
 from strew.settings.settings import Settings
 from strew.tasks import in_detached_thread
@@ -22,7 +23,8 @@ class ThisMachine:
     """Describes this machine. `facts` never waits for a disk: it has the disks read again in a
     thread, for the next call."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, image_pulls: ImagePulls) -> None:
+        self._image_pulls = image_pulls if "oci" in settings.mirror else None
         self._folders = (settings.data, settings.into if settings.follow else None)
         self._facts = MachineFacts(
             name=_ODD.sub("", socket.gethostname())[:NAME_CHARS_MAX],
@@ -32,10 +34,11 @@ class ThisMachine:
         self._reading: asyncio.Future[None] | None = None
 
     def facts(self) -> MachineFacts:
-        """Host name, version, and the fullest of the disks in use."""
+        """Host name, version, the fullest of the disks in use, and the state of its mirror."""
         if self._reading is None or self._reading.done():
             self._reading = in_detached_thread(self._read_disks)
-        return self._facts
+        images = self._image_pulls.state() if self._image_pulls is not None else ""
+        return msgspec.structs.replace(self._facts, images=images)
 
     def _read_disks(self) -> None:
         free_bytes, disk_bytes = 0, 0

@@ -50,12 +50,13 @@ class NodeRequests:
         security: Security | None,
         nodes: Callable[[], Iterable[NodeReport]],
         site: SiteReporter,
+        machine: ThisMachine,
     ) -> None:
         """`nodes`: all that are known, see Fleet."""
         self._nodes = nodes
         self._site = site
         self._settings = settings
-        self._machine = ThisMachine(settings)
+        self._machine = machine
         self._driver = driver
         self._port = port
         self._identity = identity

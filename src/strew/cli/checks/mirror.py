@@ -19,6 +19,7 @@ import msgspec
 from strew.api.mirror_values import CHECK_REPOSITORY
 from strew.cli.checks.machine import Finding
 from strew.cli.inputs.local_node import LocalMirror, NodeAnswer, looked_at
+from strew.cli.views.image_mirror import IDLE_MIRRORS
 from strew.client.datafolders import IMAGES_FILE, from_this_machine, listening_processes
 from strew.content.image import (
     DOCKER_HUB,
@@ -34,7 +35,7 @@ from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.docker import Docker
 from strew.mirrors.runtimes.files import Files
 from strew.mirrors.runtimes.podman import Podman
-from strew.mirrors.runtimes.runtime import Runtime
+from strew.mirrors.runtimes.runtime import Mirror, Runtime
 from strew.settings.config import Configuration
 
 CHECK = "images"
@@ -48,6 +49,7 @@ REGISTRIES_MAX = 16
 """So many are checked, at the same time."""
 
 _AGAIN = "run 'strew mirror install {}' again"
+_BYPASSED = "look for other settings of its mirrors or proxies, and restart it if they have changed"
 
 
 class _Use(NamedTuple):
@@ -99,6 +101,8 @@ def check_images(
             yield _without_node(runtime.name, nodes[address], serving)
     if users and serving:
         yield from _check_registries(serving)
+        if serving.report and serving.report.state in ("private", "failed"):
+            yield Finding(CHECK, "warning", *IDLE_MIRRORS[serving.report.state])
     elif not users and (serving or is_wanted):
         remedy = "run 'sudo strew mirror install RUNTIME' for containerd, podman or docker"
         yield Finding(CHECK, "warning", "no container runtime here pulls through the node", remedy)
@@ -148,7 +152,7 @@ def _check_runtime(runtime: Runtime, node: LocalMirror, image: Image | None) -> 
         elif image is not None:
             yield _check_pull(name, client_of(runtime, mirror), node, image, NAMED_PULL_WITHIN_S)
         elif coverage.registries:
-            repository = Repository(_most_used(coverage.registries)[0], CHECK_REPOSITORY)
+            repository = Repository(_most_used(coverage.registries, mirror)[0], CHECK_REPOSITORY)
             own = Image(repository, node.report.check_digest)
             yield _check_pull(name, client_of(runtime, mirror), node, own, PULL_WITHIN_S)
     except StrewError as error:
@@ -181,10 +185,16 @@ def _check_pull(
         client.pull(str(pinned), within_s)
     except UsageError as error:
         return Finding(name, "warning", error.message, error.hint)
+    except UnavailableError as error:  # no registry has the test image
+        after = node.ask(str(repository))
+        if error.hint or (after.served, after.refused) != (before.served, before.refused):
+            raise
+        detail = f"{client.name} did not ask the node for {shown}: {error.message}"
+        return Finding(name, "failed", detail, _BYPASSED)
     after = node.ask(str(repository))
     if after.served == before.served:
         detail = f"{client.name} pulled {shown} without asking the node"
-        return Finding(name, "failed", detail, "look for other settings of its mirrors or proxies")
+        return Finding(name, "failed", detail, _BYPASSED)
     if after.refused != before.refused:
         detail = f"{client.name} pulled parts of {shown} from the registry"
         return Finding(name, "failed", detail, "see the log of the node")
@@ -194,7 +204,7 @@ def _check_pull(
 
 
 _NEEDS = {
-    Containerd.name: "it needs ctr, a running containerd, and root",
+    Containerd.name: "it needs a running containerd with CRI or ctr, and root",
     Podman.name: "install skopeo",
     Docker.name: "it needs a running dockerd, and the right to use it",
 }
@@ -202,12 +212,13 @@ _NEEDS = {
 
 def _check_registries(node: LocalMirror) -> Iterator[Finding]:
     """Check that the node reaches the registries. Any answer about an image shows that it does."""
-    registries = _most_used(list(node.for_runtimes().registries))[:REGISTRIES_MAX]
+    mirror = node.for_runtimes()
+    registries = _most_used(list(mirror.registries), mirror)[:REGISTRIES_MAX]
     with ThreadPoolExecutor(len(registries)) as pool:
         reasons = dict(zip(registries, pool.map(partial(_outage, node), registries), strict=True))
     for registry, reason in reasons.items():
         if reason:
-            remedy = "the node needs a route without a proxy; until then, runtimes pull directly"
+            remedy = "the node needs a route, HTTPS_PROXY or a mirror; runtimes pull directly"
             yield Finding(CHECK, "warning", f"the node cannot read {registry}: {reason}", remedy)
     if reached := [registry for registry, reason in reasons.items() if not reason]:
         yield Finding(CHECK, "ok", f"the node reaches {', '.join(reached)}")
@@ -222,9 +233,11 @@ def _outage(node: LocalMirror, registry: str) -> str:
     return _reason_in(answer) if answer.status >= http.client.INTERNAL_SERVER_ERROR else ""
 
 
-def _most_used(registries: list[str]) -> list[str]:
+def _most_used(registries: list[str], mirror: Mirror) -> list[str]:
     """The registries that the user has listed, or else Docker Hub. A network may reach no other."""
-    listed = [registry for registry in registries if registry not in PUBLIC_REGISTRIES]
+    listed = [
+        name for name in registries if name not in PUBLIC_REGISTRIES or name in mirror.sources
+    ]
     return listed or ([DOCKER_HUB] if DOCKER_HUB in registries else registries[:1])
 
 

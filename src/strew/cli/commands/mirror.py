@@ -78,7 +78,7 @@ async def install(
     if watch:
         return await _watch(target, found, out)
     mirror = _mirror_in(found, out.warn)
-    out.result(runtime=target.name, mirror=mirror.url, **target.change(mirror, out))
+    out.result(runtime=target.name, mirror=mirror.url, **target.change(mirror, out, is_once=True))
     return 0
 
 
@@ -119,13 +119,21 @@ class _Target:
             raise UsageError("--hosts-dir takes an absolute path, and only for containerd")
         self._hosts_dir = Path(hosts_dir) if hosts_dir else None
 
-    def change(self, mirror: Mirror | None, out: Output) -> dict[str, list[str]]:
-        """Install the mirror, or with None remove it. Reports that, and returns its facts."""
+    def change(
+        self, mirror: Mirror | None, out: Output, *, is_once: bool = False
+    ) -> dict[str, list[str]]:
+        """Install the mirror, or with None remove it. Reports that, and returns its facts. A change
+        that `is_once` is not repaired later."""
         runtime = self._runtime(Files(self.root))
         with locked(self.root):
             runtime.remove()
             coverage = runtime.add(mirror) if mirror else Coverage()
             changes = runtime.files.write()
+        if is_once and (program := runtime.rewritten_by()):
+            coverage.warnings.append(
+                f"{program} rewrites the files of the registries in its registries.yaml at each "
+                "start, without the mirror; keep this command running with --watch"
+            )
         steps = runtime.steps(is_removal=mirror is None)
         if mirror and mirror.certificates and self.name == Containerd.name:
             steps.append("remove the mirror before its certificates: containerd fails without them")

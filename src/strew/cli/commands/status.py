@@ -20,6 +20,7 @@ from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.screen import Screen
 from strew.cli.terminal.tables import table
+from strew.cli.views.image_mirror import IDLE_MIRRORS
 from strew.cli.views.live import LiveView
 from strew.cli.views.transfer import (
     done_of,
@@ -122,7 +123,7 @@ async def _load(
 def _overview(fleet: FleetStatus) -> list[str]:
     away = sorted(fleet.away, key=lambda node: node.away_s)
     nodes = sorted(fleet.nodes, key=lambda node: node.site)
-    lines = _fleet([*away, *nodes]) + _versions(fleet.nodes)
+    lines = _fleet([*away, *nodes]) + _versions(fleet.nodes) + _idle_mirrors(fleet.nodes)
     if sites := sites_of(nodes):
         lines += ["", *_sites(sites)]
     if fleet.releases:
@@ -204,6 +205,19 @@ def _versions(nodes: list[NodeReport]) -> list[str]:
         shown = version or "0.1.0 or unknown"
         parts.append(f"{shown} on {len(machines[version])} ({named}{more})")
     return ["", f"versions: {one_line('; '.join(parts))}"]
+
+
+def _idle_mirrors(nodes: list[NodeReport]) -> list[str]:
+    """Which mirrors of images do little, and why; empty if all work."""
+    lines = []
+    for state, (cause, remedy) in IDLE_MIRRORS.items():
+        names = [
+            _host_name(node) for node in nodes if node.machine and node.machine.images == state
+        ]
+        if names:
+            where = f"{counted(len(names), 'machine')} ({one_line(first_few(names, NAMED_MAX))})"
+            lines.append(f"images on {where}: {cause}; {remedy}")
+    return ["", *lines] if lines else []
 
 
 def _host_name(node: NodeReport) -> str:

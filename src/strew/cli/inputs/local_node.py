@@ -22,6 +22,7 @@ from strew.content.image import (
     MANIFEST_TYPES,
     is_digest,
     is_registry_url,
+    registry_sources,
     registry_urls,
 )
 from strew.content.reference import Address
@@ -124,14 +125,16 @@ class LocalMirror:
 
     def for_runtimes(self) -> Mirror:
         """The mirror as runtimes are told of it. Its registries are those of the running node, if
-        there is one, and of the settings."""
-        registries = registry_urls(self._settings.mirror_upstream)
+        there is one, and of the settings. Their sources are only compared, and never written."""
+        upstreams = self._settings.mirror_upstream
+        registries = registry_urls(upstreams)
         registries |= self.report.registries if self.report else {}
+        sources = self.report.sources if self.report else registry_sources(upstreams)
         if self._security is None:
-            return Mirror(self.address, registries)
+            return Mirror(self.address, registries, None, sources)
         files = self._security.files
         paths = (files.ca, files.certificate, files.key)
-        return Mirror(self.address, registries, Certificates(*map(Path.absolute, paths)))
+        return Mirror(self.address, registries, Certificates(*map(Path.absolute, paths)), sources)
 
 
 def _report_in(body: bytes) -> ImageMirror:

@@ -114,6 +114,9 @@ class MachineFacts(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True
     version: MachineText = ""
     disk_bytes: Count = 0
     free_bytes: Count = 0
+    images: MachineText = ""
+    """The state of its mirror of images, if it has one: `shared`, `unused`, `private` or
+    `failed`."""
 
 
 class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):

@@ -17,8 +17,11 @@ from aiohttp import hdrs, web
 from strew.api.mirror_values import CHECK_REPOSITORY, ImageMirror
 from strew.api.problem import HttpRefusal
 from strew.content.image import Image, Repository, platforms_of
+from strew.errors import StrewError
 from strew.limits.bounded import BoundedMap
-from strew.mirrors.sources.registries import CONTENT_DIGEST
+from strew.mirrors.host import ImagePulls
+from strew.mirrors.sources.registries import CONTENT_DIGEST, Registries
+from strew.mirrors.sources.retries import SourceRefused
 
 COUNTED_MAX = 10_000
 
@@ -26,10 +29,13 @@ _OCI = "application/vnd.oci.image"
 
 
 class Evidence:
-    """Counts the answers for each repository, and has the parts of the image for checks."""
+    """Counts the answers for each repository, and has the parts of the image for checks. With
+    `asks_login`, a client that is refused asks again with its login."""
 
-    def __init__(self, registries: dict[str, str]) -> None:
+    def __init__(self, registries: Registries, pulls: ImagePulls, *, asks_login: bool) -> None:
         self._registries = registries
+        self._pulls = pulls
+        self._asks_login = asks_login
         self._counts: BoundedMap[tuple[str, bool], int] = BoundedMap(COUNTED_MAX)
         """By repository, and whether they were served."""
         self._parts: dict[str, tuple[str, bytes]] = {}
@@ -54,7 +60,8 @@ class Evidence:
     def report(self, repository: str) -> ImageMirror:
         """Only a caller that names a repository learns that it was pulled."""
         served, refused = (self._counts.get((repository, kind), 0) for kind in (True, False))
-        return ImageMirror(self._registries, self._digest, served, refused)
+        urls, sources = self._registries.urls, self._registries.sources
+        return ImageMirror(urls, self._digest, served, refused, sources, self._pulls.state())
 
     def part_of_check(self, image: Image, headers: dict[str, str]) -> web.Response | None:
         """The answer, if this is a manifest or a blob of the image for checks."""
@@ -76,6 +83,27 @@ class Evidence:
             if not (isinstance(error, HttpRefusal) and error.status == 401):  # it asks again
                 self._count(repository, is_served=False)
             raise
+
+    @contextmanager
+    def through_fleet(self, image: Image, *, can_fall_back: bool) -> Iterator[None]:
+        """Count the attempt to get a manifest or a blob through the fleet. If it fails and the
+        client cannot fall back, the node passes on the registry's answer, which shares nothing."""
+        if image.repository.name == CHECK_REPOSITORY:
+            yield
+            return
+        try:
+            yield
+        except (StrewError, TimeoutError, HttpRefusal) as error:
+            status = error.status if isinstance(error, SourceRefused | HttpRefusal) else 503
+            if isinstance(error, SourceRefused) and status in (401, 403):
+                if not self._asks_login:
+                    self._pulls.count("private")
+            elif status not in (404, 412, 416):  # the registry would say the same
+                self._pulls.count("failed")
+                if not can_fall_back:
+                    self._count(image.repository, is_served=False)
+            raise
+        self._pulls.count("shared")
 
     def _count(self, repository: Repository, *, is_served: bool, by: int = 1) -> None:
         key = (str(repository), is_served)

@@ -4,6 +4,9 @@ A runtime goes to the real registry if its mirror answers 404 or 503, so these c
 429 never do: containerd would repeat the request here. podman and CRI-O choose once for each image,
 by its first manifest. For them any later part that the fleet cannot bring is passed through from
 the registry.
+
+If the registry fails too, containerd shows only one of the two errors. `_for_containerd` makes that
+the registry's.
 """
 
 from __future__ import annotations
@@ -46,8 +49,8 @@ from strew.mirrors.sources.description import VERSION_CHARS
 from strew.mirrors.sources.logins import login_in
 from strew.mirrors.sources.registries import ANY_MANIFEST, CONTENT_DIGEST, Session, same_origin
 from strew.mirrors.sources.retries import HIDDEN, ONCE, Patience, SourceRefused, retried
-from strew.mirrors.sources.upstream import read_body, url_from
-from strew.mirrors.sources.web import next_query_in, refusal_in
+from strew.mirrors.sources.upstream import read_body
+from strew.mirrors.sources.web import headers_in, next_query_in, pieces_of, redirect_in, refusal_in
 
 MANIFEST_WITHIN_S, BLOB_WITHIN_S = 10.0, 20.0
 """Until the headers of an answer. Lower: a busy fleet sends runtimes to the registry; higher: they
@@ -63,8 +66,12 @@ _DURING_PULL = Patience(2, 60.0)
 
 _ROUTE = re.compile(r"(?P<name>.+)/(?P<kind>manifests|blobs|tags|referrers)/(?P<reference>[^/]+)")
 _MEDIA_TYPE = re.compile(r"[ -~]{1,255}")
+_CONTAINERD = re.compile(r"containerd/v?([0-9]{1,4})\.")
 _CHALLENGE = {str(hdrs.WWW_AUTHENTICATE): 'Basic realm="strew"'}
 _UNKNOWN = {"manifests": "MANIFEST_UNKNOWN", "blobs": "BLOB_UNKNOWN"}
+_MISSING = _UNKNOWN | {"tags": "NAME_UNKNOWN", "referrers": "UNSUPPORTED"}
+"""The codes for the registry's 404. After that of referrers, clients look for the fallback tag,
+unless the code is NAME_UNKNOWN."""
 _PASSED_ON = (hdrs.CONTENT_TYPE, hdrs.CONTENT_RANGE, CONTENT_DIGEST, "OCI-Filters-Applied")
 
 _log = Logger(__name__)
@@ -84,6 +91,12 @@ class _Pull:
         """Whether the client goes to the registry for each part that fails, as containerd does."""
         return "ns" in self.request.query
 
+    @property
+    def containerd(self) -> int:
+        """The major version of containerd; 0 for other clients."""
+        found = _CONTAINERD.match(self.request.headers.get(hdrs.USER_AGENT, ""))
+        return int(found[1]) if found and self.can_fall_back else 0
+
 
 class _Tags(msgspec.Struct):
     tags: list[str] | None = None
@@ -94,13 +107,19 @@ class RegistryHandlers:
     credentials."""
 
     def __init__(
-        self, images: Images, contents: Contents, sender: Sender, *, asks_login: bool
+        self,
+        images: Images,
+        contents: Contents,
+        sender: Sender,
+        evidence: Evidence,
+        *,
+        asks_login: bool,
     ) -> None:
         self._images = images
         self._contents = contents
         self._sender = sender
         self._asks_login = asks_login
-        self._evidence = Evidence(images.registries.urls)
+        self._evidence = evidence
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
         """Any request that a client makes. Errors have the form of the specification."""
@@ -156,13 +175,34 @@ class RegistryHandlers:
                 return await self._blob(pull)
             return await self._pass_through(pull, kind)
         except TimeoutError:
-            raise HttpRefusal(503, "UNAVAILABLE", "the fleet has not answered in time") from None
-        except StrewError as error:
-            raise self._refusal(error, kind) from None
+            error: StrewError = UnavailableError("the fleet has not answered in time")
+        except StrewError as failure:
+            error = failure
+        refusal = self._refusal(error, kind)
+        if pull.containerd and pull.request.method == hdrs.METH_HEAD and refusal.status != 401:
+            refusal = self._for_containerd(pull, kind, error) or refusal
+        raise refusal
+
+    def _for_containerd(self, pull: _Pull, kind: str, error: StrewError) -> HttpRefusal | None:
+        """An answer to a failed lookup that does not hide the registry's own error, if there is one
+        (containerd, core/remotes/docker/resolver.go).
+
+        Version 1 shows the first error that is not 404. Version 2 prefers any status to a failed
+        login or connection, so it is redirected to the registry. It would follow that with its TLS
+        settings for this node, and past a cache that replaces the registry. After 429 it would
+        repeat the request here."""
+        status = error.status if isinstance(error, SourceRefused) else 0
+        if pull.containerd == 1 or status in (404, 408, 429):
+            return HttpRefusal(404, _MISSING[kind], error.message)
+        registries, (repository, reference) = self._images.registries, pull.image
+        if pull.request.secure or repository.registry in registries.sources:
+            return None
+        url = registries.session(repository, None).url(f"{kind}/{reference}")
+        return HttpRefusal(307, "UNAVAILABLE", error.message, "", {str(hdrs.LOCATION): str(url)})
 
     def _image(self, namespace: str | None, name: str, kind: str, reference: str) -> Image:
         """The registry is `ns` (containerd), or the first part of the name (podman), or Docker Hub
-        (docker). UsageError, Refusal."""
+        (docker). Raises UsageError for an invalid name, and HttpRefusal for an invalid reference."""
         registry = parse_registry(namespace) if namespace else None
         first, slash, rest = name.partition("/")
         if registry is None and slash and (registry := self._images.registries.registry_in(first)):
@@ -182,7 +222,7 @@ class RegistryHandlers:
         if not isinstance(error, SourceRefused) or error.status not in HIDDEN:
             return HttpRefusal(503, "UNAVAILABLE", error.message, error.hint)
         if error.status == 404:
-            return HttpRefusal(404, _UNKNOWN.get(kind, "NAME_UNKNOWN"), error.message)
+            return HttpRefusal(404, _MISSING[kind], error.message)
         if self._asks_login:
             return HttpRefusal(401, "UNAUTHORIZED", error.message, "", _CHALLENGE)
         return HttpRefusal(
@@ -195,11 +235,12 @@ class RegistryHandlers:
         """Also for HEAD the manifest must be here: a runtime is not told a digest in vain."""
         request, found = pull.request, None
         try:
-            async with asyncio.timeout(MANIFEST_WITHIN_S):
-                found = await self._images.find(
-                    pull.image, "manifests", pull.rights, _accepted(request)
-                )
-                body, media_type, parsed = await self._images.manifest(found)
+            with self._evidence.through_fleet(pull.image, can_fall_back=pull.can_fall_back):
+                async with asyncio.timeout(MANIFEST_WITHIN_S):
+                    found = await self._images.find(
+                        pull.image, "manifests", pull.rights, _accepted(request)
+                    )
+                    body, media_type, parsed = await self._images.manifest(found)
         except (StrewError, TimeoutError):
             is_entry = found is not None and found.descriptor.platform is not None
             if pull.can_fall_back or not is_entry:
@@ -218,7 +259,8 @@ class RegistryHandlers:
 
     async def _require_quota(self, index: ImagePart, entries: Sequence[Descriptor]) -> None:
         """Refuse an index if the registry's rate limit withholds this machine's entry. Docker Hub
-        counts each manifest, and a client with a login has a higher limit. SourceRefused."""
+        counts each manifest, and a client with a login has a higher limit. Raises SourceRefused
+        then."""
         try:
             async with asyncio.timeout(ENTRY_WITHIN_S):
                 entry = entries_for(entries, platforms_of(platform.machine()))[0]
@@ -231,10 +273,11 @@ class RegistryHandlers:
     async def _blob(self, pull: _Pull) -> web.StreamResponse:
         end_s, patience = asyncio.get_running_loop().time() + BLOB_WITHIN_S, ONCE
         try:
-            async with asyncio.timeout_at(end_s):
-                found = await self._images.find(pull.image, "blobs", pull.rights)
-            patience = ONCE if found.session.is_away else _DURING_PULL
-            return await self._blob_of_fleet(pull, found, end_s)
+            with self._evidence.through_fleet(pull.image, can_fall_back=pull.can_fall_back):
+                async with asyncio.timeout_at(end_s):
+                    found = await self._images.find(pull.image, "blobs", pull.rights)
+                patience = ONCE if found.session.is_away else _DURING_PULL
+                return await self._blob_of_fleet(pull, found, end_s)
         except (StrewError, TimeoutError) as error:
             if pull.can_fall_back:
                 raise
@@ -255,7 +298,12 @@ class RegistryHandlers:
             async with asyncio.timeout_at(end_s):
                 size_bytes = (await content.described()).size_bytes
             record = _record(pull, found, size_bytes)
-            return await self._sender.send(request, content, location, record)
+            # After 206 containerd would read the rest in parallel ranges. These do not fall back
+            # to the registry if this node ends, and gain nothing on one machine.
+            is_probe = pull.containerd and request.headers.get(hdrs.RANGE) == "bytes=0-"
+            return await self._sender.send(
+                request, content, location, record, has_ranges=not is_probe
+            )
 
     # --- past the fleet --------------------------------------------------------------------------
 
@@ -279,21 +327,21 @@ async def _pass_through(pull: _Pull, kind: str, session: Session) -> web.StreamR
     request, response = pull.request, web.StreamResponse(headers=pull.headers)
     query = urlencode([pair for pair in request.query.items() if pair[0] != "ns"])
     url = session.url(f"{kind}/{pull.image.reference}?{query if kind != 'blobs' else ''}")
-    sent = {str(hdrs.RANGE): request.headers[hdrs.RANGE]} if hdrs.RANGE in request.headers else {}
+    sent = headers_in(request.headers, (hdrs.RANGE,))
     try:
         async with session.open(url, sent, method=request.method, follows=same_origin) as answer:
-            if 300 <= answer.status < 400 and hdrs.LOCATION in answer.headers:
-                target = str(answer.url.join(url_from(answer.headers[hdrs.LOCATION])))
-                return web.Response(status=307, headers=pull.headers | {hdrs.LOCATION: target})
+            if (target := redirect_in(answer)) is not None:
+                location = headers_in({hdrs.LOCATION: str(target)}, (hdrs.LOCATION,))
+                return web.Response(status=307, headers=pull.headers | location)
             if answer.status not in (200, 206, 416):
                 raise refusal_in(answer, session.repository.registry)
             is_whole = answer.status == 200 and hdrs.LINK not in answer.headers
             if kind == "tags" and query and is_whole:
-                body = await read_body(answer.content.iter_any(), TAGS_BYTES_MAX)
+                body = await read_body(pieces_of(answer), TAGS_BYTES_MAX)
                 return _page_of_tags(pull, body)
             _copy_head(request, answer, response)
             await response.prepare(request)
-            async for piece in answer.content.iter_any():
+            async for piece in pieces_of(answer):
                 session.on_bytes(len(piece))
                 await response.write(piece)
     except UnavailableError as error:
@@ -308,20 +356,18 @@ def _copy_head(
 ) -> None:
     response.set_status(answer.status)
     response.content_length = answer.content_length
-    response.headers.update(INERT)
-    for name in _PASSED_ON:
-        if name in answer.headers:
-            response.headers[name] = answer.headers[name]
+    response.headers.update(INERT | headers_in(answer.headers, _PASSED_ON))
     if (following := next_query_in(answer.headers.get(hdrs.LINK, ""))) is not None:
         response.headers[hdrs.LINK] = _link(request, following)
 
 
 def _page_of_tags(pull: _Pull, body: bytes) -> web.Response:
-    """Some registries send all tags, whichever page was requested. ProtocolError."""
+    """Some registries send all tags, whichever page was requested. Raises ProtocolError if the
+    body is not a list of tags."""
     request, headers = pull.request, dict(pull.headers)
     try:
         tags = msgspec.json.decode(body or b"{}", type=_Tags).tags or []
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         raise ProtocolError("the registry's list of tags is not as expected") from None
     if (last := request.query.get("last")) in tags:
         tags = sorted(tag for tag in tags if tag > last)

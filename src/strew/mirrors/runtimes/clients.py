@@ -15,6 +15,7 @@ from typing import NamedTuple
 from strew.api.mirror_values import CHECK_REPOSITORY
 from strew.errors import UnavailableError, UsageError
 from strew.mirrors.runtimes.containerd import Containerd
+from strew.mirrors.runtimes.cri import ImageService
 from strew.mirrors.runtimes.docker import Docker
 from strew.mirrors.runtimes.runtime import Mirror, Runtime
 
@@ -22,6 +23,8 @@ COMMAND_WITHIN_S = 20.0
 """For all but the pull itself."""
 
 REASON_CHARS_MAX = 300
+
+_CRIO_SOCKET = Path("/run/crio/crio.sock")
 
 
 class Client(NamedTuple):
@@ -33,7 +36,14 @@ class Client(NamedTuple):
 
 
 def client_of(runtime: Runtime, mirror: Mirror) -> Client | None:
-    """None if the runtime has no program here, or its daemon cannot be asked."""
+    """None if the runtime has no program here, or its daemon cannot be asked. Where the runtime
+    serves Kubernetes, the client is its CRI: ctr and skopeo do not read all the same settings."""
+    if not isinstance(runtime, Docker):
+        path = runtime.installation.socket if isinstance(runtime, Containerd) else _CRIO_SOCKET
+        service = ImageService(path)
+        with suppress(UnavailableError):
+            service.image_ids(COMMAND_WITHIN_S)
+            return Client("CRI", partial(_by_cri, service))
     if isinstance(runtime, Containerd):
         socket, name = runtime.installation.socket, runtime.installation.name
         ctr = shutil.which("ctr") or shutil.which("ctr", path=f"/var/lib/rancher/{name}/bin")
@@ -48,6 +58,17 @@ def client_of(runtime: Runtime, mirror: Mirror) -> Client | None:
     elif shutil.which("podman"):
         return Client("podman", _by_podman)
     return None
+
+
+def _by_cri(service: ImageService, image: str, within_s: float) -> None:
+    """The pull goes into the kubelet's own store. So it moves no tag, and an image that was there
+    before stays."""
+    if "@" not in image:
+        raise UsageError("a pull by tag would move that tag for Kubernetes", hint="name a digest")
+    known = service.image_ids(COMMAND_WITHIN_S)
+    pulled = service.pull(image, within_s)
+    if CHECK_REPOSITORY in image or pulled in service.image_ids(COMMAND_WITHIN_S) - known:
+        service.remove(pulled, COMMAND_WITHIN_S)
 
 
 def _by_ctr(ctr: tuple[str, ...], runtime: Containerd, image: str, within_s: float) -> None:

@@ -9,12 +9,11 @@ import os
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from strew.content.image import parse_registry
-from strew.errors import ConfigurationError, UsageError
+from strew.errors import ConfigurationError
 from strew.mirrors.runtimes import marked
 from strew.mirrors.runtimes.files import Files
 from strew.mirrors.runtimes.marked import Table, table_at
-from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime
+from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
 
 DIAL_TIMEOUT = "200ms"
 """A node that takes no connection delays each request by this, not by 30 s. containerd before 2.1
@@ -26,6 +25,14 @@ _HOSTS = "hosts.toml"
 _CRI = {1: "cri", 2: "io.containerd.grpc.v1.cri", 3: "io.containerd.cri.v1.images"}
 """The plugin that pulls for Kubernetes, by the version of the configuration."""
 _TRANSFER: Table = ("plugins", "io.containerd.transfer.v1.local")
+_WITHOUT_TRANSFER = {
+    "use_local_image_pull": False,
+    "discard_unpacked_layers": False,
+    "disable_snapshot_annotations": True,
+    "image_pull_with_sync_fs": False,
+    "max_concurrent_downloads": 3,
+}
+"""Settings and their defaults. With another value, CRI does not pull by the transfer service."""
 
 
 class Installation(NamedTuple):
@@ -102,12 +109,14 @@ class Containerd(Runtime):
         config = _Config(self.files, self.installation.config)
         if self._only is None:
             self.hosts_dirs = config.hosts_dirs or self.hosts_dirs
-        for registry, url in mirror.registries.items():
-            obstacle = self._add_host(mirror, registry, url)
-            if obstacle:
+        by_folder: dict[Path, list[str]] = {}
+        for registry in mirror.registries:
+            by_folder.setdefault(self.folder_of(registry), []).append(registry)
+        for folder, registries in by_folder.items():
+            if obstacle := self._add_host(mirror, folder, registries):
                 coverage.warnings.append(obstacle)
             else:
-                coverage.registries.append(registry)
+                coverage.registries += registries
         if obstacle := self._set_config_path(config):
             coverage.warnings.append(obstacle)
         return coverage
@@ -125,6 +134,9 @@ class Containerd(Runtime):
             ]
         return steps
 
+    def rewritten_by(self) -> str:
+        return self.installation.name if self.installation.is_generated else ""
+
     def is_outdated(self) -> bool:
         """Whether a file in which strew has set `config_path` is newer than the process."""
         try:
@@ -133,17 +145,22 @@ class Containerd(Runtime):
         except OSError:
             return False
 
-    def _add_host(self, mirror: Mirror, registry: str, url: str) -> str:
-        """Add the mirror to the file that containerd reads for a registry. Returns why not."""
-        folder = self.folder_of(registry)
+    def _add_host(self, mirror: Mirror, folder: Path, registries: list[str]) -> str:
+        """Add the mirror to the file that containerd reads for these registries; only `_default`
+        has several. Returns why it was not added."""
         path, is_own = folder / _HOSTS, folder.name != "_default"
-        values = marked.parsed(self.files, path)
+        values = marked.folded(marked.parsed(self.files, path))
         hosts, server = table_at(values, "host"), str(values.get("server", ""))
-        if server and _registry_in(server) != registry:
-            real = self.files.real(path)
-            return f"{registry} is left out: {real} takes its images from another server"
         if mirror.url in hosts:
             return ""
+        pulled_from = [url for url in hosts if _can_pull(marked.folded(table_at(hosts, url)))]
+        if not pulled_from and not _can_pull(values):
+            return f"{', '.join(registries)} is left out: {self.files.real(path)} allows no pulls"
+        servers = [*pulled_from, server] if server else pulled_from
+        if bypassed := [name for name in registries if mirror.bypasses(name, servers)]:
+            others = [name for name in registries if name not in bypassed]
+            return left_out([*bypassed, *others], self.files.real(path), servers[0])
+        url = mirror.registries[registries[0]]
         top = {} if hosts or {"ca", "client"} & set(values) else self._certificates_in(folder)
         if is_own and url.startswith("http:") and not server and url not in hosts:
             top["server"] = url  # without strew, containerd would try TLS
@@ -187,8 +204,9 @@ class Containerd(Runtime):
                 f"registry.{conflict[1]}, beside which containerd does not start with config_path; "
                 f"move these settings into {folder}, and install again"
             )
-        # From 2.1 on, containerd mostly takes a list for the name of one folder (its issue 12415).
-        is_list = config.version >= 3 and len(config.hosts_dirs) > 1
+        # The transfer service, by which containerd pulls from 2.1 on, takes a list for the name of
+        # one folder (its issue 12415). An older version of the file does not prevent that.
+        is_list = len(config.hosts_dirs) > 1 and config.may_pull_by_transfer
         if folder in config.hosts_dirs and config.sets_path(path) and not is_list:
             return ""
         if (
@@ -196,7 +214,9 @@ class Containerd(Runtime):
             or self.installation.is_generated
             or (is_list and any(self.files.matching(other / "*") for other in others))
         ):
-            return f'{ignored} needs config_path = "{folder}" in {marked.header(config.table)}'
+            when = "from containerd 2.1 on, " if is_list and folder in config.hosts_dirs else ""
+            needed = f'config_path = "{folder}" in {marked.header(config.table)}'
+            return f"{when}{ignored} needs {needed}"
         if config.lacks_version:
             return f"{ignored} needs the line version = 2; add it, and install again"
         if self.files.text(path) is None:
@@ -253,6 +273,19 @@ class _Config:
         """Whether it has the names of a later version, which only some releases read then."""
         return self.version == 1 and any("." in name for name in table_at(self._main, "plugins"))
 
+    @property
+    def may_pull_by_transfer(self) -> bool:
+        """Whether containerd 2.1 or later would pull for Kubernetes by its transfer service."""
+        settings: dict[str, Any] = {}
+        for values in self.parts.values():
+            for name in _CRI.values():
+                plugin = table_at(values, "plugins", name)
+                settings |= plugin | table_at(plugin, "containerd")
+        tables = [table for _, table in self._registry_tables()]
+        return all(
+            settings.get(key, usual) == usual for key, usual in _WITHOUT_TRANSFER.items()
+        ) and not any(table.get(key) for table in tables for key in ("configs", "auths"))
+
     def sets_path(self, path: Path) -> bool:
         """Whether this file has a `config_path`."""
         tables = (table for part, table in self._registry_tables() if part == path)
@@ -289,10 +322,7 @@ def _texts(value: object) -> list[str]:
     return [str(part) for part in value] if isinstance(value, list) else []
 
 
-def _registry_in(server: str) -> str:
-    """The registry that a URL names; empty if it has a path of its own, or is no URL."""
-    host = server.rpartition("://")[2].rstrip("/").removesuffix("/v2")
-    try:
-        return parse_registry(host)
-    except UsageError:
-        return ""
+def _can_pull(host: dict[str, Any]) -> bool:
+    """Whether containerd pulls from a host with these settings. By default it does."""
+    capabilities = {text.lower() for text in _texts(host.get("capabilities"))}
+    return not capabilities or "pull" in capabilities

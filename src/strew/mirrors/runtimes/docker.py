@@ -16,7 +16,7 @@ import msgspec
 from strew.content.image import DOCKER_HUB, PUBLIC_REGISTRIES
 from strew.errors import ConfigurationError
 from strew.mirrors.runtimes.files import Files
-from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime
+from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
 
 EDITS_MAX = 8
 """Earlier edits stay in the record, as the process can be killed before it has undone them."""
@@ -98,6 +98,9 @@ class Docker(Runtime):
                 )
         mirrors, text = self._values().get(_KEY) or (), self.files.text(self._path)
         if mirror.url not in (url.rstrip("/") for url in mirrors):
+            if mirror.bypasses(DOCKER_HUB, mirrors):
+                warning = left_out([DOCKER_HUB], self.files.real(self._path), mirrors[0])
+                return Coverage(warnings=[warning])
             start, end, new = _addition(text or "", mirror.url)
             folders = self.files.new_folders(self._path) if text is None else None
             text = text or ""

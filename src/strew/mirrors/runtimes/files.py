@@ -58,6 +58,11 @@ class Files:
 
     def real(self, path: Path) -> Path:
         """Where a path is on this machine. Links do not lead out of the root folder."""
+        if "\0" in str(path):
+            raise ConfigurationError(
+                f"the runtime's settings name the path {str(path)[:200]!a}, which has a NUL",
+                hint="correct it; nothing was changed",
+            )
         done, rest, links = _TOP, list(path.parts), 0
         while rest:
             part = rest.pop(0)
@@ -128,7 +133,13 @@ class Files:
         """Give a file a new content. It keeps its byte order mark."""
         real = self.real(path)
         is_marked = (self._on_disk(real) or b"").startswith(codecs.BOM_UTF8)
-        self._set(real, text.encode("utf-8-sig" if is_marked else "utf-8"))
+        try:
+            self._set(real, text.encode("utf-8-sig" if is_marked else "utf-8"))
+        except UnicodeEncodeError:
+            raise ConfigurationError(
+                f"{real} would have to name a file whose name is not UTF-8",
+                hint="rename that file; nothing was changed",
+            ) from None
 
     def delete(self, path: Path, folders: int = 0) -> None:
         """Delete a file, and so many folders above it if they are empty then."""
@@ -170,8 +181,8 @@ class Files:
     # --- writing ---------------------------------------------------------------------------------
 
     def write(self) -> dict[Path, bool]:
-        """Make the changes on the disk, and return them. DiskError; InputChangedError if another
-        program has changed a file since it was read."""
+        """Make the changes on the disk, and return them. Raises DiskError if that fails, or
+        InputChangedError if another program has changed a file since it was read."""
         changes = self.changes()
         for real in changes:
             if real in self._read and _content_of(real) != self._read[real]:
@@ -192,7 +203,8 @@ class Files:
 
 @contextlib.contextmanager
 def locked(root: Path) -> Iterator[None]:
-    """Keep other processes of strew from changing files below this folder. InUseError."""
+    """Keep other processes of strew from changing files below this folder. Raises InUseError if
+    another one does not finish in time."""
     with _errors("open", root):
         fd = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

@@ -47,7 +47,8 @@ class Statement(NamedTuple):
 
 
 def parsed(files: Files, path: Path, text: str | None = None) -> dict[str, Any]:
-    """The values in a file, or in a text for it; none if it is missing. ConfigurationError."""
+    """The values in a file, or in a text for it; none if it is missing. Raises
+    ConfigurationError if it is not TOML."""
     try:
         return tomllib.loads((files.text(path) or "") if text is None else text)
     except (ValueError, RecursionError) as error:
@@ -61,6 +62,17 @@ def table_at(values: Any, *keys: str) -> dict[str, Any]:
     for key in keys:
         values = values.get(key) if isinstance(values, dict) else None
     return values if isinstance(values, dict) else {}
+
+
+def folded(table: Mapping[str, Any]) -> dict[str, Any]:
+    """A table with its keys in lower case, as runtimes read them in any case. Of one key in several
+    spellings, lists are joined, and true wins over false."""
+    found: dict[str, Any] = {}
+    for key, value in table.items():
+        earlier = found.get(key.lower())
+        is_joined = isinstance(earlier, list) and isinstance(value, list)
+        found[key.lower()] = earlier + value if is_joined else earlier or value
+    return found
 
 
 def lines(header: str, values: Mapping[str, Any], *, is_mirror: bool = False) -> list[str]:

@@ -15,7 +15,7 @@ from strew.content.image import PUBLIC_REGISTRIES, as_path, parse_registry, repo
 from strew.errors import ConfigurationError, UsageError
 from strew.mirrors.runtimes import marked
 from strew.mirrors.runtimes.files import Files
-from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime
+from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
 
 _SYSTEM = Path("/etc/containers")
 _CRIO = Path("/etc/crio")
@@ -71,6 +71,9 @@ class Podman(Runtime):
                     coverage.warnings.append(f"{prefix} is left out: {cause}")
                 continue
             if all(other.get("location") != ours["location"] for other in entry["mirror"]):
+                if obstacle := self._obstacle(mirror, entry, entries):
+                    coverage.warnings.append(obstacle)
+                    continue
                 if policy := self._policy_with_signatures(prefix):
                     coverage.warnings.append(f"{prefix} is left out: {policy} {_NO_SIGNATURES}")
                     continue
@@ -110,6 +113,21 @@ class Podman(Runtime):
     def paths(self) -> list[Path]:
         return [self._folder / _MAIN, *self.files.matching(self._folder / _DROP_INS / "*.conf")]
 
+    def _obstacle(self, mirror: Mirror, entry: Entry, entries: dict[str, Entry]) -> str:
+        """The warning if the node would lift a block or bypass a mirror. podman looks for a block
+        under the name at which it reads, and the name at the node has none."""
+        prefix, location = entry["prefix"], entry["location"]
+        for other in entries.values() if location != prefix else ():
+            if other.get("blocked") and _overlaps(other["prefix"], location):
+                return f"{prefix} is left out: it stands for {location}, where a block applies"
+        registry, slash, namespace = location.partition("/")
+        registry = parse_registry(registry)
+        servers = [_url_of(other) for other in entry["mirror"]]
+        if not mirror.bypasses(registry + slash + namespace, servers):
+            return ""
+        source = servers[0].removesuffix(slash + namespace)
+        return prefix + left_out([registry], _MAIN, source).removeprefix(registry)
+
     def _policy_with_signatures(self, prefix: str) -> Path | None:
         """A containers-policy.json(5) that requires signatures for images of this registry. podman
         would take such an image from the mirror, and then reject it."""
@@ -139,7 +157,7 @@ class Podman(Runtime):
         return entries, fixed
 
     def _entries_in(self, path: Path) -> list[Entry]:
-        values = marked.parsed(self.files, path)
+        values = marked.folded(marked.parsed(self.files, path))
         try:
             return [_complete(entry) for entry in (*values.get("registry", ()), *_older(values))]
         except (AttributeError, KeyError, TypeError):
@@ -151,11 +169,13 @@ class Podman(Runtime):
 
 def _complete(entry: Entry) -> Entry:
     """With the keys that may be left out."""
+    entry = marked.folded(entry)
     location = entry.get("location", "").rstrip("/")
     prefix = entry.get("prefix", "").rstrip("/") or location
     location = location or ("" if prefix.startswith("*.") else prefix)
     mirrors = [
-        {**other, "location": other["location"].rstrip("/")} for other in entry.get("mirror", ())
+        {**other, "location": other["location"].rstrip("/")}
+        for other in map(marked.folded, entry.get("mirror", ()))
     ]
     return {"prefix": prefix} | entry | {"prefix": prefix, "location": location, "mirror": mirrors}
 
@@ -163,10 +183,27 @@ def _complete(entry: Entry) -> Entry:
 def _older(values: dict[str, Any]) -> list[Entry]:
     """The tables that the lists of the file's first format stand for."""
     entries: dict[str, Entry] = {}
+    lists = marked.folded(marked.table_at(values, "registries"))
     for name, key in (("insecure", "insecure"), ("block", "blocked")):
-        for location in marked.table_at(values, "registries", name).get("registries", ()):
+        for location in marked.folded(marked.table_at(lists, name)).get("registries", ()):
             entries.setdefault(location, {"location": location})[key] = True
     return list(entries.values())
+
+
+def _overlaps(prefix: str, location: str) -> bool:
+    """Whether the prefix of a table matches any image at a location."""
+    host = re.sub(r":[0-9]+$", "", location.partition("/")[0])
+    if prefix.startswith("*."):
+        return host.endswith(prefix[1:])
+    shorter, longer = sorted((f"{prefix}/", f"{location}/"), key=len)
+    return prefix == host or longer.startswith(shorter)
+
+
+def _url_of(mirror: Entry) -> str:
+    """The URL of the API of a `[[registry.mirror]]`. podman tries TLS first, also if it is
+    `insecure`."""
+    host, slash, namespace = mirror["location"].partition("/")
+    return f"https://{host}/v2{slash}{namespace}"
 
 
 def _entry_for(registry: str, url: str, entries: dict[str, Entry]) -> Entry:
