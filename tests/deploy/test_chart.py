@@ -1,5 +1,5 @@
 """The Helm chart: what it renders fits three versions of Kubernetes, and the commands of its
-containers do the main job as processes of this machine. No cluster is involved."""
+containers run as processes of this machine. tests/cluster runs the chart in a cluster."""
 
 from __future__ import annotations
 
@@ -9,12 +9,11 @@ import os
 import re
 import shutil
 import signal
-import socket
 import ssl
 import subprocess
 import sys
 import threading
-import urllib.request
+import tomllib
 from collections.abc import Iterator
 from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -25,15 +24,15 @@ from typing import Any, Self
 import pytest
 import yaml
 
-from strew.fleet import FleetKey
 from strew.settings.config import load
 from strew.settings.keys import KEYS
+from strew.settings.settings import Settings
 from strew.version import VERSION
-from tests.cli.processes import Running, environment, run, until
+from tests.cli.processes import environment, run, until
 from tests.deploy.scraping import DEPLOY
-from tests.machines import Api
 from tests.members import Members, make_file
 from tests.programs import program
+from tests.upgrade.released import LAST, unpack
 
 validating = pytest.importorskip("kubernetes_validate")
 
@@ -46,9 +45,18 @@ FOREIGN = {"ServiceMonitor", "PrometheusRule"}
 REGION, ZONE = "topology.kubernetes.io/region", "topology.kubernetes.io/zone"
 RACK = "example.com/rack"
 
+EXTRAS: dict[str, Any] = {
+    "podAnnotations": {"example.com/team": "files"},
+    "extraVolumes": [{"name": "hooks", "configMap": {"name": "hooks"}}],
+    "extraVolumeMounts": [{"name": "hooks", "mountPath": "/hooks"}],
+}
+
 EVERYTHING: dict[str, Any] = {
     "fleetKey": {"value": "ab" * 32},
     "sources": {"existingSecret": "tokens"},
+    "ipFamily": "IPv6",
+    "clusterDomain": "example.internal",
+    "caBundle": "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n",
     "zones": {"labelsBelow": [RACK]},
     "imagePullSecrets": [{"name": "registry"}],
     "serve": {
@@ -57,10 +65,12 @@ EVERYTHING: dict[str, Any] = {
         "resources": {"requests": {"cpu": 1, "memory": "256Mi"}},
         "nodeSelector": {"disk": "large"},
         "affinity": {"nodeAffinity": {}},
+        "priorityClassName": "system-cluster-critical",
+        **EXTRAS,
     },
     "node": {
         "settings": {"rate-up": "400M"},
-        "priorityClassName": "system-node-critical",
+        **EXTRAS,
         "seLinuxOptions": {"type": "spc_t"},
     },
     "mirror": {
@@ -115,6 +125,8 @@ def test_manifests_are_valid(values: dict[str, Any], version: str) -> None:
 def test_the_chart_passes_helms_own_check() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == VERSION.replace(".dev", "-dev")
+    example = yaml.safe_load((DEPLOY / "helm/example/Chart.yaml").read_text())
+    assert example["appVersion"] == chart["appVersion"]
     done = helm("lint", "--strict", CHART, values=EVERYTHING)
     assert done.returncode == 0, done.stdout
 
@@ -124,6 +136,8 @@ def test_the_chart_passes_helms_own_check() -> None:
     [
         {"nodes": {}},
         {"fleetKey": {"value": "secret"}},
+        {"caBundle": "company-ca.pem"},
+        {"ipFamily": "6"},
         {"zones": {"labelsBelow": ["a", "b", "c", "d"]}},
         {"zones": {"labelsAbove": ["a b"]}},
         {"node": {"follow": []}},
@@ -161,11 +175,91 @@ def test_the_key_is_the_given_one_or_a_secret_of_the_users_or_new() -> None:
         assert '"secret": {"name": "theirs"' in json.dumps(workload)
 
 
+def templates(values: dict[str, Any], chart: Path = CHART) -> list[dict[str, Any]]:
+    """The templates of the pods of serve and of a node."""
+    manifests = rendered(values, chart)
+    workloads = (manifests["StatefulSet", "strew-serve"], manifests["DaemonSet", "strew-node"])
+    return [workload["spec"]["template"] for workload in workloads]
+
+
 def pods(values: dict[str, Any]) -> list[dict[str, Any]]:
     """The specifications of the pods of serve and of a node."""
-    manifests = rendered(values)
-    workloads = (manifests["StatefulSet", "strew-serve"], manifests["DaemonSet", "strew-node"])
-    return [workload["spec"]["template"]["spec"] for workload in workloads]
+    return [template["spec"] for template in templates(values)]
+
+
+def settings_of(values: dict[str, Any], folder: Path, chart: Path = CHART) -> list[Settings]:
+    """The settings of serve and of a node."""
+    file = folder / "config.toml"
+    file.write_text(rendered(values, chart)["ConfigMap", "strew"]["data"]["config.toml"])
+    return [load(environ={}, config_path=file, role=role).settings for role in ("serve", "node")]
+
+
+def test_pods_restart_only_for_what_they_read() -> None:
+    key = {"fleetKey": {"value": "cd" * 32}}
+    before = templates(key)
+
+    def restarts(values: dict[str, Any]) -> list[bool]:
+        return [old != new for old, new in zip(before, templates(key | values), strict=True)]
+
+    assert restarts({"serve": {"settings": {"keep": 5}}}) == [True, False]
+    assert restarts({"node": {"settings": {"keep": 5}}}) == [False, True]
+    assert restarts({"fleetKey": {"value": "ab" * 32}}) == [True, True]
+    authority = EVERYTHING["caBundle"]
+    one, other = (templates({"caBundle": text}) for text in (authority, authority * 2))
+    assert one[0] != other[0] and one[1] != other[1]
+
+
+def test_serve_accepts_all_names_of_its_service_beside_the_given_ones(tmp_path: Path) -> None:
+    values = {"clusterDomain": "internal", "serve": {"settings": {"allow-host": "strew.example"}}}
+    serve, _ = settings_of(values, tmp_path)
+    endings = ("", ".files", ".files.svc", ".files.svc.internal")
+    assert set(serve.allow_host) == {"strew.example", *(f"strew-serve{end}" for end in endings)}
+
+
+def test_the_values_of_the_last_chart_get_the_new_defaults(tmp_path: Path) -> None:
+    """`helm upgrade --reuse-values` takes no defaults from the new values.yaml."""
+    unpack(f"chart-{LAST}.tar.xz", tmp_path)
+    chart = shutil.copytree(CHART, tmp_path / "new")
+    shutil.copy(tmp_path / "strew/values.yaml", chart)
+    assert settings_of({}, tmp_path, chart) == settings_of({}, tmp_path)
+    for old, new in zip(templates({}, chart), templates({}), strict=True):
+        assert old["spec"]["containers"] == new["spec"]["containers"]
+
+
+def test_more_stays_free_than_the_kubelet_needs_unless_the_user_says_so() -> None:
+    text = rendered({"serve": {"settings": {"keep-free": 0}}})["ConfigMap", "strew"]["data"]
+    settings = tomllib.loads(text["config.toml"])
+    assert (settings["serve"]["keep-free"], settings["node"]["keep-free"]) == (0, "20%")
+
+
+def test_all_containers_have_requests_and_nodes_are_critical() -> None:
+    serve, node = pods({"mirror": {"enabled": True}})
+    for pod in (serve, node):
+        for container in (*pod["initContainers"], *pod["containers"]):
+            assert set(container["resources"]["requests"]) == {"cpu", "memory"}
+    (scope,) = rendered()["ResourceQuota", "strew-critical"]["spec"]["scopeSelector"][
+        "matchExpressions"
+    ]
+    assert scope["values"] == [node["priorityClassName"]] == ["system-node-critical"]
+
+    low = {"limits": {"memory": "100Mi"}}
+    values = {"node": {"resources": low, "priorityClassName": ""}}
+    assert pods(values)[1]["containers"][0]["resources"] == low, "no request above the limit"
+    assert "critical" not in json.dumps(list(rendered(values).values()))
+
+
+def test_pods_get_the_given_annotations_volumes_and_family() -> None:
+    for template in templates(EVERYTHING):
+        container = template["spec"]["containers"][0]
+        assert template["metadata"]["annotations"]["example.com/team"] == "files"
+        assert EXTRAS["extraVolumes"][0] in template["spec"]["volumes"]
+        assert EXTRAS["extraVolumeMounts"][0] in container["volumeMounts"]
+        assert re.search(r'"STREW_LISTEN", "value": "\[::\]:730', json.dumps(container))
+    assert rendered(EVERYTHING)["Service", "strew-serve"]["spec"]["ipFamilies"] == ["IPv6"]
+
+
+def test_serve_has_no_volume_that_stops_a_drain() -> None:
+    assert "emptyDir" not in json.dumps(pods(EVERYTHING)[0])
 
 
 def test_pods_get_credentials_and_a_selinux_type_only_on_request() -> None:
@@ -190,13 +284,10 @@ def test_temporary_files_of_serve_are_on_its_volume() -> None:
 def test_the_mirror_adds_to_the_settings_and_never_serves_strews_image(tmp_path: Path) -> None:
     given = {"mirror": "hf", "mirror-upstream": ["files.example"]}
     values = {"node": {"settings": given}, "image": {"repository": "registry.example:5000/strew"}}
-    file = tmp_path / "config.toml"
-    file.write_text(rendered(EVERYTHING | values)["ConfigMap", "strew"]["data"]["config.toml"])
-    settings = load(environ={}, config_path=file, role="node").settings
+    of_serve, settings = settings_of(EVERYTHING | values, tmp_path)
     assert (settings.mirror, settings.oci_private) == (("hf", "oci"), "own")
     assert settings.mirror_upstream == ("files.example", "http://registry.example:5000")
     assert settings.oci_skip == ("registry.example:5000/strew",)
-    of_serve = load(environ={}, config_path=file, role="serve").settings
     assert (of_serve.mirror, of_serve.mirror_upstream) == ((), settings.mirror_upstream[1:])
 
 
@@ -269,7 +360,7 @@ class Machines(BaseHTTPRequestHandler):
 
 
 class Cluster:
-    """Starts the containers of rendered pods as processes, with folders in place of volumes."""
+    """Runs the container that finds the zone as a process, with a stand-in for the API server."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -306,18 +397,11 @@ class Cluster:
         self._thread.join()
         self._api.server_close()
 
-    def _localized(self, container: dict[str, Any], pod: str, text: str) -> str:
+    def _localized(self, pod: str, text: str) -> str:
         """The text with folders of the test in place of the container's."""
-        folders = {
-            mount["mountPath"]: self.folder / pod / mount["name"]
-            for mount in container["volumeMounts"]
-        }
-        for folder in folders.values():
-            folder.mkdir(parents=True, exist_ok=True)
-        paths = "|".join(map(re.escape, folders))
-        text = re.sub(rf"(?<![\w/])({paths})(?![\w-])", lambda path: str(folders[path[0]]), text)
-        text = text.replace(ACCOUNT, f"{self.folder}/account/").replace("0.0.0.0", "127.0.0.1")
-        return text.replace("strew-serve.files.svc", "127.0.0.1")
+        shared = self.folder / pod / "shm"
+        shared.mkdir(parents=True, exist_ok=True)
+        return text.replace("/dev/shm", str(shared)).replace(ACCOUNT, f"{self.folder}/account/")
 
     def start(self, container: dict[str, Any], pod: str, **injected: str) -> subprocess.Popen[str]:
         """The process of a container. `injected` are variables that come from the cluster."""
@@ -325,10 +409,10 @@ class Cluster:
         given = {
             entry["name"]: entry["value"] for entry in container.get("env", ()) if "value" in entry
         }
-        env = {name: self._localized(container, pod, value) for name, value in given.items()}
+        env = {name: self._localized(pod, value) for name, value in given.items()}
         path = f"{Path(sys.executable).parent}:{self.env['PATH']}"
         process = subprocess.Popen(
-            [self._localized(container, pod, word) for word in words],
+            [self._localized(pod, word) for word in words],
             env=self.env | env | injected | {"PATH": path},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -344,46 +428,8 @@ class Cluster:
         process = self.start(pod["initContainers"][-1], "pod", MACHINE="machine-1")
         output, _ = process.communicate(timeout=60)
         assert process.returncode == 0, output
-        text = (self.folder / "pod/run/zone").read_text()
+        text = (self.folder / "pod/shm/zone").read_text()
         return load(environ=self.env | {"STREW_ZONE": text}).settings.zone
-
-    def start_pod(self, manifests: Manifests, kind: str, name: str) -> None:
-        """Run the init containers of a pod one after the other; then its process, until ready."""
-        pod = manifests[kind, name]["spec"]["template"]["spec"]
-        container = pod["containers"][0]
-        settings = self.folder / name / "settings"
-        settings.mkdir(parents=True)
-        text = manifests["ConfigMap", "strew"]["data"]["config.toml"]
-        (settings / "config.toml").write_text(self._localized(container, name, text))
-        key = base64.b64decode(manifests["Secret", "strew"]["data"]["fleet.key"])
-        (settings / "fleet.key").write_bytes(key)
-        (settings / "fleet.key").chmod(0o440)
-        for first in pod["initContainers"]:
-            if first["name"] != "folders" or os.geteuid() == 0:
-                process = self.start(first, name, MACHINE="machine-1")
-                output, _ = process.communicate(timeout=60)
-                assert process.returncode == 0, output
-        self.start(container, name)
-        port = next(
-            entry["containerPort"] for entry in container["ports"] if entry["protocol"] == "TCP"
-        )
-        for probe in ("livenessProbe", "readinessProbe"):
-            url = f"http://127.0.0.1:{port}{container[probe]['httpGet']['path']}"
-            until(partial(answers, url), f"{probe} of {name}", 60.0)
-
-
-def answers(url: str) -> bool:
-    try:
-        with urllib.request.urlopen(url, timeout=5.0):
-            return True
-    except OSError:
-        return False
-
-
-def free_port() -> int:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return int(free.getsockname()[1])
 
 
 @pytest.fixture(scope="module")
@@ -427,7 +473,8 @@ def test_labels_are_the_levels_of_the_zone_in_strew_and_in_metrics(
     cluster: Cluster, zones: dict[str, Any], labels: dict[str, str], zone: str
 ) -> None:
     serve, node = pods({"zones": zones})
-    assert serve["initContainers"][-1] == node["initContainers"][-1]
+    for field in ("command", "env"):
+        assert serve["initContainers"][-1][field] == node["initContainers"][-1][field]
     assert cluster.zone(node, labels) == zone_of_metrics({"zones": zones}, labels) == zone
 
 
@@ -458,36 +505,20 @@ def test_the_most_and_longest_levels_fit(cluster: Cluster) -> None:
     assert cluster.zone(node, dict.fromkeys("abcdefg", "x" * 63)).count("/") == 6
 
 
-@pytest.mark.long
-def test_the_rendered_commands_spread_a_file(tmp_path: Path) -> None:
-    """A pod that waits for it starts first."""
-    ports = {"serve": free_port(), "node": free_port()}
-    values = EVERYTHING | {name: EVERYTHING[name] | {"port": port} for name, port in ports.items()}
-    manifests = rendered(values)
-    example = tmp_path / "example"
-    shutil.copytree(DEPLOY / "helm/example", example)
-    shutil.copytree(DEPLOY / "helm/strew-fetch", example / "charts/strew-fetch")
-    waiting = rendered(chart=example)["Pod", "example"]
-    validating.validate(waiting, KUBERNETES[0], strict=True)
-    with Cluster(tmp_path) as cluster:
-        cluster.start_pod(manifests, "StatefulSet", "strew-serve")
-        cluster.start_pod(manifests, "DaemonSet", "strew-node")
-        (fetch,) = waiting["spec"]["initContainers"]
-        fetch["command"] = [word.replace(":7301", f":{ports['node']}") for word in fetch["command"]]
-        key = "ab" * 32
-        fetching = cluster.start(fetch, "example", MACHINE="127.0.0.1", STREW_FLEET_KEY=key)
-        env = cluster.env | {"STREW_FLEET_KEY": key, "STREW_AT": f"127.0.0.1:{ports['serve']}"}
+@pytest.fixture
+def example(tmp_path: Path) -> Path:
+    """The example chart with its dependency."""
+    chart = shutil.copytree(DEPLOY / "helm/example", tmp_path / "example")
+    shutil.copytree(DEPLOY / "helm/strew-fetch", chart / "charts/strew-fetch")
+    return chart
 
-        model = make_file(tmp_path / "model.bin", 3_000_000)
-        pushed = Running("push", str(model), "model:v7", "--expect", "1", env=env, cwd=tmp_path)
-        pushed.event("result", within_s=60.0)
-        known = Api(ports["serve"], FleetKey.parse(key)).json("nodes")
-        assert [node["zone"] for node in known] == ["eu/eu-1a"] * 2
-        installed = tmp_path / "strew-node/machine/files/model.bin"
-        assert installed.read_bytes() == model.read_bytes()
-        output, _ = fetching.communicate(timeout=60)
-        assert fetching.returncode == 0, output
-        assert (tmp_path / "example/models/model.bin").read_bytes() == model.read_bytes()
+
+def test_the_example_is_valid_and_has_no_fleet_key(example: Path) -> None:
+    pod = rendered(chart=example)["Pod", "strew"]
+    validating.validate(pod, KUBERNETES[0], strict=True)
+    assert "STREW_TOKEN" in json.dumps(pod) and "fleet" not in json.dumps(pod).lower()
+    both = helm("template", "strew", example, values={"access": {"keySecret": "strew"}})
+    assert "either tokenSecret or keySecret" in both.stderr
 
 
 def test_serve_starts_on_a_volume_that_was_opened_to_the_group(tmp_path: Path) -> None:

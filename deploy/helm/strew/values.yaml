@@ -11,7 +11,15 @@ fleetKey:
   # One of the two, or none: then the first installation makes a key, and upgrades keep it. Tools that
   # only render the chart (Argo CD, helm template) need existingSecret, or they make a new one each time.
   value: "" # 64 hex digits
-  existingSecret: "" # a Secret with the key `fleet.key`
+  existingSecret: "" # a Secret with the key `fleet.key`; after you change it, restart the pods
+
+# IPv4 or IPv6. Empty: the first family of the cluster.
+ipFamily: ""
+clusterDomain: cluster.local
+
+# Certificates in PEM that strew trusts besides the public ones, when it reads from registries and other
+# sources: --set-file caBundle=company-ca.pem
+caBundle: ""
 
 sources:
   # A Secret whose keys become variables of serve and of the nodes: HF_TOKEN, AWS_ACCESS_KEY_ID and so on.
@@ -27,31 +35,41 @@ zones:
 
 serve:
   port: 7300
-  # Settings of `strew config explain`, for example {keep: 5}.
+  # Settings of `strew config explain`, for example {keep: 5}. The chart sets {keep-free: 20%}, because
+  # the volume may be a folder of a machine's disk. On a disk of its own, less is enough.
   settings: {}
   storage:
     size: 100Gi
     storageClassName: "" # the cluster's default
-  resources: {}
+  resources: {} # empty: requests of 100m and 256Mi
   nodeSelector: {}
   tolerations: []
   affinity: {}
+  priorityClassName: ""
+  podAnnotations: {}
+  extraVolumes: []
+  extraVolumeMounts: []
 
 node:
   port: 7301
   # What all machines fetch, as soon as it is published.
   follow: ["*"]
+  # The chart sets {keep-free: 20%}: with less than 15 % of its disk free, the kubelet evicts pods.
   settings: {}
   # On each machine. Pods mount <path>/files to read what was published.
   path: /var/lib/strew
   # Where SELinux is enforced (OpenShift, RHEL), a pod may write to that path only with {type: spc_t}.
   seLinuxOptions: {}
-  resources: {}
+  resources: {} # empty: requests of 50m and 128Mi
   nodeSelector: {}
   tolerations:
     - operator: Exists
-  priorityClassName: ""
+  # A machine that is short of disk space admits only critical pods, and only the node deletes its files.
+  priorityClassName: system-node-critical
   maxUnavailable: 10%
+  podAnnotations: {}
+  extraVolumes: []
+  extraVolumeMounts: []
 
 mirror:
   # All machines pull images through their node, and from the registry if it is away or refuses.
@@ -69,10 +87,10 @@ mirror:
   # (containerd only). own: every pod gets what the Secret below can read, without a pull secret.
   private: skip
   existingSecret: "" # of type kubernetes.io/dockerconfigjson
-  resources: {} # of the container that writes the runtime's files
+  resources: {} # of the container that writes the runtime's files; empty: requests of 10m and 64Mi
 
 networkPolicy:
-  # Lets only these reach serve: the addresses of the machines, and pods that run strew commands.
+  # Lets only these reach serve: the addresses of the machines, and pods that run strew commands or strew-fetch.
   enabled: false
   from: [] # at least one, for example [{ipBlock: {cidr: 10.0.0.0/16}}]
 

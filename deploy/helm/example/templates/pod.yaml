@@ -1,17 +1,23 @@
 apiVersion: v1
 kind: Pod
 metadata:
-  name: example
+  name: {{ .Release.Name }}
 spec:
+  nodeSelector: {{ toJson .Values.nodeSelector }}
   initContainers:
-    {{- include "strew.fetch" (dict
-        "image" "registry.example/strew:0.1.0"
-        "reference" "model:v7"
-        "volume" "models"
-        "keySecret" "strew") | nindent 4 }}
+    {{- include "strew.fetch" (merge (dict
+        "image" (printf "%s:%s" .Values.strewRepository .Chart.AppVersion)
+        "reference" .Values.reference
+        "volume" "models") .Values.access) | nindent 4 }}
   containers:
     - name: server
-      image: registry.example/server:1
+      image: {{ .Values.image }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        allowPrivilegeEscalation: false
+        capabilities: {drop: [ALL]}
+        seccompProfile: {type: RuntimeDefault}
       volumeMounts:
         - {name: models, mountPath: /models, readOnly: true}
   volumes:

@@ -1,47 +1,78 @@
 {{- /*
-An init container that fetches an artifact with the help of the machine's own node, and waits until it is
-published. The file appears in `volume`, under its published name. Example: deploy/helm/example.
+An init container that waits until an artifact is published, and copies it from the node of its machine.
+It appears in `volume` under its published name, and stays as it is for the life of the pod.
+Pod Security `restricted` admits the container. Example: deploy/helm/example.
 
-  image      the image of strew
-  reference  what to fetch: NAME:TAG, or blake3:...
-  volume     a volume of the pod
-  keySecret  the Secret with the fleet key, in the pod's namespace
-  port       the node's port, if it is not 7301
+  image            the image of strew
+  reference        what to fetch: NAME:TAG, or blake3:...
+  volume           a volume of the pod
+  tokenSecret      a Secret in the pod's namespace, with the key `token`: a token of
+                   `strew token new --role read --scope PATTERN`
+  serve            the address of serve, if it is not strew-serve.strew.svc:7300
+  port             the node's port, if it is not 7301
+  keepFree         what must stay free on the volume's disk, if not 20%
+  resources        those of the container
+  securityContext  fields that replace those of the container
+  keySecret        instead of tokenSecret: a Secret with the fleet key, with which the pod could
+                   also replace and remove all names
 */ -}}
 {{- define "strew.fetch" -}}
+{{- if eq (empty .tokenSecret) (empty .keySecret) }}
+{{- fail "strew.fetch needs either tokenSecret or keySecret" }}
+{{- end -}}
 - name: strew-fetch
   image: {{ .image }}
   command:
     - /bin/sh
     - -c
-    # 3: not published yet, 5: no node answers yet
     - |
+      # The kubelet runs init containers again after a reboot, when the name may mean another version.
+      done=$STREW_DATA/fetched-for
+      test "$(cat "$done" 2> /dev/null)" = "$POD" && exit
+      trap 'exit 143' TERM
+      case $MACHINE in *:*) MACHINE="[$MACHINE]" ;; esac
+      node="$MACHINE:{{ .port | default 7301 }}"
+      {{- if .tokenSecret }}
+      first="--from=$node" second=
+      {{- else }}
+      first="--at=$node" second=$first
+      {{- end }}
       while :; do
-        strew get "$REFERENCE" -o /fetched/ --at "$MACHINE:{{ .port | default 7301 }}"
+        strew get "$REFERENCE" -o /fetched/ ${first:+"$first"} &
+        wait $!
         code=$?
-        case $code in 3 | 5) sleep 5 ;; *) exit $code ;; esac
+        case $code in
+          0) mkdir -p "$STREW_DATA" && echo "$POD" > "$done"; exit ;;
+          3) ;; # not published yet
+          5) failed=$first first=$second second=$failed ;; # try this machine and all others in turn
+          *) exit $code ;;
+        esac
+        sleep 5
       done
   env:
-    - name: MACHINE
-      valueFrom:
-        fieldRef:
-          fieldPath: status.hostIP
-    - name: REFERENCE
-      value: {{ .reference | quote }}
-    - name: STREW_FLEET_KEY
-      valueFrom:
-        secretKeyRef:
-          name: {{ .keySecret }}
-          key: fleet.key
-    - name: STREW_DATA
-      value: /fetched/.strew
-    - name: TMPDIR
-      value: /fetched
+    - {name: MACHINE, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+    - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+    - {name: REFERENCE, value: {{ .reference | quote }}}
+    {{- if .tokenSecret }}
+    - {name: STREW_TOKEN, valueFrom: {secretKeyRef: {name: {{ quote .tokenSecret }}, key: token}}}
+    - {name: STREW_AT, value: {{ .serve | default "strew-serve.strew.svc:7300" | quote }}}
+    {{- else }}
+    - {name: STREW_FLEET_KEY, valueFrom: {secretKeyRef: {name: {{ quote .keySecret }}, key: fleet.key}}}
+    {{- end }}
+    - {name: STREW_KEEP_FREE, value: {{ .keepFree | default "20%" | quote }}}
+    - {name: STREW_DATA, value: /fetched/.strew}
+    - {name: TMPDIR, value: /fetched}
+  terminationMessagePolicy: FallbackToLogsOnError
   securityContext:
-    allowPrivilegeEscalation: false
-    readOnlyRootFilesystem: true
-    capabilities:
-      drop: [ALL]
+    {{- $context := dict "runAsNonRoot" true "seccompProfile" (dict "type" "RuntimeDefault") "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+    {{- range $field, $value := .securityContext }}
+    {{- $_ := set $context $field $value }}
+    {{- end }}
+    {{- toYaml $context | nindent 4 }}
+  {{- with .resources }}
+  resources:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
   volumeMounts:
     - name: {{ .volume }}
       mountPath: /fetched

@@ -23,6 +23,30 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{ include "strew.name" . }}-serve.{{ .Release.Namespace }}.svc
 {{- end }}
 
+{{- /* A Service whose name resolves to the addresses of its pods. */ -}}
+{{- define "strew.headless" -}}
+clusterIP: None
+{{- with .Values.ipFamily }}
+ipFamilies: [{{ . }}]
+{{- end }}
+{{- end }}
+
+{{- /*
+The resources of a container: (list GIVEN CPU MEMORY). The default requests are not in values.yaml,
+because Helm would merge them with given limits, which may be lower.
+*/ -}}
+{{- define "strew.resources" -}}
+resources:
+  {{- first . | default (dict "requests" (dict "cpu" (index . 1) "memory" (last .))) | toYaml | nindent 2 }}
+{{- end }}
+
+{{- /* The annotations of the pods of `role`. A pod restarts when something changes that it reads only at its start. */ -}}
+{{- define "strew.annotations" -}}
+{{- $read := list (include (printf "strew.%sSettings" .role) .root) .root.Values.fleetKey.value (.root.Values.caBundle | default "") }}
+{{- $own := dict "checksum/settings" (toJson $read | sha256sum) "kubectl.kubernetes.io/default-container" "strew" }}
+{{- merge $own (.values.podAnnotations | default dict) | toYaml }}
+{{- end }}
+
 {{- /* What the container of every process of strew has. */ -}}
 {{- define "strew.confined" -}}
 allowPrivilegeEscalation: false
@@ -48,7 +72,10 @@ seccompProfile:
 {{- end }}
 {{- end }}
 
-{{- /* Writes the zone of this machine into a file. The machine's labels are not in the downward API. */ -}}
+{{- /*
+Writes the zone of this machine into a file. The machine's labels are not in the downward API.
+The containers of a pod share /dev/shm; with an emptyDir, `kubectl drain` would refuse the pod of serve.
+*/ -}}
 {{- define "strew.zoneContainer" -}}
 - name: zone
   image: {{ include "strew.image" . }}
@@ -81,7 +108,7 @@ seccompProfile:
                   digest = base64.b32encode(hashlib.sha256(level.encode()).digest()).decode().lower()
                   level = level[: room - HASH_CHARS] + f"~{digest}"[:HASH_CHARS]  # no label has a ~
               zone += level
-      with open("/run/strew/zone", "w") as file:
+      with open("/dev/shm/zone", "w") as file:
           file.write(zone)
   env:
     - name: MACHINE
@@ -92,9 +119,6 @@ seccompProfile:
       value: {{ include "strew.zoneLabels" . | quote }}
   securityContext:
     {{- include "strew.confined" . | nindent 4 }}
-  volumeMounts:
-    - name: run
-      mountPath: /run/strew
 {{- end }}
 
 {{- /* What the pods of both roles have in common: `root` is the chart's scope, `values` those of the role. */ -}}
@@ -102,6 +126,9 @@ seccompProfile:
 serviceAccountName: {{ include "strew.name" .root }}
 terminationGracePeriodSeconds: 60
 enableServiceLinks: false # a service named strew would set variables such as STREW_PORT
+{{- with .values.priorityClassName }}
+priorityClassName: {{ . }}
+{{- end }}
 securityContext:
   {{- include "strew.podSecurity" . | nindent 2 }}
   {{- with .values.seLinuxOptions }}
@@ -130,20 +157,29 @@ command:
   - /bin/sh
   - -c
   - |
-    if test -s /run/strew/zone; then STREW_ZONE=$(cat /run/strew/zone); export STREW_ZONE; fi
+    if test -s /dev/shm/zone; then STREW_ZONE=$(cat /dev/shm/zone); export STREW_ZONE; fi
+    case $POD_ADDRESS in *:*) STREW_LISTEN="[::]:{{ .values.port }}" ;; esac
+    {{- if .root.Values.caBundle }}
+    cat /etc/ssl/certs/ca-certificates.crt /etc/strew/ca.pem > "$SSL_CERT_FILE" || exit
+    {{- end }}
     exec strew "$@" > /dev/null
   - strew
 args: [{{ .role }}]
 env:
   - {name: STREW_CONFIG, value: /etc/strew/config.toml}
   - {name: STREW_FLEET_KEY, value: /etc/strew/fleet.key}
-  - {name: STREW_LISTEN, value: "0.0.0.0:{{ .values.port }}"}
+  - {name: STREW_LISTEN, value: "{{ eq (.root.Values.ipFamily | default "") "IPv6" | ternary "[::]" "0.0.0.0" }}:{{ .values.port }}"}
+  - {name: POD_ADDRESS, valueFrom: {fieldRef: {fieldPath: status.podIP}}} # where the kubelet probes it
   - {name: STREW_DATA, value: {{ .data }}}
   {{- if eq .role "node" }}
   - {name: STREW_INTO, value: /machine/files}
   {{- else }}
-  # `strew push -` in this pod keeps its input there. /tmp is on the machine's own disk.
+  # These two are also for commands in this pod. `strew push -` keeps its input in TMPDIR.
   - {name: TMPDIR, value: /data}
+  - {name: STREW_AT, value: "127.0.0.1:{{ .values.port }}"}
+  {{- end }}
+  {{- if .root.Values.caBundle }}
+  - {name: SSL_CERT_FILE, value: /dev/shm/ca.pem}
   {{- end }}
   {{- if include "strew.loginSecret" .root }}
   - {name: REGISTRY_AUTH_FILE, value: /etc/strew/registries.json}
@@ -158,16 +194,13 @@ ports:
 {{ include "strew.probes" . }}
 securityContext:
   {{- include "strew.confined" . | nindent 2 }}
-{{- with .values.resources }}
-resources:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
 {{- end }}
 
 {{- define "strew.mounts" -}}
 - {name: settings, mountPath: /etc/strew, readOnly: true}
-- {name: run, mountPath: /run/strew}
-- {name: tmp, mountPath: /tmp}
+{{- with .extraVolumeMounts }}
+{{ toYaml . }}
+{{- end }}
 {{- end }}
 
 {{- define "strew.volumes" -}}
@@ -176,21 +209,20 @@ resources:
     defaultMode: 0440
     sources:
       - configMap:
-          name: {{ include "strew.name" . }}
+          name: {{ include "strew.name" .root }}
       - secret:
-          name: {{ include "strew.keySecret" . }}
+          name: {{ include "strew.keySecret" .root }}
           items:
             - {key: fleet.key, path: fleet.key}
-      {{- with include "strew.loginSecret" . }}
+      {{- with include "strew.loginSecret" .root }}
       - secret:
           name: {{ quote . }}
           items:
             - {key: .dockerconfigjson, path: registries.json}
       {{- end }}
-- name: run
-  emptyDir: {}
-- name: tmp
-  emptyDir: {}
+{{- with .values.extraVolumes }}
+{{ toYaml . }}
+{{- end }}
 {{- end }}
 
 {{- define "strew.probes" -}}

@@ -1,12 +1,3 @@
-{{- /* Adds values to a setting that may have several: (list SETTINGS KEY VALUES). */ -}}
-{{- define "strew.extend" -}}
-{{- $given := get (first .) (index . 1) | default list }}
-{{- $given = kindIs "slice" $given | ternary $given (list $given) }}
-{{- with last . }}
-{{- $_ := set (first $) (index $ 1) (concat $given .) }}
-{{- end }}
-{{- end }}
-
 {{- /* `helm upgrade --reuse-values` from a chart without the mirror brings no defaults. */ -}}
 {{- define "strew.runtime" -}}
 {{ .Values.mirror.runtime | default "containerd" }}
@@ -41,10 +32,7 @@ It is root to own the files, but has no capability, no key and no socket of the 
     runAsUser: 0
     runAsGroup: 0
     {{- include "strew.confined" . | nindent 4 }}
-  {{- with .Values.mirror.resources }}
-  resources:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
+  {{- include "strew.resources" (list .Values.mirror.resources "10m" "64Mi") | nindent 2 }}
   volumeMounts:
     - {name: runtime-settings, mountPath: {{ printf "/host%s" (dir $folder) | quote }}, readOnly: true}
     - {name: runtime-mirrors, mountPath: {{ printf "/host%s" $folder | quote }}}

@@ -1,4 +1,6 @@
 {{- $name := printf "%s-node" (include "strew.name" .) }}
+{{- $role := dict "root" . "values" .Values.node "role" "node" "data" "/machine/data" }}
+{{- $resources := include "strew.resources" (list .Values.node.resources "50m" "128Mi") }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,7 +9,7 @@ metadata:
     {{- include "strew.labels" . | nindent 4 }}
     app.kubernetes.io/component: node
 spec:
-  clusterIP: None
+  {{- include "strew.headless" . | nindent 2 }}
   selector:
     {{- include "strew.labels" . | nindent 4 }}
     app.kubernetes.io/component: node
@@ -35,16 +37,12 @@ spec:
         {{- include "strew.labels" . | nindent 8 }}
         app.kubernetes.io/component: node
       annotations:
-        kubectl.kubernetes.io/default-container: strew
-        checksum/settings: {{ include (print $.Template.BasePath "/settings.yaml") . | sha256sum }}
+        {{- include "strew.annotations" $role | nindent 8 }}
     spec:
       # Machines send to each other: pods with addresses of their own would cost a hop, and pass a NAT.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
-      {{- with .Values.node.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      {{- include "strew.pod" (dict "root" . "values" .Values.node) | nindent 6 }}
+      {{- include "strew.pod" $role | nindent 6 }}
       initContainers:
         # The kubelet makes the folder for root alone.
         - name: folders
@@ -59,16 +57,20 @@ spec:
             capabilities:
               drop: [ALL]
               add: [CHOWN]
+          {{- $resources | nindent 10 }}
           volumeMounts:
             - {name: machine, mountPath: /machine}
         {{- if .Values.zones.label }}
         {{- include "strew.zoneContainer" . | nindent 8 }}
+        {{- $resources | nindent 10 }}
         {{- end }}
       containers:
         - name: strew
-          {{- include "strew.process" (dict "root" . "values" .Values.node "role" "node" "data" "/machine/data") | nindent 10 }}
+          {{- include "strew.process" $role | nindent 10 }}
+          {{- $resources | nindent 10 }}
           volumeMounts:
-            {{- include "strew.mounts" . | nindent 12 }}
+            {{- include "strew.mounts" .Values.node | nindent 12 }}
+            - {name: tmp, mountPath: /tmp}
             - {name: machine, mountPath: /machine}
         {{- if (.Values.mirror).enabled }}
         {{- include "strew.runtimeContainer" . | nindent 8 }}
@@ -77,7 +79,8 @@ spec:
         {{- if (.Values.mirror).enabled }}
         {{- include "strew.runtimeVolumes" . | nindent 8 }}
         {{- end }}
-        {{- include "strew.volumes" . | nindent 8 }}
+        {{- include "strew.volumes" $role | nindent 8 }}
+        - {name: tmp, emptyDir: {}}
         - name: machine
           hostPath:
             path: {{ .Values.node.path }}

@@ -1,4 +1,6 @@
 {{- $name := printf "%s-serve" (include "strew.name" .) }}
+{{- $role := dict "root" . "values" .Values.serve "role" "serve" "data" "/data/strew" }}
+{{- $resources := include "strew.resources" (list .Values.serve.resources "100m" "256Mi") }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,7 +9,7 @@ metadata:
     {{- include "strew.labels" . | nindent 4 }}
     app.kubernetes.io/component: serve
 spec:
-  clusterIP: None
+  {{- include "strew.headless" . | nindent 2 }}
   publishNotReadyAddresses: true
   selector:
     {{- include "strew.labels" . | nindent 4 }}
@@ -36,9 +38,9 @@ spec:
         {{- include "strew.labels" . | nindent 8 }}
         app.kubernetes.io/component: serve
       annotations:
-        checksum/settings: {{ include (print $.Template.BasePath "/settings.yaml") . | sha256sum }}
+        {{- include "strew.annotations" $role | nindent 8 }}
     spec:
-      {{- include "strew.pod" (dict "root" . "values" .Values.serve) | nindent 6 }}
+      {{- include "strew.pod" $role | nindent 6 }}
       {{- with .Values.serve.affinity }}
       affinity:
         {{- toYaml . | nindent 8 }}
@@ -46,15 +48,17 @@ spec:
       {{- if .Values.zones.label }}
       initContainers:
         {{- include "strew.zoneContainer" . | nindent 8 }}
+        {{- $resources | nindent 10 }}
       {{- end }}
       containers:
         - name: strew
-          {{- include "strew.process" (dict "root" . "values" .Values.serve "role" "serve" "data" "/data/strew") | nindent 10 }}
+          {{- include "strew.process" $role | nindent 10 }}
+          {{- $resources | nindent 10 }}
           volumeMounts:
-            {{- include "strew.mounts" . | nindent 12 }}
+            {{- include "strew.mounts" .Values.serve | nindent 12 }}
             - {name: data, mountPath: /data}
       volumes:
-        {{- include "strew.volumes" . | nindent 8 }}
+        {{- include "strew.volumes" $role | nindent 8 }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,0 +1,7 @@
+strewRepository: registry.example/strew
+image: registry.example/server:1
+reference: model:v7
+# The arguments that give strew.fetch access to the fleet.
+access:
+  tokenSecret: strew-models
+nodeSelector: {}

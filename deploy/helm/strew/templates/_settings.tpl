@@ -1,0 +1,49 @@
+{{- /* Adds values to a setting that may have several: (list SETTINGS KEY VALUES). */ -}}
+{{- define "strew.extend" -}}
+{{- $given := get (first .) (index . 1) | default list }}
+{{- $given = kindIs "slice" $given | ternary $given (list $given) }}
+{{- with last . }}
+{{- $_ := set (first $) (index $ 1) (concat $given .) }}
+{{- end }}
+{{- end }}
+
+{{- /* Completes the settings of a role with those that both have, and writes them in TOML: (list ROOT SETTINGS). */ -}}
+{{- define "strew.section" -}}
+{{- $settings := last . }}
+{{- with (first .).Values.mirror }}
+{{- if .enabled }}
+{{- /* serve needs these two for `strew push oci://`. */}}
+{{- include "strew.extend" (list $settings "mirror-upstream" .registries) }}
+{{- $_ := merge $settings (dict "oci-private" (.private | default "skip")) }}
+{{- end }}
+{{- end }}
+{{- /* The kubelet evicts pods below 15 % on the disk of images, and below 10 % on its own. */}}
+{{- if not (hasKey $settings "keep-free") }}
+{{- $_ := set $settings "keep-free" "20%" }}
+{{- end }}
+{{- range $key, $value := $settings }}
+{{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
+
+{{- define "strew.serveSettings" -}}
+{{- $settings := deepCopy (.Values.serve.settings | default dict) }}
+{{- $service := printf "%s-serve" (include "strew.name" .) }}
+{{- $host := include "strew.serveHost" . }}
+{{- $full := printf "%s.%s" $host (.Values.clusterDomain | default "cluster.local") }}
+{{- include "strew.extend" (list $settings "allow-host" (list $service (printf "%s.%s" $service .Release.Namespace) $host $full)) -}}
+[serve]
+{{- include "strew.section" (list . $settings) }}
+{{- end }}
+
+{{- define "strew.nodeSettings" -}}
+{{- $settings := deepCopy (.Values.node.settings | default dict) }}
+{{- $_ := set $settings "join" (list (printf "%s:%v" (include "strew.serveHost" .) .Values.serve.port)) }}
+{{- $_ := set $settings "follow" .Values.node.follow }}
+{{- if (.Values.mirror).enabled }}
+{{- include "strew.extend" (list $settings "mirror" (list "oci")) }}
+{{- include "strew.extend" (list $settings "oci-skip" (list .Values.image.repository)) }}
+{{- end -}}
+[node]
+{{- include "strew.section" (list . $settings) }}
+{{- end }}
