@@ -17,6 +17,8 @@ from strew.fleet import FleetKey
 from strew.settings.config import load
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
+from strew.transfer.datagram import DatagramPort
+from tests.members import Members, make_file
 
 ARTIFACT = ArtifactId("blake3:" + "0" * 64)
 
@@ -113,3 +115,17 @@ async def test_what_is_here_already_needs_no_peer(tmp_path: Path) -> None:
     async with download(job, Output(quiet=True)) as outcome:
         assert (outcome.fetched_bytes, outcome.reused_bytes) == (0, 7)
     assert (tmp_path / "app").read_bytes() == b"content"
+
+
+def test_a_node_that_is_asked_sends_although_no_datagram_arrives(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(download_module, "ALONE_S", 0.0)
+    monkeypatch.setattr(DatagramPort, "_read", lambda port: port._socket.recv(1))
+    with Members(tmp_path) as fleet:
+        node = fleet.member("node")
+        file = make_file(tmp_path / "source/app", 100_000)
+        fleet.publish(file, "app:1", node)
+        got = fleet.call("get", "app:1", "--at", f"localhost:{node.port}", "--deadline", "20s")
+        assert got.code == 0, got.err
+        assert (tmp_path / "app").read_bytes() == file.read_bytes()

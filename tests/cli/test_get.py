@@ -108,4 +108,4 @@ async def test_a_source_that_cannot_be_reached_is_called_a_node(single: Manifest
         address = Address(*closed.getsockname())
         found = load({"at": str(address)}, environ={"STREW_FLEET_KEY": key})
         with pytest.raises(UnavailableError, match=f"^node {address} cannot be reached"):
-            await _locate(found.settings, single.id, (address,))
+            await _locate(found.settings, FleetKey.parse(key), single.id, (address,))

@@ -14,7 +14,7 @@ from aiohttp import hdrs, web
 
 from strew.api.arriving import Arriving
 from strew.api.client import Clients
-from strew.api.gate import Handler, reference_of
+from strew.api.gate import Handler, limit_of_caller, reference_of
 from strew.api.redirects import Redirects
 from strew.api.releases import releases_of
 from strew.api.responses import condition_status, json_response
@@ -145,11 +145,15 @@ class FleetHandlers:
 
     async def _artifact(self, request: web.Request) -> web.Response:
         artifact = parse_artifact_id(request.match_info["id"])
+        known: dict[str, Any] | None
         if self._store is None:
-            return json_response(self._fleet.artifact(artifact))
-        known = _with_stored(await self._fleet.artifacts(), await self._stored()).get(artifact)
+            known = msgspec.structs.asdict(self._fleet.artifact(artifact))
+        else:
+            known = _with_stored(await self._fleet.artifacts(), await self._stored()).get(artifact)
         if known is None:
             raise NotFoundError(f"nothing is known of {artifact}")
+        if (limit := limit_of_caller()) is not None and limit.files_token is not None:
+            known["files_token"] = limit.files_token(artifact)
         return json_response(known)
 
     async def _stored(self) -> list[StoredArtifact]:

@@ -415,7 +415,8 @@ class Gate:
         shown = (grant.reads if grant is not None else (), certified_reads(request.transport))
         patterns = tuple(filter(None, shown))
         if patterns:
-            limit = Limit(patterns, self.names, self.upcoming)
+            files_token = self._key.read_token if grant is not None and grant.reads else None
+            limit = Limit(patterns, self.names, self.upcoming, files_token)
             in_path = request.match_info.get("id")
             artifact = parse_artifact_id(in_path) if in_path is not None else None
             limit.check(row.op, artifact, named_in(request))

@@ -97,7 +97,9 @@ class RenewedCertificate(NamedTuple):
 
 
 class ArtifactReport(msgspec.Struct, frozen=True, kw_only=True):
-    """An artifact. `added_s` is unix time. `held`: a living node is known to have all of it."""
+    """An artifact. `added_s` is unix time. `held`: a living node is known to have all of it.
+    `files_token` opens its files at every node; it is given to a read token with a scope that asks
+    for this one artifact."""
 
     artifact: ArtifactText
     name: str
@@ -108,6 +110,7 @@ class ArtifactReport(msgspec.Struct, frozen=True, kw_only=True):
     added_s: float
     references: tuple[str, ...]
     held: bool = True
+    files_token: str = ""
 
 
 class ContentsEntry(msgspec.Struct, frozen=True):

@@ -56,13 +56,13 @@ def trackers_of(settings: Settings, reference: Reference | None) -> tuple[Addres
 
 @asynccontextmanager
 async def connected(
-    settings: Settings, reference: Reference | None = None
+    settings: Settings, reference: Reference | None = None, *, by_token: bool = False
 ) -> AsyncIterator[NodeClient]:
     """A client for the process that knows `reference`, with the access token of --token if given.
-    Of several the first that answers, and another one if it dies. ConfigurationError if no fleet
-    key is found."""
+    Of several the first that answers, and another one if it dies. Raises ConfigurationError if no
+    fleet key is found, unless it is `by_token` alone."""
     addresses = trackers_of(settings, reference)
-    key, tls = fleet_key(settings, *addresses), _tls(settings)
+    key, tls = None if by_token else fleet_key(settings, *addresses), _tls(settings)
     async with _session() as session:
         clients = [
             NodeClient(
@@ -193,7 +193,14 @@ async def resolve_trusted(
     if isinstance(reference, str):
         return await resolve(client, reference)  # an id needs no signature
     with open_trust(settings, key) as trusting:
-        found = await resolve(client, reference, trusting)
+        return await resolve_download(client, reference, trusting)
+
+
+async def resolve_download(
+    client: NodeClient, reference: Reference, trusting: Trusting | None
+) -> Found:
+    """Like `resolve`, but raises UsageError for the name of a container image."""
+    found = await resolve(client, reference, trusting)
     if found.publication is not None and not found.publication.name:
         raise UsageError(
             f"{found.reference} is a container image", hint="pull it with a container runtime"

@@ -35,6 +35,10 @@ if TYPE_CHECKING:
 POLL_S = 0.1
 """Interval between progress updates."""
 
+ALONE_S = 3.0
+"""Time without a peer until the processes at --at are dialled over TCP. A node there is otherwise
+found only over UDP, which may be blocked. Lower: more downloads begin at the origin."""
+
 NO_PEER_S = 30.0
 """Time without a peer and without a new chunk until the download fails. A node that was just
 started or restarted announces itself sooner."""
@@ -63,7 +67,8 @@ class Job:
     """
 
     settings: Settings
-    key: FleetKey
+    key: FleetKey | None
+    """Without it, the chunks are read over HTTP with the token of the settings."""
     manifest: Manifest
     shown: str
     target: Path | None
@@ -105,6 +110,11 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
         store = DiskStore(folder, keep_free=keep_free)
         try:
             await in_thread(_abandon_others, store, job.manifest.id)
+            if job.key is None:
+                from strew.client.token_download import download_by_token
+
+                yield await download_by_token(job, store, out)
+                return
             settings = msgspec.structs.replace(
                 job.settings,
                 listen=listen_towards(*(job.sources or job.trackers)),
@@ -211,8 +221,11 @@ async def _watch(
     agent: Process, transfer: Transfer, job: Job, progress: TransferListener, out: Listener
 ) -> None:
     """Show progress until the transfer ends; raise if it failed or cannot continue."""
+    from strew.node import SourceNamed
+
     had_chunks, since_s = -1, agent.now()
     is_reported = False
+    undialled = [] if job.sources else list(job.trackers)
     while not transfer.finished.done():
         await asyncio.wait({transfer.finished}, timeout=POLL_S)
         traffic = agent.swarms.traffic(transfer.artifact)
@@ -230,6 +243,8 @@ async def _watch(
             had_chunks, since_s = have_chunks, agent.now()
         elif agent.now() - since_s > (job.idle_s or NO_PEER_S):
             raise _hopeless(agent, job)
+        elif undialled and agent.now() - since_s > ALONE_S:
+            agent.tell(SourceNamed(transfer.artifact, undialled.pop()))
     await asyncio.shield(transfer.finished)
 
 

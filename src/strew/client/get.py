@@ -30,6 +30,7 @@ from strew.content.reference import (
     parse_reference,
 )
 from strew.errors import (
+    ConfigurationError,
     DeniedError,
     IntegrityError,
     NotFoundError,
@@ -37,6 +38,7 @@ from strew.errors import (
     UnavailableError,
     UsageError,
 )
+from strew.fleet import FleetKey
 from strew.settings.settings import Settings
 from strew.store.system.textfile import expanded
 
@@ -77,6 +79,7 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
     if request.hf_cache and not is_model:
         raise UsageError("--hf-cache is for models: strew get hf://org/model --hf-cache")
     wanted = None if is_model else parse_reference(request.reference)
+    key = _key_for(request, settings, wanted)
     async with AsyncExitStack() as running:
         if request.is_embedded:
             running.enter_context(_without_new_folders(request.output))
@@ -86,11 +89,15 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
             model = Import(origin, request.reference, hf_cache=request.hf_cache)
             manifest = await _begin_model(model, request.output, out, waits=bool(request.sources))
             what = Found(manifest.id, request.reference, None)
+        elif key is None:
+            from strew.client.token_download import locate
+
+            what, manifest = await locate(settings, wanted)
         else:
-            what, manifest = await _locate(settings, wanted, request.sources)
+            what, manifest = await _locate(settings, key, wanted, request.sources)
         job = Job(
             settings=settings,
-            key=fleet_key(settings, *trackers_of(settings, wanted)),
+            key=key,
             manifest=manifest,
             shown=what.shown,
             target=_target(request.output, manifest, replace=request.replace),
@@ -110,9 +117,23 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
         yield Got(job, outcome, {"reference": reference, **msgspec.structs.asdict(outcome)})
 
 
+def _key_for(request: Get, settings: Settings, wanted: Reference | None) -> FleetKey | None:
+    """The fleet key; None if there is none and a token is enough. Raises ConfigurationError if the
+    key is needed and missing."""
+    try:
+        return fleet_key(settings, *trackers_of(settings, wanted))
+    except ConfigurationError:
+        is_enough = wanted is not None and not request.stays
+        if settings.token and settings.fleet_key is None and is_enough:
+            return None
+        raise
+
+
 async def _from_own_node(job: Job, out: Listener) -> Downloaded | None:
     """Copy from a node of this machine, so that nothing crosses the network twice. None if none has
     it or is getting it, or if that one stops sending."""
+    if job.key is None:
+        return None
     async with member_clients(job.settings, job.key) as clients:
         node = await node_with(clients, job.key, job.manifest.id)
     if node is None:
@@ -166,10 +187,9 @@ def _has_content(target: Path | None) -> bool:
 
 
 async def _locate(
-    settings: Settings, wanted: Reference, sources: tuple[Address, ...]
+    settings: Settings, key: FleetKey, wanted: Reference, sources: tuple[Address, ...]
 ) -> tuple[Found, Manifest]:
     """Resolve the reference, and get the manifest from the tracker or the given sources."""
-    key = fleet_key(settings, *trackers_of(settings, wanted))
     async with connected(settings, wanted) as client:
         what = await resolve_trusted(client, wanted, settings, key)
         if not sources:

@@ -10,7 +10,7 @@ import random
 import socket
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import NamedTuple
@@ -45,6 +45,17 @@ class NearbyPeer(NamedTuple):
     shared_levels: int
     wider_levels: int
     site: str
+
+
+async def closest_holders(
+    nodes: Sequence[SwarmNode], tracker_host: str, zone: str
+) -> tuple[list[Address], dict[Address, float]]:
+    """The machines to read from, the closest first, and the round trips that were measured."""
+    chance = random.SystemRandom()  # workers of a data loader may all have the same seed
+    hosts = (node.host for node in nodes if not is_loopback(node.host))
+    holders = candidates_of(nodes, tracker_host, zone, own_host_towards(next(hosts, "")), chance)
+    round_trips_s = await round_trips_to(holder.address for holder in holders if not holder.is_here)
+    return in_order(holders, round_trips_s, chance), round_trips_s
 
 
 def candidates_of(

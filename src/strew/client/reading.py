@@ -7,7 +7,6 @@ can use it."""
 
 import asyncio
 import os
-import random
 import threading
 import time
 from collections import OrderedDict
@@ -28,10 +27,7 @@ from strew.client.download import NO_PEER_S
 from strew.client.fleetkey import fleet_key
 from strew.client.holders import (
     HOLDERS_MAX,
-    candidates_of,
-    in_order,
-    own_host_towards,
-    round_trips_to,
+    closest_holders,
 )
 from strew.client.request_window import RequestWindow
 from strew.client.this_machine import OnDisk, downloaded_file, nodes_here, place_at
@@ -50,7 +46,6 @@ from strew.errors import (
 from strew.fleet import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
-from strew.protocol.addresses import is_loopback
 from strew.settings.settings import Settings
 from strew.tasks import Tasks
 
@@ -149,14 +144,10 @@ class Located:
     async def _list_holders(self) -> list[Address]:
         async with connected(self.settings, self.reference) as tracker:
             report = await tracker.swarm(self.found.artifact)
-        chance = random.SystemRandom()  # workers of a data loader may all have the same seed
-        hosts = (node.host for node in report.nodes if not is_loopback(node.host))
-        own_host = own_host_towards(next(hosts, ""))
-        zone, tracker_host = self.settings.zone, tracker.address.host
-        holders = candidates_of(report.nodes, tracker_host, zone, own_host, chance)
-        others = (holder.address for holder in holders if not holder.is_here)
-        self.known.round_trips_s = await round_trips_to(others)
-        return in_order(holders, self.known.round_trips_s, chance)
+        holders, self.known.round_trips_s = await closest_holders(
+            report.nodes, tracker.address.host, self.settings.zone
+        )
+        return holders
 
     def client(self, clients: Clients, address: Address) -> NodeClient:
         """A client of one of the holders."""

@@ -11,6 +11,7 @@ from strew.cli.inputs.flags import (
     ConfigFlags,
     DataFlags,
     DiskFlags,
+    PublishFlags,
     RateFlags,
     ReferenceArgument,
     SiteFlags,
@@ -82,6 +83,7 @@ async def get(
     store: DataFlags = DataFlags(),
     keep_free: Annotated[Text, setting("keep-free")] = None,
     client: ClientFlags = ClientFlags(),
+    access: PublishFlags = PublishFlags(),
     rates: RateFlags = RateFlags(),
     background: Annotated[bool | None, setting("background")] = None,
     file: ConfigFlags = ConfigFlags(),
@@ -89,7 +91,9 @@ async def get(
 ) -> int:
     """Download what the reference names."""
     disks = DiskFlags(data=store.data, keep_free=keep_free)
-    found = configuration("client", file, client, rates, disks, SiteFlags(background=background))
+    found = configuration(
+        "client", file, client, access, rates, disks, SiteFlags(background=background)
+    )
     configure_logs(found, quiet=True)
     named = _addresses(sources or [])
     output = STANDARD_OUTPUT if output in _ITS_FILES else output

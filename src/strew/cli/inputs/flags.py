@@ -62,6 +62,7 @@ _OWN_VALUES = {
     "--recording": "FILE",
     "--root": "FOLDER",
     "--scope": "PATTERN",
+    "--size": "SIZE",
     "--times": "keep|DATE",
     "--wave": "WAVE",
     "--waves": "WAVE,...",
@@ -216,7 +217,7 @@ class ClientFlags(TlsFlags):
 @Parameter(name="*", group=SETTINGS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PublishFlags:
-    """The flags for commands that publish, in addition to ClientFlags."""
+    """The token of a command that publishes or downloads, in addition to ClientFlags."""
 
     token: Annotated[Text, setting("token")] = None
 

@@ -75,6 +75,8 @@ class Limit:
     patterns: tuple[tuple[str, ...], ...]
     names: Callable[[], NameIndex]
     upcoming: Callable[[str], str] = lambda artifact: ""
+    files_token: Callable[[ArtifactId], str] | None = None
+    """Makes the token of an artifact's files, if the credential itself opens files."""
 
     def has(self, reference: str) -> bool:
         """Whether this NAME:TAG is readable."""
