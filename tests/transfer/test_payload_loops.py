@@ -55,23 +55,28 @@ def payload_threads() -> list[threading.Thread]:
 
 
 @pytest.mark.parametrize(
-    ("wanted", "limited", "cores", "threads"),
+    ("wanted", "cores", "threads"),
     [
-        (None, False, 4, Threads(4, on_demand=True)),
-        (None, False, 64, Threads(8, on_demand=True)),
-        (None, False, 1, Threads(0)),
-        (None, True, 8, Threads(0)),
-        (5, False, 1, Threads(5)),
-        (5, True, 8, Threads(0)),
-        (0, False, 8, Threads(0)),
+        (None, 4, Threads(4, on_demand=True)),
+        (None, 64, Threads(8, on_demand=True)),
+        (None, 1, Threads(0)),
+        (5, 1, Threads(5)),
+        (0, 8, Threads(0)),
     ],
 )
 def test_the_number_of_threads(
-    monkeypatch: pytest.MonkeyPatch, wanted: int | None, limited: bool, cores: int, threads: Threads
+    monkeypatch: pytest.MonkeyPatch, wanted: int | None, cores: int, threads: Threads
 ) -> None:
     monkeypatch.setattr(payload_loops, "available_cores", lambda: cores)
-    buckets = Buckets.limited(1e6 if limited else None, None, lambda: 0.0)
-    assert threads_for(wanted, buckets) == threads
+    assert threads_for(wanted) == threads
+
+
+async def test_no_thread_starts_while_there_is_a_rate_limit() -> None:
+    buckets = Buckets.limited(1e6, None, lambda: 0.0)
+    loops = PayloadLoops(Threads(2), buckets)
+    assert not loops.wants_thread(1)
+    buckets.up.set_rate(None)
+    assert loops.wants_thread(1)
 
 
 @pytest.mark.parametrize(
@@ -103,7 +108,7 @@ def test_the_load_is_high_if_payload_takes_most_of_a_core(
 async def test_a_connection_gets_a_second_thread_only_if_a_core_is_left(
     cores: int, connections: int, is_spare: bool
 ) -> None:
-    loops = PayloadLoops(Threads(cores), None)
+    loops = PayloadLoops(Threads(cores), Buckets.limited(None, None, lambda: 0.0))
     chosen = [loops.choose(receives=True) for _ in range(connections)]
     answers = {loop.has_spare_core for loop in chosen}
     await loops.close()

@@ -58,6 +58,7 @@ from strew.agent.observe.metrics import AgentMetrics, Readings, watch_event_loop
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
 from strew.agent.observe.this_machine import ThisMachine
 from strew.agent.observe.tracing import tracing_of
+from strew.agent.rates import RateKeeper, Rates, rates_now
 from strew.agent.requests.node import NodeRequests
 from strew.agent.requests.notices import Notices
 from strew.agent.requests.transfers import TransferRequests
@@ -154,8 +155,8 @@ class Process:
         self.driver = Driver(loop)
         self.tell, self.now, self.spawn = self.driver.tell, self.driver.now, self.driver.spawn
         self.swarms, self.storing = Swarms(self.driver), StoreThread(loop)
-        up, down = settings.rate_up_bytes_per_s, settings.rate_down_bytes_per_s
-        self.buckets = Buckets.limited(up, down, loop.time)
+        rates = rates_now(settings)
+        self.buckets = Buckets.limited(rates.up, rates.down, loop.time)
         self.gossiping: Gossiping | None = None
         if seeds is not None:
             self.gossiping = Gossiping(
@@ -173,7 +174,7 @@ class Process:
             self.saved_names = SavedNames(self.driver, trusting, settings.data_folder)
         self._as_mirror = patterns_of(settings, self.identity.node) if self.saved_names else ()
         self._connect_artifacts(into)
-        self._connect_links(trackers, announces=announces)
+        self._connect_links(trackers, rates, announces=announces)
         self._connect_transfers(on_transfer)
         self._connect_fleet()
         self.progress: ProgressReader | None = None
@@ -252,9 +253,12 @@ class Process:
             self.security,
         )
 
-    def _connect_links(self, trackers: tuple[Address, ...], *, announces: bool) -> None:
+    def _connect_links(
+        self, trackers: tuple[Address, ...], rates: Rates, *, announces: bool
+    ) -> None:
         """What talks to peers and trackers."""
         settings, tracker = self.settings, self.tracker
+        pacer = Pacer(self.identity.node, rates.site, settings.background)
         self._links = Links(
             self.identity,
             self.key,
@@ -267,15 +271,14 @@ class Process:
             self.metrics,
             self.buckets,
             self.security,
-            payload_threads=threads_for(settings.payload_threads, self.buckets),
-            pacer=Pacer(self.identity.node, settings.site_rate_bytes_per_s, settings.background),
+            payload_threads=threads_for(settings.payload_threads),
+            pacer=pacer,
             saves_in=settings.data_folder if self.saved_names is not None else None,
         )
         self.port, self.sampler = self._links.port, self._links.sampler
         self.link_manifests = self._links.link_manifests
-        self._site = SiteReporter(
-            self.driver, self.port.links, self.sampler, settings.site_rate_bytes_per_s
-        )
+        self._site = SiteReporter(self.driver, self.port.links, self.sampler, rates.site)
+        self._rates = RateKeeper(settings, rates, self.port, pacer, self._site)
         self.trackers = Trackers(
             structs.replace(settings, follow=self._follows),
             self.driver,
@@ -557,6 +560,7 @@ class Process:
             keep("retention", self.retention.run)
         if self.follower is not None:
             keep("follower", self.follower.run, is_vital=True)
+        keep("rates", self._rates.run)
         keep("cache", self.cached.run)
         keep("trust", partial(self.trusting.watch, self._name_events.trust_changed))
         keep("event loop", partial(watch_event_loop, self.metrics.lagged))

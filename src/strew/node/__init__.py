@@ -1,6 +1,6 @@
 """One machine's swarms and sources of peers, without I/O. Agents and the simulator run it."""
 
-from strew.discovery.gossip.gossip import Moved, SeedsResolved, TrustChanged
+from strew.discovery.gossip.gossip import FollowsChanged, Moved, SeedsResolved, TrustChanged
 from strew.node.node import Node
 from strew.node.peers import PeerBook
 from strew.node.pending import (
@@ -14,6 +14,7 @@ from strew.node.pending import (
 )
 
 __all__ = [
+    "FollowsChanged",
     "Moved",
     "Node",
     "Obtain",

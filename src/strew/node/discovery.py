@@ -17,7 +17,13 @@ from strew.discovery.announce.protocol import Handout, Holding, Peer
 from strew.discovery.dht.contact import swarm_of
 from strew.discovery.dht.dht import ProvidersFound
 from strew.discovery.gossip.exchange import ExchangeAnswered, ExchangeFailed, ExchangeRequested
-from strew.discovery.gossip.gossip import Evicted, Moved, SeedsResolved, TrustChanged
+from strew.discovery.gossip.gossip import (
+    Evicted,
+    FollowsChanged,
+    Moved,
+    SeedsResolved,
+    TrustChanged,
+)
 from strew.discovery.gossip.membership import MemberGone, MemberUpdated
 from strew.discovery.gossip.names import NameUpdated
 from strew.discovery.gossip.protocol import Holder, Member
@@ -74,6 +80,7 @@ DISCOVERY_EVENTS = (
     PeersNamed,
     Declined,
     TrustChanged,
+    FollowsChanged,
     Moved,
     SeedsResolved,
     Evicted,
@@ -178,6 +185,8 @@ class Discovery:
             case TrustChanged():
                 self._pending.keep_only(self._admits)
                 return self._take(self.sources.trust_changed(now), now)
+            case FollowsChanged():
+                return self._on_follows(event, now)
             case DeploymentChanged():
                 self.sources.deployment = event.deployment
                 return self.report(now, urgent=event.urgent)
@@ -468,6 +477,18 @@ class Discovery:
         if self.sources.follows(publication.reference):
             actions.append(Obtain(publication, b""))
         return actions
+
+    def _on_follows(self, event: FollowsChanged, now: float) -> list[Action]:
+        """Tell all sources the new patterns, and fetch the known names that only these match."""
+        gossip, follows = self.sources.gossip, self.sources.follows
+        known = gossip.names() if gossip is not None else []
+        others = [named for named in known if not follows(named.publication.reference)]
+        actions = self._take(self.sources.handle(event, now), now)
+        self._pending.keep_only(lambda publication: follows(publication.reference))
+        for named in others:
+            if follows(named.publication.reference) and not is_withdrawn(named.publication):
+                actions += self._on_name(NameUpdated(named.publication, named.holders), now)
+        return actions + self.report(now, urgent=True)
 
     def _spread(
         self, publication: Publication, now: float, holders: tuple[Holder, ...] = ()

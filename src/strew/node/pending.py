@@ -132,7 +132,7 @@ class PendingPublications:
         return None if due_s == math.inf else due_s
 
     def keep_only(self, admits: Admits) -> None:
-        """Drop publications that are no longer trusted."""
+        """Drop publications that are no longer trusted, or no longer followed."""
         self._pending.retain(lambda pending: admits(pending.publication))
 
     def remove(self, key: int) -> None:

@@ -33,6 +33,8 @@ class SiteRate:
         self._others: dict[str, tuple[Claim, float]] = {}
         """The claims of other machines, and when they end."""
         self._news: set[str] = set()
+        self._is_limit_new = False
+        """The own setting has changed, and was not claimed yet."""
         self.limit = limit
         """The lowest one in the site."""
 
@@ -40,6 +42,11 @@ class SiteRate:
     def has_news(self) -> bool:
         """Whether claims wait to be passed on."""
         return bool(self._news)
+
+    def set_limit(self, limit: int | None) -> None:
+        """Change this machine's setting. The next `update` applies it, and tells the others."""
+        self._own = replace(self._own, limit=limit or 0)
+        self._is_limit_new = True
 
     def on_claims(self, claims: list[Claim], now: float) -> None:
         """A near peer passes on claims."""
@@ -60,12 +67,13 @@ class SiteRate:
         self.limit = lowest[0] if lowest is not None else None
         news = [_aged(*self._others[node], now) for node in self._news if node in self._others]
         self._news.clear()
-        if lowest is None:
+        is_limit_new, self._is_limit_new = self._is_limit_new, False
+        if lowest is None and not is_limit_new:
             return news
         own, wanted = self._own, (int(min(up, UNBOUNDED)), int(min(down, UNBOUNDED)))
-        is_needed = any(wanted) or lowest[1] == own.node
+        is_needed = any(wanted) or (lowest is not None and lowest[1] == own.node)
         is_changed = _differs(own.up, wanted[0]) or _differs(own.down, wanted[1])
-        if is_changed or (is_needed and now - self._claimed_s >= RENEW_S):
+        if is_limit_new or is_changed or (is_needed and now - self._claimed_s >= RENEW_S):
             self._own = replace(own, version=own.version + 1, up=wanted[0], down=wanted[1])
             self._claimed_s = now
             news.append(_aged(self._own, now + LIFE_S, now))

@@ -45,7 +45,13 @@ from strew.discovery.announce.protocol import (
 from strew.discovery.dht.contact import key_of, node_id_of
 from strew.discovery.dht.dht import ContactNamed, Dht, DhtSnapshot, Find, Provide, Withdraw
 from strew.discovery.dht.krpc import Krpc
-from strew.discovery.gossip.gossip import Gossip, Moved, PublicationAdded, TrustChanged
+from strew.discovery.gossip.gossip import (
+    FollowsChanged,
+    Gossip,
+    Moved,
+    PublicationAdded,
+    TrustChanged,
+)
 from strew.discovery.gossip.holdings import OWN_MAX, HoldingsUpdated
 from strew.discovery.gossip.membership import MemberUpdated
 from strew.discovery.gossip.protocol import Held, Holder, Member, encoded_follows
@@ -161,6 +167,8 @@ class PeerSources:
             me = self._me
             self._me = Member(me.id, event.host, me.port, me.zone, me.follows, me.incarnation)
             actions += self._to_announcer(Nudge(), now)  # the tracker sees where it comes from
+        if isinstance(event, FollowsChanged):
+            self._follows = event.follows
         if isinstance(event, Tick):
             actions += self._to_announcer(event, now)
             actions += self._provide(now)

@@ -4,16 +4,18 @@ from typing import get_args, get_type_hints
 
 from strew.content.reference import Address
 from strew.errors import without_credentials, without_login
-from strew.settings.quantity import UNLIMITED, exact_rate, exact_size, parse_rate
+from strew.settings.quantity import UNLIMITED, exact_rate, exact_size
 from strew.settings.setting import Setting
 from strew.settings.settings import Settings
+from strew.settings.timetable import parse_rate_or_timetable
 
 RATE_BOTH = Setting(
     "rate",
-    parse_rate,
-    "upload limit and download limit",
+    parse_rate_or_timetable,
+    "upload limit and download limit, or a timetable: '08:00,20Mbit 18:00,unlimited'",
     unit="bytes/s",
     lowest=1024,
+    reloads=True,
 )
 """Sets rate-up and rate-down, unless the same source has these too."""
 

@@ -1,11 +1,12 @@
 """The settings for traffic between sites, which are fields of strew.settings.settings.Settings."""
 
-from strew.settings.quantity import UNLIMITED, parse_rate
+from strew.settings.quantity import UNLIMITED
 from strew.settings.setting import Setting, parse_yes_or_no
+from strew.settings.timetable import parse_rate_or_timetable
 
 SITE_RATE = Setting(
     "site-rate",
-    parse_rate,
+    parse_rate_or_timetable,
     "limit for all traffic of this site to other sites, in each direction; the lowest value in a "
     "site holds",
     default=UNLIMITED,
@@ -13,6 +14,7 @@ SITE_RATE = Setting(
     lowest=1024,
     raising="this site finishes sooner",
     lowering="leaves room on the site's link; transfers within the site keep their rate",
+    reloads=True,
 )
 
 BACKGROUND = Setting(

@@ -19,6 +19,7 @@ from strew.content.reference import NODE_PORT, Address, parse_address
 from strew.errors import UsageError, may_be_key, quoted
 from strew.protocol.releases import LabelText
 from strew.settings.quantity import UNLIMITED, exact_size, parse_size
+from strew.settings.timetable import Timetable
 from strew.store.system.textfile import expanded
 
 ZONE_MAX_CHARS = 64
@@ -51,7 +52,8 @@ class Setting:
     none. `lowest` and `highest` are inclusive limits in `unit`. `raising` and `lowering` describe
     the effect of a change. `many`: maximum number of values, given as repeated flags, separated by
     commas, or as a list in the file. `earlier_keys` are its keys in released versions: they still
-    work as flags, as variables and in the file, but no help shows them."""
+    work as flags, as variables and in the file, but no help shows them. `reloads`: a running
+    process takes a new value over (strew.agent.process.Process.apply)."""
 
     key: str
     parse: Callable[[str], Any]
@@ -65,6 +67,7 @@ class Setting:
     many: int = 0
     secret: bool = False
     earlier_keys: tuple[str, ...] = ()
+    reloads: bool = False
 
     @property
     def flag(self) -> str:
@@ -82,8 +85,12 @@ class Setting:
             raise UsageError("contains a NUL character")
         # paths can begin or end with a space; lines of files from Windows end in \r
         value = self.parse(text.strip("\r\n" if self.unit in ("file", "folder") else None))
-        if value is None or not isinstance(value, int | float):
-            return value
+        for number in value.rates if isinstance(value, Timetable) else (value,):
+            if isinstance(number, int | float):
+                self._check_limits(number, text)
+        return value
+
+    def _check_limits(self, value: float, text: str) -> None:
         if self.lowest is not None and value < self.lowest:
             raise UsageError(
                 f"{quoted(text)} must be at least {self.limit_text(self.lowest)}",
@@ -94,7 +101,6 @@ class Setting:
                 f"{quoted(text)} must be at most {self.limit_text(self.highest)}",
                 hint=self.example,
             )
-        return value
 
     @property
     def example(self) -> str:

@@ -25,7 +25,6 @@ from strew.settings.quantity import (
     MIB,
     UNLIMITED,
     parse_duration,
-    parse_rate,
     parse_size_or_share,
 )
 from strew.settings.setting import (
@@ -48,6 +47,7 @@ from strew.settings.setting import (
     parse_yes_or_no,
     parse_zone,
 )
+from strew.settings.timetable import Rate, parse_rate_or_timetable
 
 LogFormat = Literal["text", "json"]
 LogLevel = Literal["debug", "info", "warning", "error"]
@@ -150,6 +150,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "names to download as soon as they are published, such as 'app:*'",
             unit="pattern of NAME:TAG",
             many=FOLLOW_MAX,
+            reloads=True,
         ),
     ]
     layout: Annotated[
@@ -171,6 +172,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "label of this machine; wave=canary puts it into the wave 'canary' of 'strew activate'",
             unit="KEY=VALUE",
             many=LABELS_MAX,
+            reloads=True,
         ),
     ]
     run: Annotated[
@@ -182,6 +184,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "STREW_NAME, STREW_TAG, STREW_PATH, STREW_ARTIFACT and STREW_PREVIOUS",
             unit="command",
             many=FOLLOW_MAX,
+            reloads=True,
         ),
     ]
     run_timeout_s: Annotated[
@@ -196,6 +199,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             highest=86_400,
             raising="a command that hangs is noticed later, and 'strew push --wait' waits for it",
             lowering="a command that starts a large program may be ended too early",
+            reloads=True,
         ),
     ]
     fleet_key: Annotated[
@@ -286,6 +290,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "public key of a trusted publisher; KEY=PATTERN trusts it for matching names only",
             unit="ed25519:KEY[=PATTERN]",
             many=TRUST_MAX,
+            reloads=True,
         ),
     ]
     sign_with: Annotated[
@@ -361,10 +366,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ]
     rate_up_bytes_per_s: Annotated[
-        int | None,
+        Rate,
         Setting(
             "rate-up",
-            parse_rate,
+            parse_rate_or_timetable,
             "upload limit; --rate sets both directions",
             default=UNLIMITED,
             unit="bytes/s",
@@ -372,22 +377,24 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             raising="other nodes finish sooner; above the real rate of the uplink, latency grows "
             "for all its traffic",
             lowering="leaves room for other traffic; the whole fleet waits for its slowest uplinks",
+            reloads=True,
         ),
     ]
     rate_down_bytes_per_s: Annotated[
-        int | None,
+        Rate,
         Setting(
             "rate-down",
-            parse_rate,
+            parse_rate_or_timetable,
             "download limit; --rate sets both directions",
             default=UNLIMITED,
             unit="bytes/s",
             lowest=1024,
             raising="this machine finishes sooner",
             lowering="leaves room for other traffic; below the uplink's rate it is the bottleneck",
+            reloads=True,
         ),
     ]
-    site_rate_bytes_per_s: Annotated[int | None, SITE_RATE]
+    site_rate_bytes_per_s: Annotated[Rate, SITE_RATE]
     background: Annotated[bool, BACKGROUND]
     upload_slots: Annotated[
         int,
@@ -496,6 +503,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             highest=10_000,
             raising="more versions for a rollback, and more disk space",
             lowering="uses less disk; a deleted version must be pushed again",
+            reloads=True,
         ),
     ]
     keep_for_s: Annotated[
@@ -509,6 +517,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             highest=10 * 365 * 86400,
             raising="more versions for a rollback, and more disk space",
             lowering="uses less disk; a deleted version must be pushed again",
+            reloads=True,
         ),
     ]
     chunk_stall_s: Annotated[
@@ -561,6 +570,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "log lines on stderr for people or for programs",
             default="text",
             unit="text|json",
+            reloads=True,
         ),
     ]
     log_level: Annotated[
@@ -573,6 +583,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             unit="debug|info|warning|error",
             raising="fewer log lines",
             lowering="debug writes several lines per chunk and slows a fast transfer",
+            reloads=True,
         ),
     ]
     otlp_endpoint: Annotated[

@@ -33,8 +33,8 @@ used where the limit needs more in two round trips."""
 class ByteRate:
     """A rate limit in bytes/s; None is unlimited. The balance may be negative, then callers wait.
 
-    The bucket stores QUANTUM_S at most, so there is no burst after a pause. Without a limit
-    several threads may use it.
+    The bucket stores QUANTUM_S at most, so there is no burst after a pause. Several threads may
+    use it: a limit can begin while connections are on payload threads.
     """
 
     __slots__ = (
@@ -68,14 +68,15 @@ class ByteRate:
 
     def set_rate(self, rate_bytes_per_s: float | None) -> None:
         """Change the limit. What was moved in advance remains to be waited for."""
-        self.rate_bytes_per_s = rate_bytes_per_s
         burst = max((rate_bytes_per_s or 0.0) * QUANTUM_S, self._quantum_bytes_min)
-        self.quantum_bytes = QUANTUM_BYTES_MAX
-        if rate_bytes_per_s is not None:
-            self.quantum_bytes = min(int(burst), QUANTUM_BYTES_MAX)
-        now = self.clock()
-        tokens = min(burst, self._bucket.balance(now))
-        self._bucket = TokenBucket(rate_bytes_per_s or 0.0, burst, tokens, now)
+        with self._lock:
+            self.rate_bytes_per_s = rate_bytes_per_s
+            self.quantum_bytes = QUANTUM_BYTES_MAX
+            if rate_bytes_per_s is not None:
+                self.quantum_bytes = min(int(burst), QUANTUM_BYTES_MAX)
+            now = self.clock()
+            tokens = min(burst, self._bucket.balance(now))
+            self._bucket = TokenBucket(rate_bytes_per_s or 0.0, burst, tokens, now)
 
     @property
     def limited(self) -> bool:
@@ -83,21 +84,23 @@ class ByteRate:
 
     def wait_s(self) -> float:
         """Seconds until more bytes may be moved; 0 if they may be now."""
-        if self.rate_bytes_per_s is None:
+        rate_bytes_per_s = self.rate_bytes_per_s
+        if rate_bytes_per_s is None:
             return 0.0
-        self._bucket = self._bucket.spent(self.clock(), 0)
-        if self._bucket.tokens > 0:
-            return 0.0
-        wait_s = -self._bucket.tokens / self.rate_bytes_per_s + 1e-6
-        self.waited_s += wait_s
+        with self._lock:
+            self._bucket = self._bucket.spent(self.clock(), 0)
+            if self._bucket.tokens > 0:
+                return 0.0
+            wait_s = -self._bucket.tokens / rate_bytes_per_s + 1e-6
+            self.waited_s += wait_s
         return wait_s
 
     def take(self, count_bytes: int) -> None:
         """Count moved bytes."""
         with self._lock:
             self._moved_bytes += count_bytes
-        if self.rate_bytes_per_s is not None:
-            self._bucket = self._bucket.spent(self._bucket.at_s, count_bytes)
+            if self.rate_bytes_per_s is not None:
+                self._bucket = self._bucket.spent(self._bucket.at_s, count_bytes)
 
     @property
     def pace_bytes_per_s(self) -> float:
@@ -128,6 +131,11 @@ class Buckets:
     ) -> Buckets:
         """With these rates; None is unlimited."""
         return cls(ByteRate(up_bytes_per_s, clock), ByteRate(down_bytes_per_s, clock))
+
+    @property
+    def has_limit(self) -> bool:
+        """Whether either direction is limited."""
+        return self.up.limited or self.down.limited
 
     @property
     def pace_bytes_per_s(self) -> float:

@@ -158,7 +158,8 @@ class _Bottleneck:
 
 
 class Pacer:
-    """One for each node, on its main loop. `site_rate` and `is_background` are its settings."""
+    """Sets the rates of a node's links, on its main loop. `site_rate` and `is_background` are its
+    settings."""
 
     def __init__(
         self,
@@ -189,6 +190,11 @@ class Pacer:
             self._timer.cancel()
 
     # --- events ----------------------------------------------------------------------------------
+
+    def set_site_rate(self, site_rate: int | None) -> None:
+        """This node's setting has another value now."""
+        self._site.set_limit(site_rate)
+        self._divide_soon()
 
     def link_up(self, link: PacedLink) -> None:
         """To be called after the node has sent its `Distance`."""

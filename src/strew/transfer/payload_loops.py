@@ -55,11 +55,8 @@ class Threads:
     """Whether they start only when the main loop is the limit."""
 
 
-def threads_for(wanted: int | None, buckets: Buckets) -> Threads:
-    """By default (`wanted` is None) one for each core on demand, if there are several. With a rate
-    limit none, because one loop keeps it exactly."""
-    if buckets.up.limited or buckets.down.limited:
-        return Threads()
+def threads_for(wanted: int | None) -> Threads:
+    """By default (`wanted` is None) one for each core on demand, if there are several."""
     if wanted is not None:
         return Threads(wanted)
     cores = available_cores()
@@ -226,15 +223,25 @@ class ThreadLoop:
 
 
 class PayloadLoops:
-    """Assigns data connections to event loops. Threads start when they are needed."""
+    """Assigns data connections to event loops. Threads start when they are needed, but not while
+    `buckets` have a limit, because one loop keeps it most evenly."""
 
-    def __init__(self, threads: Threads, rate_bytes_per_s: float | None) -> None:
-        assert not (threads.count and rate_bytes_per_s), "a rate limit works with one loop only"
+    def __init__(self, threads: Threads, buckets: Buckets) -> None:
+        self._buckets = buckets
         self._count = threads.count
         self._load = Load() if threads.on_demand else None
-        self.main = MainLoop(BufferPool(rate_bytes_per_s=rate_bytes_per_s))
+        self.main = MainLoop(BufferPool(rate_bytes_per_s=buckets.down.rate_bytes_per_s))
         self._calls = Calls(asyncio.get_running_loop())
         self._threads: list[ThreadLoop] = []
+
+    def download_limit_changed(self) -> None:
+        """Let each loop expect no more of its connections than the limit allows."""
+        for loop in (self.main, *self._threads):
+            self._set_share(loop)
+
+    def _set_share(self, loop: DataLoop) -> None:
+        rate = self._buckets.down.rate_bytes_per_s
+        loop.run(loop.pool.progress.set_share, None if rate is None else rate / BUFFERS_MAX)
 
     def catch_up(self) -> None:
         """Let the main loop hear now of all that has happened on the threads."""
@@ -245,9 +252,11 @@ class PayloadLoops:
         While one is on a thread all others follow, as the threads have all buffers."""
         if not self._count:
             return False
-        if self._load is None or any(loop.connections for loop in self._threads):
+        if any(loop.connections for loop in self._threads):
             return True
-        return self._load.is_high(chunk_bytes)
+        if self._buckets.has_limit:
+            return False
+        return self._load is None or self._load.is_high(chunk_bytes)
 
     def choose(self, *, receives: bool) -> ThreadLoop:
         """The thread for a connection, which must be given back with `ThreadLoop.count`. Receiving
@@ -263,6 +272,7 @@ class PayloadLoops:
             buffers_max = max(BUFFERS_EACH, BUFFERS_MAX // self._count)
             least = ThreadLoop(buffers_max, self._calls, self)
             self._threads.append(least)
+            self._set_share(least)
         least.count(1, receives=receives)
         self.main.pool.free_unused()
         return least

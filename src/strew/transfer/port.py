@@ -157,7 +157,7 @@ class Port:
         security: PortSecurity | None = None,
         threads: Threads | None = None,
     ) -> None:
-        """`threads` are for data connections; there must be none with a rate limit."""
+        """`threads` are for data connections."""
         self.security = security
         self._identity = identity
         self._key = key
@@ -165,7 +165,7 @@ class Port:
         self._buckets = buckets
         self.exempts_own_machine = False
         """Whether new links to processes of this machine have no upload limit."""
-        self._loops = PayloadLoops(threads or Threads(), buckets.down.rate_bytes_per_s)
+        self._loops = PayloadLoops(threads or Threads(), buckets)
         self._encoder = ControlEncoder()
         self._http: HttpFactory | None = None
         self._acceptor: Acceptor | None = None
@@ -367,6 +367,12 @@ class Port:
             if link.sockets is not None and not has_our_address(link.sockets[0]):
                 link.lose("the address of this machine changed")
         close_stale_sockets()
+
+    def set_rates(self, up_bytes_per_s: float | None, down_bytes_per_s: float | None) -> None:
+        """Change the limits, also for chunks that are under way; None is unlimited."""
+        self._buckets.up.set_rate(up_bytes_per_s)
+        self._buckets.down.set_rate(down_bytes_per_s)
+        self._loops.download_limit_changed()
 
     # --- pairing ---------------------------------------------------------------------------------
 

@@ -42,19 +42,29 @@ class Receiver(Protocol):
     def close_as_too_slow(self) -> None: ...
 
 
+def _least_bytes(fair_bytes_per_s: float | None) -> float:
+    """What a connection must receive between two checks."""
+    if fair_bytes_per_s is None:
+        return PROGRESS_BYTES_MIN
+    return min(PROGRESS_BYTES_MIN, fair_bytes_per_s * PROGRESS_S / 2)
+
+
 class StallCheck:
     """Checks all data connections of a buffer pool. `fair_bytes_per_s` is the share of one
     connection in the download limit, if there is one."""
 
     def __init__(self, fair_bytes_per_s: float | None = None) -> None:
-        self._least_bytes = float(PROGRESS_BYTES_MIN)
-        if fair_bytes_per_s is not None:
-            self._least_bytes = min(PROGRESS_BYTES_MIN, fair_bytes_per_s * PROGRESS_S / 2)
+        self._least_bytes = self._next_least_bytes = _least_bytes(fair_bytes_per_s)
         self._seen: dict[Receiver, int] = {}
         """Bytes received at the last check; -1 if no chunk was in progress."""
         self._due_s: float | None = None
         self.buffers_wanted = False
         """A connection found no free buffer since the last check."""
+
+    def set_share(self, fair_bytes_per_s: float | None) -> None:
+        """The download limit has changed. The present interval is judged by the lower one."""
+        self._next_least_bytes = _least_bytes(fair_bytes_per_s)
+        self._least_bytes = min(self._least_bytes, self._next_least_bytes)
 
     def watch(self, receiver: Receiver) -> None:
         self._seen[receiver] = -1
@@ -88,12 +98,12 @@ class StallCheck:
         for receiver in self._seen:
             self._seen[receiver] = receiver.arrived_bytes if receiver.is_under_way else -1
         wanted, self.buffers_wanted = self.buffers_wanted, False
+        least, self._least_bytes = self._least_bytes, self._next_least_bytes
         if late_s > LATE_S:
             return []
-        least = self._least_bytes
         if not wanted:
+            if max(progress.values(), default=0) < least:
+                return []
             least /= IDLE_BUFFERS_RATIO
-        if not wanted and max(progress.values(), default=0) < self._least_bytes:
-            return []
         slow = (receiver for receiver, count in progress.items() if count < least)
         return [receiver for receiver in slow if receiver.is_under_way]

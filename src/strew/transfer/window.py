@@ -15,6 +15,7 @@ the processor wakes it for every few packets, which costs more than hashing and 
 from __future__ import annotations
 
 import fcntl
+import math
 import socket
 import struct
 import sys
@@ -97,6 +98,11 @@ def window_bytes(
     return None if share >= WIDE_BYTES else max(int(share), minimum)
 
 
+_RELEASED_BUFFER_BYTES = 4 << 20
+"""The receive buffer after a download limit has ended, as far as `net.core.rmem_max` allows. Before
+Linux 5.14 the kernel cannot be told to fit it again."""
+
+
 class Senders(Protocol):
     """Counts the connections on which chunks are arriving."""
 
@@ -124,6 +130,8 @@ class Window:
         self._is_buffer_locked: bool | None = None
         """None at first: a connection to a source may have had another Window."""
         self._is_buffer_fixed = False
+        self._rtt_s = math.inf
+        """As given to `fix_buffer`."""
         self._arrivals = ByteRate(None, buckets.down.clock)
         self._arrived_bytes: int | None = None
         self.is_far = False
@@ -132,10 +140,12 @@ class Window:
     def fix_buffer(self, rtt_s: float) -> None:
         """With a download limit, make the receive buffer small if the round trip allows it. Else
         the kernel fits it to the rate at which it is read."""
-        rate = self._buckets.down.rate_bytes_per_s
-        if rate is not None and 2 * rate * rtt_s <= RECEIVE_QUEUE_LIMITED_BYTES:
-            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_QUEUE_LIMITED_BYTES)
-            self._is_buffer_fixed = True
+        rate, self._rtt_s = self._buckets.down.rate_bytes_per_s, rtt_s
+        is_small = rate is not None and 2 * rate * rtt_s <= RECEIVE_QUEUE_LIMITED_BYTES
+        if is_small != self._is_buffer_fixed:
+            size_bytes = RECEIVE_QUEUE_LIMITED_BYTES if is_small else _RELEASED_BUFFER_BYTES
+            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, size_bytes)
+            self._is_buffer_fixed, self._is_buffer_locked = is_small, None
 
     @property
     def unread_bytes(self) -> int:
@@ -157,8 +167,11 @@ class Window:
         Half of a receive buffer is for payload. What waits must leave room there for the window.
         With more than that half the kernel would enlarge the buffer, and forget the clamp.
         """
+        self.fix_buffer(self._rtt_s)  # the limit may have changed
         clamp = self._clamp(slack_s, min(self._senders.in_use, senders_max))
-        if not self._buckets.down.limited:
+        if self._buckets.down.limited:
+            self._low_watermark_max = 1
+        else:
             room_bytes = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 2
             self._low_watermark_max = min(room_bytes // 2, room_bytes - (clamp or 0))
 

@@ -41,6 +41,10 @@ class SiteReporter:
         self.interval_s = FIRST_INTERVAL_S
         """The interval of announces that a tracker set last."""
 
+    def set_site_rate(self, site_rate: int | None) -> None:
+        """The setting has another value now; the next announce has it."""
+        self._site_rate = float(site_rate or 0)
+
     def site_links(self) -> SiteLinks:
         """The present report."""
         node = self._driver.node

@@ -33,6 +33,7 @@ from strew.errors import ConfigurationError
 from strew.security.certificates.refusals import refusal
 from strew.settings.quantity import GIB, MIB, format_size
 from strew.settings.settings import Settings
+from strew.settings.timetable import rate_now
 
 Level = Literal["ok", "warning", "failed"]
 
@@ -229,7 +230,7 @@ def _disk_speed(settings: Settings) -> Iterator[Finding]:
         speed_bytes_per_s = _timed_write(_nearest(folder))
     except OSError:
         return  # reported by _folder
-    needed_bytes_per_s = settings.rate_down_bytes_per_s or DISK_SPEED_SENSIBLE_BYTES_PER_S
+    needed_bytes_per_s = rate_now(settings.rate_down_bytes_per_s) or DISK_SPEED_SENSIBLE_BYTES_PER_S
     detail = f"{folder}: {format_size(int(speed_bytes_per_s))}/s written and flushed"
     if speed_bytes_per_s >= needed_bytes_per_s:
         yield Finding("disk speed", "ok", detail)

@@ -118,6 +118,8 @@ class Announcer:
         self._rng = rng
         self._announce: Announce | None = None
         self._seen: dict[str, int] = {}
+        self._sent_follows: tuple[str, ...] = ()
+        """The patterns in the last announce. An answer's `seen` holds for these only."""
         self._answered_by = ""
         """The tracker that answered last."""
         self._current = 0
@@ -219,6 +221,7 @@ class Announcer:
             self._first_tracker_s = now + FIRST_TRACKER_EVERY_S
         self._due_s = None
         self._answer_by_s = now + ANSWER_WITHIN_S
+        self._sent_follows = self._announce.follows
         seen = self._seen.get(self._tracker, 0)
         return [SendAnnounce(self._tracker, msgspec.structs.replace(self._announce, seen=seen))]
 
@@ -233,7 +236,8 @@ class Announcer:
 
     def _answered(self, event: AnnounceAnswered, now: float) -> None:
         if event.tracker in self._trackers:
-            self._seen[event.tracker] = event.handout.seen
+            if self._announce is not None and self._announce.follows == self._sent_follows:
+                self._seen[event.tracker] = event.handout.seen
             self._answered_by = event.tracker
         if event.handout.publications:
             self._allowance = full_bucket(now)  # the tracker does the same

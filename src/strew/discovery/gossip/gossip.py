@@ -49,6 +49,7 @@ from strew.discovery.gossip.protocol import (
     Ping,
     PingRequest,
     Summary,
+    encoded_follows,
     named,
 )
 from strew.discovery.gossip.rumour_handler import FANOUT, RumourHandler
@@ -100,6 +101,12 @@ class TrustChanged(Event, frozen=True):
     """The trusted keys changed: check all names again, and fetch those that were rejected."""
 
 
+class FollowsChanged(Event, frozen=True):
+    """This node follows other patterns of names from now on."""
+
+    follows: tuple[str, ...]
+
+
 class Moved(Event, frozen=True):
     """This node's address changed."""
 
@@ -127,6 +134,7 @@ GossipEvent = (
     | PublicationAdded
     | HoldingsUpdated
     | TrustChanged
+    | FollowsChanged
     | Moved
     | SeedsResolved
     | Evicted
@@ -229,6 +237,9 @@ class Gossip:
             case TrustChanged():
                 self._rumour_handler.check_trust()
                 self._schedule.start_now(now)
+            case FollowsChanged(follows=follows):
+                if self._membership.follow(encoded_follows(follows)):
+                    self._queue.push(self.me.id, self.me, SendOrder.FIRST)
             case Moved(host=host):
                 self._on_moved(host, now)
             case SeedsResolved(seeds=seeds):

@@ -275,6 +275,17 @@ class Membership:
         self._count(me, self.me)
         return True
 
+    def follow(self, follows: tuple[str, ...]) -> bool:
+        """Set the patterns that this node follows; False if they are unchanged."""
+        me = self.me
+        if follows == me.follows or me.state == MemberState.LEFT:
+            return False
+        self.me = Member(
+            me.id, me.host, me.port, me.zone, follows, me.incarnation + 1, MemberState.ALIVE
+        )
+        self._count(me, self.me)
+        return True
+
     def leave(self) -> None:
         """Set this node's state to LEFT."""
         self.me = claim_of(self.me, MemberState.LEFT, self.me.id)

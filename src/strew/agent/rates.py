@@ -1,0 +1,71 @@
+"""Keeps the rate limits of a process at what its settings say for the present time."""
+
+import asyncio
+from typing import NamedTuple, Never
+
+from strew.agent.fleet.site_reporter import SiteReporter
+from strew.logs import Logger
+from strew.settings.quantity import exact_rate
+from strew.settings.settings import Settings
+from strew.settings.timetable import rate_now
+from strew.transfer.pacing import Pacer
+from strew.transfer.port import Port
+
+LOOK_EVERY_S = 1.0
+"""How often timetables are compared with the clock. A timer for the next entry would be wrong after
+a change of the clock or the time zone, and after a suspension."""
+
+_log = Logger(__name__)
+
+
+class Rates(NamedTuple):
+    """The limits at one time, in bytes/s; None is unlimited."""
+
+    up: int | None
+    down: int | None
+    site: int | None
+
+
+def rates_now(settings: Settings) -> Rates:
+    """The limits that these settings give at present."""
+    return Rates(
+        rate_now(settings.rate_up_bytes_per_s),
+        rate_now(settings.rate_down_bytes_per_s),
+        rate_now(settings.site_rate_bytes_per_s),
+    )
+
+
+class RateKeeper:
+    """Passes changed limits on to the parts that keep them, which were created with `rates`."""
+
+    def __init__(
+        self, settings: Settings, rates: Rates, port: Port, pacer: Pacer, site: SiteReporter
+    ) -> None:
+        self._settings = settings
+        self._rates = rates
+        self._port = port
+        self._pacer = pacer
+        self._site = site
+
+    def apply(self, settings: Settings) -> None:
+        """Take over new settings."""
+        self._settings = settings
+        self._update()
+
+    async def run(self) -> Never:
+        """Follow the timetables, until cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_EVERY_S)
+            self._update()
+
+    def _update(self) -> None:
+        before, rates = self._rates, rates_now(self._settings)
+        if rates == before:
+            return
+        self._rates = rates
+        self._port.set_rates(rates.up, rates.down)
+        if rates.site != before.site:
+            self._pacer.set_site_rate(rates.site)
+            self._site.set_site_rate(rates.site)
+        up, down, site = map(exact_rate, rates)
+        _log.info("rate limits changed", rate_up=up, rate_down=down, site_rate=site)

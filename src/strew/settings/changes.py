@@ -1,0 +1,34 @@
+"""What a running process takes over from settings that were read again."""
+
+from typing import NamedTuple
+
+from msgspec import structs
+
+from strew.settings.keys import SETTINGS
+from strew.settings.settings import Settings
+
+
+class Changes(NamedTuple):
+    """The keys of the settings that have changed, by whether they can be reloaded."""
+
+    applied: tuple[str, ...]
+    needs_restart: tuple[str, ...]
+
+
+def changes_between(before: Settings, after: Settings) -> Changes:
+    """Compare two sets of settings."""
+    changed = [
+        setting
+        for field, setting in SETTINGS.items()
+        if getattr(before, field) != getattr(after, field)
+    ]
+    return Changes(
+        applied=tuple(setting.key for setting in changed if setting.reloads),
+        needs_restart=tuple(setting.key for setting in changed if not setting.reloads),
+    )
+
+
+def reloaded(running: Settings, new: Settings) -> Settings:
+    """The `running` settings, with the `new` values of those that can be reloaded."""
+    values = {field: getattr(new, field) for field, setting in SETTINGS.items() if setting.reloads}
+    return structs.replace(running, **values)
