@@ -8,9 +8,10 @@ from collections.abc import Iterable, Sequence
 from typing import Annotated, NamedTuple
 
 import msgspec
+from msgspec.structs import astuple
 
 from strew.content.reference import LATEST, PORT_MAX
-from strew.errors import NotFoundError, UsageError, quoted
+from strew.errors import NotFoundError, ProtocolError, UsageError, quoted
 
 DOCKER_HUB = "docker.io"
 """The registry of names that have none."""
@@ -32,6 +33,12 @@ MANIFEST_TYPES = (
 
 MANIFEST_BYTES_MAX = 4 << 20
 """As in registries and runtimes."""
+
+FIELD_CHARS_MAX = 255
+"""Of a media type (RFC 6838, section 4.2), and of each part of a platform."""
+
+NAMED_BYTES_MAX = 1 << 53
+"""The sum of the sizes in one manifest. Larger numbers are not exact in JSON."""
 
 PORT_MARK = "__"
 """Replaces the colon before a port where a registry is part of a repository's name."""
@@ -123,7 +130,8 @@ class _Written(msgspec.Struct, rename="camel"):
 
 
 def parse_manifest(body: bytes) -> ImageManifest:
-    """What a manifest names in its registry; nothing if it has an unknown form."""
+    """What a manifest names in its registry; nothing if it has an unknown form. Raises
+    ProtocolError if a field is beyond its limit."""
     try:
         written = msgspec.json.decode(body, type=_Written)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -133,7 +141,22 @@ def parse_manifest(body: bytes) -> ImageManifest:
         return tuple(each for each in named if each and is_digest(each.digest) and not each.urls)
 
     blobs = in_registry((written.config, *(written.layers or ())))
-    return ImageManifest(written.media_type, in_registry(written.manifests or ()), blobs)
+    manifest = ImageManifest(written.media_type, in_registry(written.manifests or ()), blobs)
+    _check_limits(manifest)
+    return manifest
+
+
+def _check_limits(manifest: ImageManifest) -> None:
+    """Descriptors are kept in memory, and shown in messages."""
+    named = (*manifest.manifests, *manifest.blobs)
+    texts = [manifest.media_type, *(each.media_type for each in named)]
+    texts += (text for each in named for text in astuple(each.platform or Platform()))
+    if max(map(len, texts)) > FIELD_CHARS_MAX:
+        raise ProtocolError(
+            f"the manifest has a media type or platform of more than {FIELD_CHARS_MAX} characters"
+        )
+    if sum(each.size or 0 for each in named) > NAMED_BYTES_MAX:
+        raise ProtocolError(f"the manifest names more than {NAMED_BYTES_MAX} bytes")
 
 
 def is_digest(text: str) -> bool:
@@ -277,7 +300,9 @@ def platforms_in(entries: Sequence[Descriptor]) -> list[Platform]:
 
 def no_platform(wanted: Sequence[Platform], offered: Sequence[Platform]) -> NotFoundError:
     """The error for an image that is not built for a machine."""
-    texts = dict.fromkeys("/".join(filter(None, msgspec.structs.astuple(each))) for each in offered)
+    texts = dict.fromkeys(
+        "/".join(filter(None, astuple(each)))[:FIELD_CHARS_MAX] for each in offered
+    )
     return NotFoundError(
         f"the image is not built for {wanted[0].os}/{wanted[0].architecture}",
         hint=f"it has {', '.join(list(texts)[:PLATFORMS_SHOWN_MAX]) or 'no platform'}",

@@ -80,7 +80,7 @@ class Hub:
         self._send = send
 
     async def answer(self, request: web.Request) -> web.StreamResponse:
-        """Any request that a client makes. Refusal, StrewError."""
+        """Answer any request of a client. Raises HttpRefusal or StrewError if it is refused."""
         path, _, query = request.raw_path.removeprefix("/hf/").partition("?")
         path = path.strip("/")  # HF_ENDPOINT may end with a slash
         caller = HubCaller(_token_in(request))
@@ -167,7 +167,7 @@ def _token_in(request: web.Request) -> str:
 
 
 async def _paths_in(request: web.Request) -> list[str]:
-    """The paths that a form or JSON names. UsageError."""
+    """The paths that a form or JSON names. Raises UsageError if it names none."""
     body = await body_of(request, PATHS_BYTES_MAX)
     try:
         if request.content_type == "application/json":

@@ -202,7 +202,7 @@ class RegistryHandlers:
 
     def _image(self, namespace: str | None, name: str, kind: str, reference: str) -> Image:
         """The registry is `ns` (containerd), or the first part of the name (podman), or Docker Hub
-        (docker). Raises UsageError for an invalid name, and HttpRefusal for an invalid reference."""
+        (docker). Raises UsageError for an invalid name, and HttpRefusal for a tag or digest."""
         registry = parse_registry(namespace) if namespace else None
         first, slash, rest = name.partition("/")
         if registry is None and slash and (registry := self._images.registries.registry_in(first)):

@@ -7,6 +7,9 @@ the source for that, and compared with the content later.
 The last bytes of a file leave when all of it is verified. If it has a digest, so do the last bytes
 of each range: a client may put a file together from ranges. Only a small range, such as the header
 of a file, is relayed whole instead.
+
+A container runtime verifies what it gets. Unless it downloads the layer from its start, each range
+that the fleet cannot serve at once is relayed, whatever its size and place.
 """
 
 from __future__ import annotations
@@ -38,13 +41,13 @@ byte: that lasts for about an hour. huggingface_hub gives up after 10 s."""
 FIRST_BYTES = 8 << 10
 """Relayed for a response that has nothing to send yet."""
 
-RESUMED_AFTER_S, FIRST_AFTER_S = 0.3, 5.0
-"""When they are relayed: for a range that begins within the file, and for its first byte. Lower:
-more nodes make a request of their own; higher: clients time out."""
+RANGE_AFTER_S, FIRST_AFTER_S = 0.3, 5.0
+"""How long the fleet has before anything is relayed: for a range, and for the start of a file.
+Lower: more nodes make a request of their own; higher: clients time out."""
 
-SMALL_RANGE_BYTES_MAX, SMALL_RANGE_AFTER_S = 256 << 10, 0.3
-"""A range up to this size is relayed whole if the fleet does not bring it in this time. The size is
-below the segments of parallel downloaders, which would have the source send a file twice."""
+SMALL_RANGE_BYTES_MAX = 256 << 10
+"""A range up to this size is relayed whole. The size is below the segments of parallel downloaders,
+which would have the source send a file twice."""
 
 RELAYED_BYTES_MAX = 4 << 20
 """In small ranges of one content. Later ones wait for the fleet."""
@@ -87,17 +90,14 @@ class Body:
             is_wrong = isinstance(error, IntegrityError | InputChangedError)
             if is_wrong or self._end is None or not self._location.is_for_runtimes:
                 raise
-            await self._send_rest_from_source(self._end)
+            self._withheld = b""
+            await self._add_from_registry(self._end)  # podman does not resume a download
+        await self._write(len(self._withheld))
 
-    async def _send_rest_from_source(self, end: int) -> None:
-        """The fleet has failed, and podman does not resume a download."""
-        async with (
-            aclosing(self._location.source()) as source,
-            aclosing(source.read_range(self._offset, end, ONCE)) as pieces,
-        ):
-            async for piece in pieces:
-                self._withheld = piece
-                await self._write(len(piece))
+    @property
+    def _next(self) -> int:
+        """The offset of the first byte that is neither sent nor withheld."""
+        return self._offset + len(self._withheld)
 
     async def _send_content(self) -> None:
         try:
@@ -105,7 +105,6 @@ class Body:
                 await self._keep_alive(group.create_task(self._fill()))
         except* (StrewError, OSError) as errors:
             raise first_error(errors) from None
-        await self._write(len(self._withheld))
 
     async def _keep_alive(self, filling: asyncio.Task[None]) -> None:
         """Send a little of what is withheld while nothing else is sent, until `filling` ends."""
@@ -123,12 +122,10 @@ class Body:
     async def _fill(self) -> None:
         """Send all but what is withheld, and return when that may follow."""
         content, is_last = self._content, self._end in (None, self._size_bytes)
-        if self._end is not None and await self._needs_whole_relay(self._end):
-            content.relayed_bytes += self._end - self._first
-            await self._relay(self._end)
-            if len(self._relayed) == self._end - self._first:
-                return
-        async with aclosing(content.read(self._first, self._end)) as pieces:
+        if self._end is not None and await self._relay_range(self._end):
+            return
+        first = self._next - len(self._relayed)
+        async with aclosing(content.read(first, self._end)) as pieces:
             piece = await self._first_piece(anext(pieces, b""))
             while piece:
                 await self._add(self._compared(piece))
@@ -140,28 +137,62 @@ class Body:
             if self._size_bytes not in (None, (await content.described()).size_bytes):
                 raise InputChangedError("the content has another size than was announced")
 
-    async def _needs_whole_relay(self, end: int) -> bool:
-        """Whether this is a small range that the fleet does not bring in time."""
-        content, length = self._content, end - self._first
-        is_open = self._request.headers.get(hdrs.RANGE, "-").rstrip().endswith("-")
-        if (
-            is_open
-            or content.is_verified
-            or not 0 < length <= SMALL_RANGE_BYTES_MAX
-            or content.relayed_bytes + length > RELAYED_BYTES_MAX
-            or (end == self._size_bytes and (self._has_digest or not self._first))
-        ):
+    async def _relay_range(self, end: int) -> bool:
+        """Relay a range that the fleet cannot serve in time, if that is allowed. Returns whether
+        the source has given all of it."""
+        content, is_last = self._content, end == self._size_bytes
+        is_whole = is_last and not self._first
+        if is_whole or content.is_verified:
             return False
+        if self._location.is_for_runtimes:
+            if not self._sent.is_download and await self._is_late(self._first if is_last else None):
+                await self._relay_until_verified(end)
+        elif (
+            self._is_small(end)
+            and not (is_last and self._has_digest)
+            and await self._is_late(None if is_last or self._has_digest else end - 1)
+        ):
+            content.relayed_bytes += end - self._first
+            await self._relay(end)
+        return self._next == end
+
+    def _is_small(self, end: int) -> bool:
+        """Whether the client has named the end of a small range, and has not had too many."""
+        is_open = self._request.headers.get(hdrs.RANGE, "-").rstrip().endswith("-")
+        left_bytes = RELAYED_BYTES_MAX - self._content.relayed_bytes
+        return not is_open and end - self._first <= min(SMALL_RANGE_BYTES_MAX, left_bytes)
+
+    async def _is_late(self, offset: int | None) -> bool:
+        """Whether the byte at this offset is not here in time; for None, the verified content."""
         try:
-            async with asyncio.timeout(SMALL_RANGE_AFTER_S):
-                if self._has_digest or end == self._size_bytes:
-                    await content.verified()
+            async with asyncio.timeout(RANGE_AFTER_S):
+                if offset is None:
+                    await self._content.verified()
                 else:
-                    async with aclosing(content.read(end - 1, end)) as pieces:
+                    async with aclosing(self._content.read(offset, offset + 1)) as pieces:
                         await anext(pieces, None)
         except TimeoutError:
             return True
         return False
+
+    async def _relay_until_verified(self, end: int) -> None:
+        """Pass on the registry's bytes until it fails or has sent all, or the fleet has them."""
+        async with Tasks() as tasks:
+            racing = {
+                tasks.submit(self._add_from_registry(end)),
+                tasks.submit(self._content.verified()),
+            }
+            for ended in (await asyncio.wait(racing, return_when=asyncio.FIRST_COMPLETED))[0]:
+                with contextlib.suppress(StrewError):  # `_fill` goes on with the content
+                    ended.result()
+
+    async def _add_from_registry(self, end: int) -> None:
+        async with (
+            aclosing(self._location.source()) as source,
+            aclosing(source.read_range(self._next, end, ONCE)) as pieces,
+        ):
+            async for piece in pieces:
+                await self._add(piece)
 
     async def _first_piece(self, coming: Awaitable[bytes]) -> bytes:
         """Wait for the first piece, and relay the first bytes if that takes long."""
@@ -169,7 +200,7 @@ class Body:
             return await coming
 
         async def relay_later() -> None:
-            await asyncio.sleep(RESUMED_AFTER_S if self._first else FIRST_AFTER_S)
+            await asyncio.sleep(RANGE_AFTER_S if self._first else FIRST_AFTER_S)
             end = self._first + FIRST_BYTES
             with contextlib.suppress(OSError):  # `_keep_alive` notices that the client is gone
                 await self._relay(end if self._end is None else min(end, self._end))

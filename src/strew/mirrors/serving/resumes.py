@@ -49,7 +49,8 @@ SAVED_MAX, SAVE_EVERY_S = 2000, 1.0
 
 class Sent(msgspec.Struct, eq=False):
     """What one client got of one version. `unfinished` counts responses that run or were cut.
-    `promised_bytes` is how far the `running` ones may get."""
+    `promised_bytes` is how far the `running` ones may get. `is_download` says that the client has
+    requested the whole file, and not only parts of it."""
 
     version: str
     verdict: Verdict
@@ -58,6 +59,7 @@ class Sent(msgspec.Struct, eq=False):
     last_s: float = 0.0
     running: int = 0
     promised_bytes: int = 0
+    is_download: bool = False
 
 
 class Resumes:

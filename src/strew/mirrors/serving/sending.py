@@ -36,7 +36,7 @@ from strew.mirrors.sources.description import Description, unix_s
 from strew.mirrors.sources.retries import SourceRefused
 from strew.mirrors.sources.upstream import status_of
 from strew.mirrors.sources.urls import without_signature
-from strew.mirrors.sources.web import DESCRIBING, REFUSING, Location
+from strew.mirrors.sources.web import DESCRIBING, REFUSING, Location, headers_in
 
 DESCRIBED_WITHIN_S = 4.0
 """Headers that are known already wait so long for the source: if it refuses, the client can still
@@ -63,10 +63,12 @@ class Sender:
         content: Content,
         location: Location,
         record: SourceRecord | None = None,
+        *,
+        has_ranges: bool = True,
     ) -> web.StreamResponse:
-        """Serve a whole content or the one range that was requested. A `record` has size and
-        headers where these are known already. Raises HttpRefusal if the range must not be served,
-        and StrewError if the content cannot be had."""
+        """Serve a whole content or, if it `has_ranges`, the one range that was requested. A
+        `record` has size and headers where these are known already. Raises HttpRefusal if the range
+        must not be served, and StrewError if the content cannot be had."""
         if record is None:
             record = await _record_for(request, content)
         else:
@@ -74,7 +76,7 @@ class Sender:
                 async with asyncio.timeout(DESCRIBED_WITHIN_S):
                     await content.described()
         name, version = _name_of(request, location), location.expected.digest or record.version
-        response, part = response_to(request, record)
+        response, part = response_to(request, record, has_ranges=has_ranges)
         has_body = request.method == hdrs.METH_GET and response.status not in (304, 412)
         if has_body and not self._may_resume(request, name, version, record.size_bytes):
             response, part = response_to(request, record, has_ranges=False)
@@ -82,6 +84,7 @@ class Sender:
         if not has_body or part is None:
             return response
         sent = self._resumes.begin(name, version, content.verdict, part)
+        sent.is_download |= part == (0, record.size_bytes)
         is_complete = False
         try:
             await Body(request, response, content, location, record, part, sent).send()
@@ -125,18 +128,14 @@ def _name_of(request: web.Request, location: Location) -> str:
 
 
 async def _record_for(request: web.Request, content: Content) -> SourceRecord:
-    """What the source said. Another node may have passed that on, so it has no other headers."""
+    """What the source said. Another node may have passed that on, so its headers are checked."""
     record = await content.described()
     if record.size_bytes is None and hdrs.RANGE in request.headers:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(DESCRIBED_WITHIN_S):
                 await content.verified()
         record = await content.described()
-    return structs.replace(record, headers=_only(record.headers, DESCRIBING))
-
-
-def _only(headers: dict[str, str], names: tuple[str, ...]) -> dict[str, str]:
-    return {name: text for name, text in headers.items() if name in names}
+    return structs.replace(record, headers=headers_in(record.headers, DESCRIBING))
 
 
 async def read_all(content: Content, bytes_max: int) -> bytes:
@@ -170,7 +169,7 @@ def refusal_of(error: StrewError) -> HttpRefusal:
     if isinstance(error, SourceRefused):
         status = error.status if error.status in list(HTTPStatus) else 502
         return HttpRefusal(
-            status, error.code, error.message, headers=_only(error.headers, REFUSING)
+            status, error.code, error.message, headers=headers_in(error.headers, REFUSING)
         )
     status = (
         502

@@ -22,6 +22,7 @@ from aiohttp import hdrs
 from yarl import URL
 
 from strew.content.image import (
+    FIELD_CHARS_MAX,
     MANIFEST_BYTES_MAX,
     MANIFEST_TYPES,
     PORT_MARK,
@@ -40,7 +41,7 @@ from strew.mirrors.sources.logins import REFRESH_USER, Login
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.retries import ONCE, SourceRefused
 from strew.mirrors.sources.upstream import Allowed, Follows, Upstream, always, read_body, url_from
-from strew.mirrors.sources.web import Location, refusal_in
+from strew.mirrors.sources.web import Location, headers_in, pieces_of, refusal_in
 from strew.transfer.window import SourceWindows
 
 Kind = Literal["manifests", "blobs"]
@@ -254,7 +255,7 @@ class Registries:
         async with opening as response:
             if response.status != 200:
                 raise refusal_in(response, url.host or "")
-            return _token_in(await read_body(response.content.iter_any(), TOKEN_BYTES_MAX))
+            return _token_in(await read_body(pieces_of(response), TOKEN_BYTES_MAX))
 
 
 @dataclass(frozen=True, slots=True)
@@ -370,7 +371,7 @@ class Session:
         async with self.open(url, {hdrs.ACCEPT: accept}) as response:
             if response.status != 200:
                 raise refusal_in(response, name)
-            body = await read_body(response.content.iter_any(), MANIFEST_BYTES_MAX)
+            body = await read_body(pieces_of(response), MANIFEST_BYTES_MAX)
         self.on_bytes(len(body))
         digest = reference if is_digest(reference) else f"sha256:{hashlib.sha256(body).hexdigest()}"
         return _described(digest, len(body), response.headers, name)
@@ -419,7 +420,8 @@ def _described(
 ) -> Descriptor:
     if _is_web_page(headers):  # a page to log in must not count as permission
         raise SourceRefused(403, f"{registry} answered with a web page")
-    return Descriptor(digest, size_bytes, headers.get(hdrs.CONTENT_TYPE, ""))
+    media_type = headers_in(headers, (hdrs.CONTENT_TYPE,)).get(hdrs.CONTENT_TYPE, "")
+    return Descriptor(digest, size_bytes, media_type if len(media_type) <= FIELD_CHARS_MAX else "")
 
 
 def _token_in(body: bytes) -> _Token:

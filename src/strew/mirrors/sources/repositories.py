@@ -36,7 +36,14 @@ from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.retries import BRIEF, HIDDEN, SourceRefused, retried
 from strew.mirrors.sources.stored_first import FindStored
 from strew.mirrors.sources.upstream import Allowed, Upstream, read_body, url_from
-from strew.mirrors.sources.web import ERROR_CODE, Location, bearer, next_query_in, refusal_in
+from strew.mirrors.sources.web import (
+    ERROR_CODE,
+    Location,
+    bearer,
+    next_query_in,
+    pieces_of,
+    refusal_in,
+)
 
 KINDS = ("models", "datasets", "spaces", "kernels")
 
@@ -91,7 +98,7 @@ class Page(NamedTuple):
         """The decoded body. Raises ProtocolError if it does not have this form."""
         try:
             return msgspec.json.decode(self.body, type=kind)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise ProtocolError(f"the hub's answer is not as expected: {error}") from None
 
 
@@ -243,7 +250,8 @@ class Repositories:
         """The pages of /api/KIND/ID/PARTS, from that of this query on."""
         fixed = len(parts) > 1 and COMMIT.fullmatch(parts[1]) is not None
         for _ in range(PAGES_MAX):
-            location = Location(self.upstream, self.api_url(repository, parts, query), fixed=fixed)
+            url = self.api_url(repository, parts, query)
+            location = Location(self.upstream, url, fixed=fixed, bytes_max=PAGE_BYTES_MAX)
             page = await (
                 self._own_page(replace(location, token=token))
                 if token
@@ -431,9 +439,8 @@ class CommitView:
         async with self._hub.upstream.open(url, headers, method="POST", body=body) as response:
             if response.status != 200:
                 raise refusal_in(response, url.host or "")
-            return Page(await read_body(response.content.iter_any(), PAGE_BYTES_MAX)).decoded(
-                list[TreeEntry]
-            )
+            page = Page(await read_body(pieces_of(response), PAGE_BYTES_MAX))
+        return page.decoded(list[TreeEntry])
 
     async def _head(self, path: str) -> HubFile | None:
         """Ask for one file as clients do, which also shows whether the caller may read it."""

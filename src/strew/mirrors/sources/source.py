@@ -20,7 +20,7 @@ from typing import Protocol
 
 from blake3 import blake3
 
-from strew.errors import InputChangedError, UnavailableError
+from strew.errors import InputChangedError, ProtocolError, UnavailableError
 from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS, Description, Expected
 from strew.mirrors.sources.prefetch import Pieces, RangeTurns, Segment, in_order
 from strew.mirrors.sources.retries import LONG, ONCE, Patience, Retries, SourceRefused, retried
@@ -78,6 +78,10 @@ class NoRanges(SourceRefused):
     def __init__(self, name: str) -> None:
         super().__init__(501, f"{name} does not send parts of this content")
 
+    @property
+    def is_outage(self) -> bool:
+        return False
+
 
 class _Given:
     """The bytes that one reading has passed on, to be compared with a later answer. `before` gives
@@ -120,7 +124,8 @@ class Source:
     """One version of a content: `known`, or else that of the first answer. The caller closes it.
 
     `on_bytes` is called with what the source sends. All methods raise InputChangedError if the
-    source has another version, and SourceRefused or another StrewError if it cannot be read."""
+    source has another version, ProtocolError if that has more than `bytes_max`, and SourceRefused
+    or another StrewError if it cannot be read."""
 
     def __init__(
         self,
@@ -129,7 +134,9 @@ class Source:
         *,
         expected: Expected = NOTHING_KNOWN,
         known: Description | None = None,
+        bytes_max: int | None = None,
     ) -> None:
+        self._bytes_max = bytes_max
         self._endpoint = endpoint
         self._on_bytes = on_bytes
         self._expected = expected
@@ -302,6 +309,7 @@ class Source:
             first, position = position, position + len(piece)
             if self.size_bytes is not None and position > self.size_bytes:
                 raise self._changed()
+            self._check_size(position)
             if compared is not None:
                 compared.add_repeated(first, piece[: offset - first])
                 if position >= offset:
@@ -351,11 +359,18 @@ class Source:
             self.size_bytes = found.size_bytes
         if found.size_bytes not in (None, self.size_bytes):
             raise self._changed()
+        self._check_size(self.size_bytes or 0)
         if self._expected.digest:  # the stores behind a hub each have their own validators
             return True
         if self._known.has_validator and self._known.contradicts(found):
             raise self._changed()
         return self._known.has_same_bytes(found)
+
+    def _check_size(self, size_bytes: int) -> None:
+        if self._bytes_max is not None and size_bytes > self._bytes_max:
+            raise ProtocolError(
+                f"the answer of {self._endpoint.name} has more than {self._bytes_max} bytes"
+            )
 
     def _changed(self) -> InputChangedError:
         return InputChangedError(

@@ -375,6 +375,8 @@ def unreadable(host: str, error: Exception, proxy: Proxy | None = None) -> Unava
             f"no TLS connection to {host}: {reason}", hint="if it has no TLS, write http://"
         )
     reason = getattr(error, "strerror", None) or type(error).__name__
+    if isinstance(error, aiohttp.ClientResponseError):
+        reason = "its answer is not valid HTTP, or has too long or too many headers"
     if proxy is not None:
         if isinstance(error, aiohttp.ClientHttpProxyError):
             reason = f"it answered {error.status}"

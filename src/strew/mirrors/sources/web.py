@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import hashlib
 import re
@@ -10,19 +11,23 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing
 from dataclasses import dataclass, field
 from email.utils import formatdate
 from typing import Protocol
+from urllib.parse import quote
 
 import aiohttp
 from aiohttp import hdrs
 from yarl import URL
 
+from strew.errors import UnavailableError
 from strew.mirrors.sources.description import NOTHING_KNOWN, Description, Expected
 from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, Patience, SourceRefused
 from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
-from strew.mirrors.sources.upstream import unreadable
+from strew.mirrors.sources.upstream import Follows, unreadable, url_from
 from strew.transfer.window import SourceWindows
 
 DESCRIBING = (
+    hdrs.AGE,
+    hdrs.CACHE_CONTROL,
     hdrs.CONTENT_TYPE,
     hdrs.CONTENT_ENCODING,
     hdrs.CONTENT_DISPOSITION,
@@ -44,6 +49,7 @@ REFUSING = (
 REASON_CHARS_MAX = 200
 
 _RANGE = re.compile(r"bytes[ =]([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})", re.ASCII | re.IGNORECASE)
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f]")
 _NEXT = re.compile(r'<([^<>]+)>\s*;\s*rel="?next\b')
 _SHA256 = re.compile(r"\bsha-256=:?([A-Za-z0-9+/]{43}=)", re.ASCII | re.IGNORECASE)
 
@@ -58,7 +64,7 @@ class Opener(Protocol):
     def windows(self) -> SourceWindows: ...
 
     def open(
-        self, url: URL, headers: Mapping[str, str], *, method: str = ...
+        self, url: URL, headers: Mapping[str, str], *, method: str = ..., follows: Follows = ...
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]: ...
 
 
@@ -72,7 +78,7 @@ class Location:
 
     `patience` is for the first answer of the source, if programs have another way to it. A
     content that `is_for_runtimes` goes to programs that wait for minutes without a byte, and that
-    compare its digest themselves."""
+    compare its digest themselves. The reading ends with ProtocolError beyond `bytes_max`."""
 
     upstream: Opener
     url: URL = field(repr=False)
@@ -86,6 +92,7 @@ class Location:
     find_stored: FindStored | None = field(default=None, repr=False)
     patience: Patience | None = None
     is_for_runtimes: bool = False
+    bytes_max: int | None = None
 
     @property
     def key(self) -> str:
@@ -100,8 +107,13 @@ class Location:
             description = Description("", self.expected.size_bytes, {})
             keys = (*self.file_keys, self.key)
             endpoint = StoredFirst(endpoint, self.find_stored, keys, description)
-        on_bytes = self.upstream.on_bytes
-        return Source(endpoint, on_bytes, expected=self.expected, known=known or self.known)
+        return Source(
+            endpoint,
+            self.upstream.on_bytes,
+            expected=self.expected,
+            known=known or self.known,
+            bytes_max=self.bytes_max,
+        )
 
     async def first_answer(self) -> Description:
         """Describe the content for a program that waits, with a GET of one byte: a URL is signed
@@ -120,6 +132,7 @@ class _Web:
         self._target: URL | None = None
         """Where the last redirect led. Later ranges go there: hubs count every redirect as a
         request, and an address such as /latest may move."""
+        self._renewing = asyncio.Lock()
 
     @property
     def name(self) -> str:
@@ -183,12 +196,9 @@ class _Web:
     async def _body(
         self, response: aiohttp.ClientResponse, count: Callable[[int], None]
     ) -> AsyncIterator[bytes]:
-        try:
-            while piece := await response.content.readany():
-                count(len(piece))
-                yield piece
-        except (aiohttp.ClientError, OSError) as error:
-            raise unreadable(self.name, error) from None
+        while piece := await _next_piece(response):
+            count(len(piece))
+            yield piece
 
     async def _response(
         self, stack: AsyncExitStack, headers: dict[str, str], method: str
@@ -199,8 +209,9 @@ class _Web:
             opening = self._upstream.open(url, headers | bearer(token), method=method)
             return await stack.enter_async_context(opening)
 
-        target = self._target
-        if target is not None:
+        for may_renew in (True, False):
+            if (target := self._target) is None:
+                break
             try:
                 is_own = target.origin() == self._url.origin()
                 response = await request(target, self._token if is_own else "")
@@ -209,7 +220,10 @@ class _Web:
                 raise
             if response.status < 400 or response.status in BUSY:
                 return response
-            self._target = None  # its signature has expired
+            if may_renew and not is_own and hdrs.RANGE in headers and response.status != 416:
+                await self._renew(target)
+            else:
+                self._target = None
         response = await request(self._url, self._token)
         if response.status == 401 and self._token:  # an outdated token must not hide public files
             without = await request(self._url, "")
@@ -218,21 +232,60 @@ class _Web:
                 return without
         return response
 
+    async def _renew(self, refused: URL) -> None:
+        """Replace a link that has expired, or was signed for another range, once for all ranges
+        that it has refused. The request has no range, as Hugging Face would sign the new link for
+        that one alone (huggingface/xet-core, issue 897). Raises SourceRefused if the source is
+        busy."""
+        origin = self._url.origin()
+        async with self._renewing:
+            if self._target != refused:
+                return
+            opening = self._upstream.open(
+                self._url, bearer(self._token), follows=lambda _, to: to.origin() == origin
+            )
+            async with opening as response:
+                if response.status in BUSY:
+                    raise refusal_in(response, self.name)
+                self._target = redirect_in(response)
+
 
 def bearer(token: str) -> dict[str, str]:
     """The header that shows a token; none without one."""
     return {hdrs.AUTHORIZATION: f"Bearer {token}"} if token else {}
 
 
+async def pieces_of(response: aiohttp.ClientResponse) -> AsyncIterator[bytes]:
+    """The body of a response. Raises UnavailableError if it breaks off."""
+    while piece := await _next_piece(response):
+        yield piece
+
+
+async def _next_piece(response: aiohttp.ClientResponse) -> bytes:
+    try:
+        return await response.content.readany()
+    except (aiohttp.ClientError, OSError) as error:
+        raise unreadable(response.url.host or "", error) from None
+    except RuntimeError:  # aiohttp's error if this process has closed the connection
+        raise UnavailableError("this process stops", hint="try again") from None
+
+
+def redirect_in(response: aiohttp.ClientResponse) -> URL | None:
+    """Where a response redirects to, if it does. Raises ValueError if that is not a URL."""
+    location = response.headers.get(hdrs.LOCATION)
+    is_redirect = 300 <= response.status < 400
+    return response.url.join(url_from(location)) if location and is_redirect else None
+
+
 def next_query_in(link: str) -> str | None:
     """The query of the next page in a header Link; None on the last page."""
-    found = _NEXT.search(link)
+    found = _NEXT.search(_text(link))
     return found[1].partition("#")[0].partition("?")[2] if found is not None else None
 
 
 def refusal_in(response: aiohttp.ClientResponse, name: str) -> SourceRefused:
     """The error for a response without the content, from the source of this name."""
-    headers = _headers_in(response, REFUSING)
+    headers = headers_in(response.headers, REFUSING)
     reason = f"{name} answered {response.status}"
     if message := headers.get(ERROR_MESSAGE):
         reason += f" ({message[:REASON_CHARS_MAX]!a})"
@@ -246,22 +299,24 @@ def _range(first: int, end: int | None) -> dict[str, str]:
 
 
 def _described(response: aiohttp.ClientResponse, size_bytes: int | None) -> Description:
-    headers = _headers_in(response, DESCRIBING)
+    headers = headers_in(response.headers, DESCRIBING)
     headers.setdefault(str(hdrs.DATE), formatdate(usegmt=True))
     return Description.from_answer(size_bytes, headers, _digest_in(response))
 
 
-def _headers_in(response: aiohttp.ClientResponse, names: Iterable[str]) -> dict[str, str]:
-    return {str(name): _text(value) for name in names if (value := response.headers.get(name))}
+def headers_in(headers: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
+    """These headers of another machine, in a form that can be stored and sent again."""
+    return {str(name): _text(value) for name in names if (value := headers.get(name))}
 
 
 def _text(value: str) -> str:
-    """A header's value that can be encoded again: what is not UTF-8 is taken as ISO 8859-1."""
+    """What is not UTF-8 is taken as ISO 8859-1, and control characters are written as %XX."""
     raw = value.encode("utf-8", "surrogateescape")
     try:
-        return raw.decode()
+        text = raw.decode()
     except UnicodeDecodeError:
-        return raw.decode("latin-1")
+        text = raw.decode("latin-1")
+    return _CONTROL.sub(lambda found: quote(found[0]), text)
 
 
 def _digest_in(response: aiohttp.ClientResponse) -> str:
