@@ -1,17 +1,20 @@
 """The names under which container images are published (strew.protocol.prefetches)."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
 from strew.api.client import NodeClient
+from strew.api.values import NodeReport
 from strew.client.listener import Listener
 from strew.client.naming import own_signatory, withdraw
 from strew.client.waves import WaveRule
 from strew.content.image import Image
+from strew.content.pattern import any_matches
 from strew.content.reference import Name, parse_name
 from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import DeniedError, NotFoundError, UsageError
 from strew.protocol.prefetches import (
+    PREFIX,
     TAG_KEPT_S,
     TAGS_KEPT,
     Group,
@@ -27,10 +30,16 @@ WITHDRAWN_MAX = 16
 
 
 async def name_for(
-    client: NodeClient, image: Image, zone: str, wave: WaveRule | None, out: Listener
+    client: NodeClient,
+    image: Image,
+    zone: str,
+    wave: WaveRule | None,
+    second_name: Name | None,
+    out: Listener,
 ) -> Name:
     """The name that is meant for the mirrors of a zone and a wave. Warns if there are none: they
-    may join later. A share is one of those that are there now; UsageError without any."""
+    may join later. A share is one of those that are there now. Raises UsageError if it
+    means no machine."""
     name, nodes = Group(zone, wave.label if wave else "").name_for(image), await client.nodes()
     mirrors = [node for node in nodes if follows(node.follows, str(name))]
     where = f" in the zone {zone}" if zone else ""
@@ -39,15 +48,29 @@ async def name_for(
     if wave is not None and wave.share is not None and not wave.is_all:
         if not (mirrors and wave.share.value):
             raise UsageError(f"--wave {wave.text} means no machine", hint="" if mirrors else nobody)
-        return Group(zone, wave.select(mirrors)[0].partition(".")[2]).name_for(image)
+        name = Group(zone, wave.select(mirrors)[0].partition(".")[2]).name_for(image)
     if not mirrors:
         out.warn(f"{nobody}; those that join later fetch the image")
+    if count := _old_followers(nodes, [str(each) for each in (name, second_name) if each]):
+        out.warn(
+            f"nodes of release 0.1.0 install a small file {PREFIX}.* for this image, and run their "
+            f"--run command ({count} may do so): upgrade them, or let them follow fewer names"
+        )
     return name
 
 
+def _old_followers(nodes: Iterable[NodeReport], references: Sequence[str]) -> int:
+    """How many nodes may be of release 0.1.0, and take one of these names for that of a file."""
+    return sum(
+        any(any_matches(node.follows, reference) for reference in references)
+        for node in nodes
+        if node.machine is None and node.manifest_format == 1
+    )
+
+
 async def names_of(client: NodeClient, image: Image) -> list[Name]:
-    """The names of an image, whichever machines they are meant for, the newest last.
-    NotFoundError."""
+    """The names of an image, whichever machines they are meant for, the newest last. Raises
+    NotFoundError if it has none."""
     names = [
         parse_name(record.reference)
         for record in await client.names()

@@ -144,7 +144,7 @@ async def _push_image(
         return HandedOver(artifact, await tracker.manifest(artifact), 0)
 
     async with connected(settings) as tracker:
-        name = await name_for(tracker, image, zone, wave, out)
+        name = await name_for(tracker, image, zone, wave, given, out)
         pushing = Pushing(tracker, settings, name, signatory, describe, out, second_name=given)
         pushing.activates, pushing.waits = False, request.waits
         published = await pushing.run()
@@ -248,7 +248,8 @@ async def _ingested(
 
 
 def times_of(text: str) -> bool | int:
-    """What `--times` says, see strew.store.ingest.scanning.KeptAttributes. UsageError."""
+    """What `--times` says, see strew.store.ingest.scanning.KeptAttributes. Raises UsageError if
+    it is not a time that a manifest can have."""
     word = text.strip().lower()
     if word in ("keep", ""):
         return word == "keep"
@@ -259,7 +260,10 @@ def times_of(text: str) -> bool | int:
         raise UsageError(
             f"--times {quoted(text)}: not a time", hint="keep, or a date such as 2026-01-31"
         ) from None
-    return int(moment.timestamp()) * 1_000_000_000
+    time_ns = int(moment.timestamp()) * 1_000_000_000
+    if time_ns.bit_length() > 63:
+        raise UsageError(f"--times {quoted(text)}: out of range", hint="use the years 1678 to 2261")
+    return time_ns
 
 
 def _artifact(text: str) -> ArtifactId:

@@ -10,8 +10,8 @@ such as `strew.image.zone-eu.wave-canary.node-0421:*`. If its zone has levels, a
 a short hash of each wider zone: `strew.image.in-5d1c0a-e27b94:*`. Earlier releases ignore that one.
 
 The artifact of such a name is a small file with the image's digest (`Prefetch`), a new one for each
-push. Its record has the size of the image and no file name, so nodes install nothing, also those of
-release 49a1eb0. A node has the file at once, so it reports on the layers under another id.
+push. Its record has the size of the image and no file name, so nodes install nothing, except those
+of release 0.1.0. A node has the file at once, so it reports on the layers under another id.
 """
 
 from __future__ import annotations
@@ -114,14 +114,15 @@ def is_name_of(image: Image, reference: str) -> bool:
 
 
 def require_name_of(image: Image, reference: str) -> None:
-    """DeniedError for any other name: tokens and keys are limited by names."""
+    """Raise DeniedError for any other name: tokens and keys are limited by names."""
     if not is_name_of(image, reference):
         raise DeniedError(f"{reference} is not a name of the image {image}")
 
 
 def is_image_name(reference: str) -> bool:
-    """Whether a name has machines fetch an image."""
-    return _NAME.match(reference) is not None
+    """Whether a name is reserved for images. That is all which begin like one, as the scope of a
+    token, such as `strew.image*`, cannot tell them apart."""
+    return reference.startswith(PREFIX)
 
 
 def is_mirror_pattern(pattern: str) -> bool:

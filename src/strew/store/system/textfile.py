@@ -38,7 +38,9 @@ def _unmarked(raw: bytes) -> str:
 
 def expanded(text: str) -> Path:
     """Replace a `~` or `$VARIABLE` at the start of a path, like a shell. Raises UsageError if the
-    user or variable is unknown."""
+    user or variable is unknown, or the path contains NUL."""
+    if "\0" in text:
+        raise UsageError(f"{text[:80]!r}: a path cannot contain NUL")
     variable = _VARIABLE.match(text)
     if variable is not None:
         name = variable[1] or variable[2]
