@@ -1,6 +1,5 @@
 """The packages do the main job on a system of their own, and leave it as their users expect."""
 
-import os
 import re
 import shutil
 import subprocess
@@ -11,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from packages import deb, manpage, rpm
-from packages.tree import EXTRAS, ROOT, lay_out
+from packages.tree import EXTRAS, ROOT
 from strew.cli.commands.completion import candidates
 from strew.cli.main import COMMANDS
 from strew.errors import MANUAL
@@ -86,26 +85,6 @@ dpkg --purge strew
 ls -d /var/lib/strew* /etc/strew* && exit 1
 echo purged
 """
-
-
-@pytest.fixture(scope="module")
-def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with two releases of each package, the second with other default settings."""
-    if not (shutil.which("dpkg-deb") and shutil.which("rpmbuild")):
-        pytest.skip("dpkg-deb or rpmbuild is not installed")
-    scratch = tmp_path_factory.mktemp("packages")
-    machine = os.uname().machine
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("SOURCE_DATE_EPOCH", "1700000000")
-        tree = lay_out(scratch, machine, print)
-        for release in (1, 2):
-            for kind in (deb, rpm):
-                into = scratch / kind.__name__ / str(release)
-                into.mkdir(parents=True)
-                kind.build(tree, into, machine=machine, release=release)
-            with (tree / "etc/strew/serve.toml").open("a") as settings:
-                settings.write("\n# new in this release\n")
-    return scratch
 
 
 @pytest.mark.faults
