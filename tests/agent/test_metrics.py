@@ -55,6 +55,7 @@ TABLE = {
     "strew_site_bytes_received": Family("counter"),
     "strew_chunk_verify_failures": Family("counter"),
     "strew_door_source_bytes": Family("counter"),
+    "strew_image_requests": Family("counter", {"result": {"shared", "private", "failed"}}),
     "strew_transfer_duration_seconds": Family("histogram"),
     "strew_transfers_active": Family("gauge"),
     "strew_transfers_paused": Family("gauge"),

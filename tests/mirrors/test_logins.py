@@ -11,6 +11,7 @@ from strew.errors import ConfigurationError
 from strew.mirrors.sources.logins import REFRESH_USER, Login, login_in, login_of_machine
 
 ALICE = Login("alice", "pass:word")
+HUB = "https://index.docker.io/v1/"
 
 
 def auth(user="alice", end=""):
@@ -35,6 +36,21 @@ def found(tmp_path, written, image="ghcr.io/org/app", encoding="utf-8"):
 )
 def test_a_login_is_found_however_it_was_saved(tmp_path, key, entry, image, encoding):
     assert found(tmp_path, {"auths": {key: entry}}, image, encoding) == ALICE
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize(
+    ("key", "others"),
+    [
+        (HUB, {f"{HUB}access-token": auth("access"), f"{HUB}refresh-token": auth("refresh")}),
+        (HUB, {"docker.io": auth("other")}),
+        ("docker.io", {"https://docker.io": {}, HUB: None, "quay.io": {"username": None}}),
+    ],
+)
+def test_other_entries_do_not_hide_a_login(tmp_path, key, others, order):
+    auths = dict([(key, auth() | {"identitytoken": None}), *others.items()][::order])
+    written = {"Auths": auths, "credsStore": None, "credHelpers": None}
+    assert found(tmp_path, written, "alpine") == ALICE
 
 
 def test_the_closest_namespace_counts_and_no_other_registry(tmp_path):
@@ -81,6 +97,13 @@ def test_credential_helpers_are_run(tmp_path, monkeypatch):
     helpers = {"credHelpers": dict.fromkeys(("ghcr.io", "quay.io", "gcr.io"), "test")}
     assert found(tmp_path, helpers) == ALICE
     assert found(tmp_path, {"credsStore": "test", "auths": {"ghcr.io": {}}}) == ALICE
+    assert found(tmp_path, {"credsStore": "test"}) == ALICE
+    assert found(tmp_path, {"credsStore": "test", "auths": {"ghcr.io": auth("stale")}}) == ALICE
+    assert (
+        found(tmp_path, {"credsStore": "test", "auths": {"quay.io": auth()}}, "quay.io/a") == ALICE
+    )
+    assert found(tmp_path, {"credsStore": "test", "credHelpers": {"ghcr.io": ""}}) is None
+    assert found(tmp_path, {"credsStore": "missing"}) is None
     assert found(tmp_path, helpers, "quay.io/org/app") is None
     with pytest.raises(ConfigurationError, match="docker-credential-test gave no login") as error:
         found(tmp_path, helpers, "gcr.io/org/app")

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from strew.content.image import registry_sources
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DiskError, InputChangedError
 from strew.mirrors.runtimes.containerd import Containerd
@@ -21,12 +22,14 @@ from strew.mirrors.runtimes.docker import Docker
 from strew.mirrors.runtimes.files import Files
 from strew.mirrors.runtimes.podman import Podman
 from strew.mirrors.runtimes.runtime import Certificates, Coverage, Mirror
+from strew.settings.setting import parse_upstream
 from tests.cli.processes import Done, call, environment
 
 URL = "http://127.0.0.1:7301"
 REGISTRIES = {"docker.io": "https://registry-1.docker.io", "a.corp:5000": "http://a.corp:5000"}
 MIRROR = Mirror(Address("127.0.0.1", 7301), REGISTRIES)
-STRICT = MIRROR._replace(certificates=Certificates(*map(Path, ("/ca.pem", "/a.pem", "/a.key"))))
+CACHED = MIRROR._replace(sources=dict.fromkeys(REGISTRIES, "https://cache.corp/v2"))
+STRICT = CACHED._replace(certificates=Certificates(*map(Path, ("/ca.pem", "/a.pem", "/a.key"))))
 
 CONFIG, CERTS = "etc/containerd/config.toml", "etc/containerd/certs.d"
 HUB = f"{CERTS}/docker.io/hosts.toml"
@@ -54,7 +57,7 @@ TABLES = """unqualified-search-registries = ["docker.io"]
 location = "docker.io"
 mirror-by-digest-only = true
 [[registry.mirror]]
-location = "cache.corp/hub"
+location = "cache.corp"
 """
 MACHINES: dict[str, tuple[Any, dict[str, str]]] = {
     "containerd, nothing": (Containerd, {}),
@@ -68,7 +71,7 @@ MACHINES: dict[str, tuple[Any, dict[str, str]]] = {
     ),
     "containerd, _default": (
         Containerd,
-        {CONFIG: "version = 3\n", f"{CERTS}/_default/hosts.toml": '[host."https://all.corp"]\n'},
+        {CONFIG: "version = 3\n", f"{CERTS}/_default/hosts.toml": '[host."https://cache.corp"]\n'},
     ),
     "podman, nothing": (Podman, {}),
     "podman, in use": (Podman, {MAIN: TABLES, OURS: '[[registry]]\nlocation = "b.corp"\n'}),
@@ -102,7 +105,7 @@ def state(root: Path) -> dict[str, object]:
     return found
 
 
-def install(kind: Any, root: Path, mirror: Mirror = MIRROR, *more: Path) -> Coverage:
+def install(kind: Any, root: Path, mirror: Mirror = CACHED, *more: Path) -> Coverage:
     runtime = kind(Files(root), *more)
     runtime.remove()
     coverage: Coverage = runtime.add(mirror)
@@ -147,7 +150,7 @@ def test_remove_puts_back_every_byte(tmp_path: Path, machine: str, saved: str) -
     assert all(installed[name][:3] == before[name][:3] for name in files)  # type: ignore[index]
     install(kind, tmp_path)
     assert state(tmp_path) == installed
-    install(kind, tmp_path, MIRROR._replace(address=Address("127.0.0.1", 7400)))
+    install(kind, tmp_path, CACHED._replace(address=Address("127.0.0.1", 7400)))
     assert remove(kind, tmp_path) == {"127.0.0.1:7400"}
     assert state(tmp_path) == before
     assert not remove(kind, tmp_path)
@@ -170,7 +173,7 @@ def test_a_run_that_dies_at_any_step_is_completed_or_undone(
 
         with monkeypatch.context() as patch, suppress(KeyboardInterrupt):
             patch.setattr(Path, "replace", dying)
-            install(kind, tmp_path, MIRROR if kind is Docker else STRICT)
+            install(kind, tmp_path, CACHED if kind is Docker else STRICT)
         assert all(any(folder.iterdir()) for folder in tmp_path.glob(f"{CERTS}/*"))
         remove(kind, tmp_path)
         assert state(tmp_path) == before, steps
@@ -180,13 +183,15 @@ def test_a_run_that_dies_at_any_step_is_completed_or_undone(
     ("kind", "name", "content", "cause"),
     [
         (Containerd, HUB, b"[host\n", "hosts.toml: not valid TOML: .* line 1"),
-        (Containerd, HUB, b'host = {"https://a" = {}}\n', "not with braces"),
+        (Containerd, HUB, b'host = {"https://cache.corp" = {}}\n', "not with braces"),
         (
             Containerd,
             CONFIG,
             "version = 2".encode("utf-16"),
             "config.toml: not a text file in UTF-8",
         ),
+        (Containerd, CONFIG, b'[plugins.cri.registry]\nconfig_path = "/a\\u0000"', "has a NUL"),
+        (Containerd, f"{CERTS}/docker.io/caf\udce9.crt", b"", "whose name is not UTF-8"),
         (Podman, MAIN, b"[registry]\nlocation = 'a'", "registries.conf: its registries are not"),
         (Docker, DAEMON, b'{"debug": true,}', "daemon.json: not valid JSON: .* line 1"),
         (Docker, DAEMON, b"[]", "must be an object"),
@@ -242,6 +247,28 @@ def test_an_edit_during_the_installation_is_not_overwritten(tmp_path: Path) -> N
     assert read(tmp_path, DAEMON) == {}
 
 
+@pytest.mark.parametrize(
+    ("kind", "name", "text", "source"),
+    [
+        (Containerd, HUB, HOSTS, "https://cache.corp"),
+        (Containerd, HUB, 'Server = "http://cache.corp:5000/"', "http://cache.corp:5000"),
+        (Containerd, HUB, '[host."https://b/v2/hub"]\noverride_path = true', "https://b/v2/hub"),
+        (Podman, MAIN, TABLES.replace("cache.corp", "b/hub"), "https://b/v2/hub"),
+        (Docker, DAEMON, '{"registry-mirrors": ["https://b/api/hub/"]}', "https://b/api/hub"),
+    ],
+)
+def test_a_companys_mirror_is_never_bypassed(
+    tmp_path: Path, kind: Any, name: str, text: str, source: str
+) -> None:
+    write(tmp_path, {name: text})
+    for sources in ({}, {"docker.io": "https://other.corp/v2"}):
+        coverage = install(kind, tmp_path, MIRROR._replace(sources=sources))
+        assert "docker.io" not in coverage.registries and (tmp_path / name).read_text() == text
+        assert f"--mirror-upstream docker.io={source}," in coverage.warnings[0]
+    sources = registry_sources([parse_upstream(f"docker.io={source}")])
+    assert "docker.io" in install(kind, tmp_path, MIRROR._replace(sources=sources)).registries
+
+
 # --- containerd ----------------------------------------------------------------------------------
 
 
@@ -276,6 +303,20 @@ def test_a_registry_that_stands_for_another_server_is_left_out(tmp_path: Path) -
     assert read(tmp_path, HUB) == {"server": "https://vetted.corp"}
 
 
+def test_a_mirror_for_all_registries_must_be_the_source_of_each(tmp_path: Path) -> None:
+    write(tmp_path, {f"{CERTS}/_default/hosts.toml": '[host."https://cache.corp"]\n'})
+    mirror = MIRROR._replace(sources={"docker.io": "https://cache.corp/v2"})
+    coverage = install(Containerd, tmp_path, mirror)
+    assert not coverage.registries and "a.corp:5000=https://cache.corp" in coverage.warnings[0]
+
+
+def test_a_list_in_config_path_whose_folders_are_in_use_gets_a_warning(tmp_path: Path) -> None:
+    config = f"version = 2\n[plugins.'{CRI_2}'.registry]\nconfig_path = '/{CERTS}:/other'\n"
+    write(tmp_path, {CONFIG: config, "other/b.corp/ca.crt": ""})
+    (warning,) = install(Containerd, tmp_path).warnings
+    assert warning.startswith("from containerd 2.1 on, Kubernetes does not pull through")
+
+
 def test_later_edits_of_containerds_files_stay(tmp_path: Path) -> None:
     own = f"{CERTS}/a.corp:5000/hosts.toml"
     install(Containerd, tmp_path)
@@ -296,6 +337,7 @@ def test_later_edits_of_containerds_files_stay(tmp_path: Path) -> None:
         ("", "cri"),
         (f'version = 2\n[plugins."{CRI_2}".registry.mirrors]\n', CRI_2),
         (f"version = 3\n[plugins.'{CRI_3}'.registry]\nconfig_path = ''\n", CRI_3),
+        (f"version = 2\n[plugins.'{CRI_2}'.registry]\nconfig_path = '/{CERTS}:/none'\n", CRI_2),
         (f"version = 4\n[plugins.'{CRI_3}'.registry]\nconfig_path = '/{CERTS}:/none'\n", CRI_3),
     ],
 )
@@ -327,7 +369,11 @@ def test_config_path_is_set_in_the_import_that_replaces_the_plugin(tmp_path: Pat
         (f'version = 2\n[plugins."{CRI_2}".registry.mirrors."docker.io"]\n', "registry.mirrors"),
         (f'version = 2\n[plugins."{CRI_2}".registry.configs."a.corp".tls]\n', "configs.*.tls"),
         (f'[plugins."{CRI_2}"]\n', "version = 2"),
-        (f'version = 2\n[plugins."{CRI_2}".registry]\nconfig_path = "/{CERTS}:/other"\n', ""),
+        (
+            f'version = 2\n[plugins."{CRI_2}".containerd]\ndiscard_unpacked_layers = true\n'
+            f'[plugins."{CRI_2}".registry]\nconfig_path = "/{CERTS}:/other"\n',
+            "",
+        ),
         ('disabled_plugins = ["cri"]\n', ""),
     ],
 )
@@ -342,10 +388,13 @@ def test_k3s_keeps_its_configuration_and_its_first_line(tmp_path: Path) -> None:
     k3s = "var/lib/rancher/k3s/agent/etc/containerd"
     config = f'version = 3\n[plugins."{CRI_3}".registry]\nconfig_path = "/{k3s}/certs.d"\n'
     hosts, head = f"{k3s}/certs.d/docker.io/hosts.toml", "# File generated by k3s. DO NOT EDIT.\n"
-    write(tmp_path, {f"{k3s}/config.toml": config, hosts: f'{head}[host]\n[host."https://b"]\n'})
+    write(
+        tmp_path,
+        {f"{k3s}/config.toml": config, hosts: f'{head}[host]\n[host."https://cache.corp"]\n'},
+    )
     assert not install(Containerd, tmp_path).warnings
     assert (tmp_path / hosts).read_text().startswith(head) and not (tmp_path / "etc").exists()
-    assert list(read(tmp_path, hosts)["host"]) == [URL, "https://b"]
+    assert list(read(tmp_path, hosts)["host"]) == [URL, "https://cache.corp"]
 
 
 # --- podman --------------------------------------------------------------------------------------
@@ -379,7 +428,7 @@ def test_the_drop_in_repeats_the_tables_that_it_replaces_or_hides(tmp_path: Path
         "docker.io": {
             "location": "docker.io",
             "mirror-by-digest-only": True,
-            "mirror": [mirror_of("docker.io"), {"location": "cache.corp/hub"}],
+            "mirror": [mirror_of("docker.io"), {"location": "cache.corp"}],
         },
         "old.example/app": {
             "location": "a.corp:5000/new",
@@ -398,6 +447,9 @@ def test_the_drop_in_repeats_the_tables_that_it_replaces_or_hides(tmp_path: Path
     [
         (MAIN, "[registries.block]\nregistries = ['docker.io']", 0),
         (MAIN, "[[registry]]\nprefix = '*.io'\nblocked = true", 0),
+        (MAIN, "[Registries.Block]\nRegistries = ['docker.io']", 0),
+        (MAIN, "[[Registry]]\nLocation = 'docker.io'\nBLOCKED = true", 0),
+        (MAIN, "[[registry]]\nlocation = 'docker.io'\nBlocked = true\nblocked = false", 0),
         (MAIN, "[[registry]]\nprefix = 'docker.io'\nlocation = 'vetted.example'", 1),
         (f"{DROP_INS}/zz.conf", "[[registry]]\nlocation = 'docker.io'", 1),
     ],
@@ -409,6 +461,14 @@ def test_podman_keeps_a_block_or_a_detour(
     coverage = install(Podman, tmp_path)
     assert coverage.registries == list(tables(tmp_path)) == ["a.corp:5000"]
     assert len(coverage.warnings) == warnings
+
+
+@pytest.mark.parametrize("blocked", ["a.corp:5000", "*.corp", "a.corp:5000/new/bad"])
+def test_a_block_holds_for_another_name_of_the_same_images(tmp_path: Path, blocked: str) -> None:
+    text = "[[registry]]\nprefix = 'old.example'\nlocation = 'a.corp:5000/new'\n"
+    write(tmp_path, {MAIN: f"{text}[[registry]]\nprefix = '{blocked}'\nblocked = true"})
+    assert "where a block applies" in install(Podman, tmp_path).warnings[0]
+    assert "old.example" not in tables(tmp_path)
 
 
 SIGNED, ANY = [{"type": "sigstoreSigned"}], [{"type": "insecureAcceptAnything"}]
@@ -471,7 +531,7 @@ def test_a_users_drop_in_repeats_the_system_unless_the_user_has_a_file(tmp_path:
     write(tmp_path, {MAIN: TABLES})
     own = "home/.config/containers/registries.conf"
     for mirrors in (2, 1):
-        install(Podman, tmp_path, MIRROR, Path("/home"))
+        install(Podman, tmp_path, CACHED, Path("/home"))
         assert len(tables(tmp_path, f"{own}.d/strew.conf")["docker.io"]["mirror"]) == mirrors
         write(tmp_path, {own: ""})
 
@@ -541,6 +601,14 @@ def test_the_command_takes_the_settings_of_the_unit(tmp_path: Path, port: int) -
     assert strew(tmp_path, "install", "cri-o").final["written"] == [str(tmp_path / OURS)]
     assert str(tmp_path / OURS) in strew(tmp_path, "remove").final["deleted"]
     assert state(tmp_path).keys() == before.keys()
+
+
+@pytest.mark.parametrize("name", ["k3s", "rke2"])
+def test_k3s_and_rke2_get_a_warning(tmp_path: Path, port: int, name: str) -> None:
+    write(tmp_path, {f"var/lib/rancher/{name}/agent/{CONFIG}": 'disabled_plugins = ["cri"]'})
+    done = strew(tmp_path, "install", "containerd", "--listen", f"127.0.0.1:{port}")
+    (warning,) = done.final["warnings"]
+    assert warning.startswith(f"{name} rewrites") and "--watch" in warning
 
 
 def test_with_a_folder_of_hosts_nothing_else_is_written(tmp_path: Path, port: int) -> None:

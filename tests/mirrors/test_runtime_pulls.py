@@ -18,11 +18,13 @@ import pytest
 from strew.api.mirror_values import IMAGE_MIRROR_PATH
 from strew.cli.checks.mirror import check_images
 from strew.cli.inputs import local_node
+from strew.cli.views.image_mirror import IDLE_MIRRORS
 from strew.content.image import is_registry_url, registry_urls
 from strew.settings.config import load
 from strew.settings.setting import parse_upstream
-from tests.cli.processes import PATIENCE_S, Done, run, until
+from tests.cli.processes import PATIENCE_S, Done, call, run, until
 from tests.members import Members
+from tests.mirrors.pulls import request
 from tests.mirrors.registry import Front, Registry, image, layer
 from tests.mirrors.runtimes import Cri
 from tests.mirrors.sources import Source
@@ -178,10 +180,10 @@ def test_runtimes_pull_through_the_node_and_without_it(
         kubelet.pull(f"{front.at}/app:1")
         host.pull_by_skopeo(f"{front.at}/app:2")
         found = host.doctor(*flags)
-        assert found["containerd"].startswith("ok: ctr pulled a test image through"), found
+        assert found["containerd"].startswith("ok: CRI pulled a test image through"), found
         assert found["podman"].startswith("ok: skopeo pulled a test image through"), found
         assert found["images"] == f"ok: the node reaches {front.at}\n"
-        assert host.run("ctr", "namespaces", "list", "--quiet").split() == [b"k8s.io"]
+        assert b"strew-doctor" not in host.run("ctr", "--namespace", "k8s.io", "images", "list")
         assert len(front.sent) == 4 and all(request.is_from_strew for request in front.requests)
 
         node.kill()
@@ -210,7 +212,7 @@ def test_doctor_finds_the_second_folder_of_config_path(tmp_path: Path, front: Fr
         kubelet = host.containerd()
         kubelet.pull(f"{front.at}/app:1")
         assert all(request.is_from_strew for request in front.requests)
-        assert host.doctor()["containerd"].startswith("ok: ctr pulled a test image through")
+        assert host.doctor()["containerd"].startswith("ok: CRI pulled a test image through")
 
 
 def test_doctor_sees_a_pull_that_went_past_the_node(tmp_path: Path, front: Front) -> None:
@@ -227,10 +229,45 @@ def test_doctor_sees_a_pull_that_went_past_the_node(tmp_path: Path, front: Front
         os.utime(host.root / "etc/containerd/config.toml", (later_s, later_s))
         found = host.doctor("--image", name)
         assert f"failed: skopeo pulled {name} without asking the node" in found["podman"]
-        assert f"ok: ctr pulled {name} through" in found["containerd"]
+        assert f"ok: CRI pulled {name} through" in found["containerd"]
         assert "warning: its settings changed since it started" in found["containerd"]
         (blobs,) = host.root.glob("run/data/*content*/blobs/sha256")
         until(lambda: not os.listdir(blobs), "containerd to delete the image")
+
+
+@pytest.mark.long
+def test_doctor_sees_that_the_kubelet_would_bypass_the_node(tmp_path: Path, front: Front) -> None:
+    """containerd has started before it got `config_path`. ctr would not notice that."""
+    with machine(tmp_path) as host:
+        host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url)
+        host.containerd()
+        host.mirror("install", "containerd")
+        found = host.doctor()["containerd"]
+        assert "failed: CRI did not ask the node for a test image: CRI failed: " in found
+        assert f'"{front.at}/strew-doctor/check@sha256:' in found
+
+
+@pytest.mark.long
+def test_doctor_keeps_an_image_that_the_kubelet_had(tmp_path: Path, front: Front) -> None:
+    with machine(tmp_path) as host:
+        host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url)
+        host.mirror("install", "containerd")
+        name = f"{front.at}/app:1"
+        host.containerd().pull(name)
+        assert host.doctor("--image", name)["containerd"].startswith("ok: CRI pulled")
+        assert name.encode() in host.run("ctr", "--namespace", "k8s.io", "images", "list")
+
+
+@pytest.mark.long
+def test_doctor_pulls_by_ctr_where_cri_is_off(tmp_path: Path, front: Front) -> None:
+    with machine(tmp_path) as host:
+        config = CONTAINERD.replace("plugins = [", 'plugins = ["io.containerd.grpc.v1.cri", ')
+        (host.root / "etc/containerd/config.toml").write_text(config)
+        host.fleet.member("one", "--mirror", "oci", "--mirror-upstream", front.url)
+        host.mirror("install", "containerd")
+        host.daemon(program("containerd"), ready="successfully booted")
+        assert host.doctor()["containerd"].startswith("ok: ctr pulled a test image through")
+        assert not host.run("ctr", "namespaces", "list", "--quiet").split()
 
 
 @pytest.mark.long
@@ -312,6 +349,32 @@ def test_doctor_says_which_half_is_missing(
     assert (
         findings(fleet, monkeypatch) == "warning: no container runtime here pulls through the node"
     )
+
+
+def test_a_mirror_that_shares_nothing_says_so(
+    fleet: Members, front: Front, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tracker = fleet.tracker("tracker")
+    on = ("--mirror", "oci", "--mirror-upstream", front.url)
+    node = fleet.member("one", *on, by=[tracker.at])
+    fleet.call("mirror", "install", "podman", "--root", str(fleet.folder), "--listen", node.at)
+
+    def says(state: str) -> bool:
+        done = call("status", "--at", tracker.at, env=fleet.env, cwd=fleet.folder)
+        return IDLE_MIRRORS[state][0] in done.out
+
+    assert "go past" not in findings(fleet, monkeypatch)
+    until(lambda: says("unused"), "status to name the idle mirror")
+    request(node, f"/v2/app/manifests/1?ns={front.at}")
+    front.auth, front.private["secret"] = "Basic", set()
+    request(node, f"/v2/secret/manifests/1?ns={front.at}")
+    assert node.node()["machine"]["images"] == "private"
+    assert f"warning: {IDLE_MIRRORS['private'][0]}" in findings(fleet, monkeypatch)
+    with front.away():
+        request(node, f"/v2/other/manifests/1?ns={front.at}")
+    metrics = fleet.api_of(node).bytes("/metrics").decode()
+    for result in ("shared", "private", "failed"):
+        assert f'strew_image_requests_total{{result="{result}"}} 1.0' in metrics
 
 
 def test_a_node_that_would_refuse_the_runtime_is_not_installed(fleet: Members) -> None:

@@ -245,6 +245,8 @@ class _Config:
         version = self._main.get("version", 2 if files.text(main) is None else 1)
         self.version = min(max(version, 1), max(_CRI)) if isinstance(version, int) else 1
         self.table: Table = ("plugins", _CRI[self.version], "registry")
+        for folder in self.hosts_dirs:
+            files.real(folder)  # raises for a path that cannot exist
 
     @property
     def hosts_dirs(self) -> list[Path]:

@@ -96,7 +96,7 @@ class Docker(Runtime):
                     f"with {_KEY} in {self._path.name}",
                     hint=f"move that mirror into {self._path}, and install again",
                 )
-        mirrors, text = self._values().get(_KEY) or (), self.files.text(self._path)
+        mirrors, text = self._values().get(_KEY) or [], self.files.text(self._path)
         if mirror.url not in (url.rstrip("/") for url in mirrors):
             if mirror.bypasses(DOCKER_HUB, mirrors):
                 warning = left_out([DOCKER_HUB], self.files.real(self._path), mirrors[0])

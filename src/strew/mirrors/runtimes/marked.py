@@ -250,4 +250,4 @@ def _key(name: str) -> str:
 
 
 def _sum(code: str) -> str:
-    return f"{zlib.crc32(code.strip().encode()) & 0xFFFF:04x}"
+    return f"{zlib.crc32(code.strip().encode(errors='replace')) & 0xFFFF:04x}"

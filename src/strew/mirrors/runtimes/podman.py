@@ -116,7 +116,7 @@ class Podman(Runtime):
     def _obstacle(self, mirror: Mirror, entry: Entry, entries: dict[str, Entry]) -> str:
         """The warning if the node would lift a block or bypass a mirror. podman looks for a block
         under the name at which it reads, and the name at the node has none."""
-        prefix, location = entry["prefix"], entry["location"]
+        prefix, location = str(entry["prefix"]), str(entry["location"])
         for other in entries.values() if location != prefix else ():
             if other.get("blocked") and _overlaps(other["prefix"], location):
                 return f"{prefix} is left out: it stands for {location}, where a block applies"
