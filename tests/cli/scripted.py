@@ -131,9 +131,8 @@ class Tracker(NodeClient):
         async def connected(*_: object) -> AsyncIterator[NodeClient]:
             yield self
 
-        package = "cli.commands" if words[0] == "rollback" else "client"
         with (
-            mock.patch(f"strew.{package}.{words[0]}.connected", connected),
+            mock.patch(f"strew.client.{words[0]}.connected", connected),
             mock.patch("asyncio.events.new_event_loop", lambda: _VirtualLoop(self._clock)),
         ):
             return call(*words, env={}, cwd=Path("/"))

@@ -107,4 +107,4 @@ async def test_the_wait_ends_if_no_tracker_can_take_over(
     rollout.client = Tracker(2, error)
     with pytest.raises(type(error)):
         async with asyncio.timeout(10.0):
-            await rollout.wait(named.version, [machine(1)], parse_share("100%"))
+            await rollout.wait(named, [machine(1)])

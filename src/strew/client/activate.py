@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from collections.abc import Collection
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -10,16 +9,18 @@ from typing import Any
 from strew.api.client import NodeClient
 from strew.client import waiting
 from strew.client.away import away_from, finish
-from strew.client.connection import Deadline, connected
+from strew.client.connection import Deadline, Reached, connected
 from strew.client.listener import Listener
-from strew.client.rollout import Result, Rollout, command_results, keeps_versions, require_staging
+from strew.client.pointers import in_force
+from strew.client.readiness import Readiness, Wave
+from strew.client.rollback import roll_back
+from strew.client.rollout import Rollout, require_staging, warn_of_failures
 from strew.client.text import counted
-from strew.client.waves import Share, WaveRule
+from strew.client.wave_progress import WaveProgress, command_results
+from strew.client.waves import Share, WaveRule, is_in_wave
 from strew.content.digest import ArtifactId
-from strew.content.reference import Name, parse_name
+from strew.content.reference import Name
 from strew.errors import NotFoundError, PartialError, UsageError
-from strew.limits.backoff import Backoff
-from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, named_s
 from strew.protocol.releases import CURRENT, is_pointer
 from strew.settings.quantity import format_duration
@@ -29,12 +30,12 @@ STAGED_WITHIN_S = 60.0
 """Machines that lack a version for longer after it was published do not fetch it by themselves.
 Lower: a version that is just being staged is published again."""
 
-REFETCH_PAUSES = Backoff(0.25, 0.5)
+REFETCH_PAUSE_S = 0.5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Activate:
-    """The flags of `strew activate`. UsageError."""
+    """The flags of `strew activate`. Raises UsageError if `name` is a pointer."""
 
     name: Name
     quorum: Share
@@ -42,6 +43,7 @@ class Activate:
     waves: list[WaveRule]
     pause_s: float
     fail_if_away: bool
+    rollback_on_failure: bool = False
 
     def __post_init__(self) -> None:
         if is_pointer(str(self.name)):
@@ -55,45 +57,14 @@ async def run_activate(
     request: Activate, settings: Settings, out: Listener, limit: Deadline
 ) -> int:
     """Activate, wait until each machine has done so, and give `out` the result. Returns the exit
-    code. StrewError."""
-    name, planned, pause_s = request.name, request.waves, request.pause_s
-    needed, allowed = request.quorum, request.max_failed
+    code. Raises PartialError if the rollout cannot begin, or stops."""
     async with connected(settings) as process:
-        published = await _published(process, name)
-        artifact = ArtifactId(published.artifact)
-        rollout = Rollout(process, settings, name.name, artifact)
-        if len(planned) > 1:  # a machine that installs at once would take part in the first wave
-            await require_staging(process, Name(name.name, CURRENT))
-        late = await _late_machines(rollout, published, needed, out)
-        nodes = await rollout.machines()
-        staging = sum(map(keeps_versions, nodes))
-        spare = max(0.0, staging - len(late) - needed.least(staging))
-        selected = [wave.select(nodes) for wave in planned]
-        facts: dict[str, Any] = {"reference": str(name), "artifact": artifact}
-        reports: list[dict[str, Any]] = []
-        for number, (wave, (tag, chosen)) in enumerate(zip(planned, selected, strict=True)):
-            machines = [node for node in chosen if node.id not in late]
-            failed, _ = command_results(machines, name.name, artifact)
-            record = await _wave_record(rollout, tag, artifact, again=failed > 0)
-            limit.reached = partial(rollout.reached, wave.text if len(planned) > 1 else "")
-            result = await rollout.wait(record.version, machines, allowed, spare=spare)
-            if not result.is_failure(allowed, spare):
-                out.line(_summary(name, wave, result, is_only=len(planned) == 1))
-                if number + 1 < len(planned) and await _pause(rollout, record, pause_s, wave, out):
-                    result = await rollout.wait(record.version, machines, allowed, spare=spare)
-            reports.append({"wave": wave.text, "tag": tag, **result.facts()})
-            out.event("wave", **facts, **reports[-1])
-            result.warn(out)
-            if result.is_failure(allowed, spare):
-                out.result(**facts, waves=reports, complete=False)
-                raise _error(name, wave, result, len(nodes))
-        away = await away_from(process, f"{name.name}:{CURRENT}", {node.id for node in nodes})
-        facts |= {"waves": reports, "complete": selected[-1][0] == CURRENT}
-        return finish(out, facts, away, str(name), fails_if_away=request.fail_if_away)
+        published = await _published(process, request.name)
+        return await _Waves(request, published, process, settings, out, limit).run()
 
 
 async def _published(process: NodeClient, name: Name) -> Publication:
-    """The record of a version. NotFoundError."""
+    """The record of a version. Raises NotFoundError if there is none."""
     try:
         return await process.resolve(name)
     except NotFoundError as unknown:
@@ -102,91 +73,197 @@ async def _published(process: NodeClient, name: Name) -> Publication:
         ) from None
 
 
-async def _late_machines(
-    rollout: Rollout, published: Publication, needed: Share, out: Listener
-) -> Collection[PeerId]:
-    """The machines that do not have the version, and activate it by themselves once they have it.
-    PartialError if they are more than `needed` allows.
+class _Waves:
+    """Takes one version through its waves."""
 
-    Machines that deleted it because newer ones are kept, or that were off, fetch it again."""
-    loop, name = asyncio.get_running_loop(), parse_name(published.reference)
-    lacking = await rollout.lacking()
-    now_s = time.time()
-    is_old = now_s - named_s(published.published_s, published.version, now_s) > STAGED_WITHIN_S
-    if lacking.nodes and (lacking.has_deleted or is_old):
-        out.note(f"{len(lacking.nodes)} of {lacking.total} machines download {name} again")
-        await rollout.publish(name.tag)
-        progress_s, before = loop.time(), len(lacking.nodes)
-        async for lacking in waiting.poll(rollout.lacking, lambda _: REFETCH_PAUSES):
-            if len(lacking.nodes) < before or any(node.fetching for node in lacking.nodes):
-                progress_s = loop.time()
-            before = len(lacking.nodes)
-            if not lacking.nodes or loop.time() - progress_s >= waiting.REFETCH_S:
-                break
-    count, total, which = len(lacking.nodes), lacking.total, waiting.listed(lacking.nodes)
-    if total - count < needed.least(total):
-        raise PartialError(
-            f"{count} of {total} machines do not have {name} yet: {which}",
-            hint="wait until they have it, or accept fewer with --quorum: the others activate it "
-            "once they have it",
+    def __init__(
+        self,
+        request: Activate,
+        published: Publication,
+        process: NodeClient,
+        settings: Settings,
+        out: Listener,
+        limit: Deadline,
+    ) -> None:
+        self._request = request
+        self._name = request.name
+        self._published = published
+        self._artifact = ArtifactId(published.artifact)
+        self._process = process
+        self._settings = settings
+        self._out = out
+        self._limit = limit
+        self._rollout = Rollout(process, settings, request.name.name, self._artifact)
+
+    async def run(self) -> int:
+        """See `run_activate`."""
+        request, name, out = self._request, self._name, self._out
+        readiness = await self._until_ready()
+        waves = readiness.waves(request.waves)
+        facts: dict[str, Any] = {"reference": str(name), "artifact": self._artifact}
+        reports: list[dict[str, Any]] = []
+        present = readiness
+        for wave in waves:
+            progress, present = await self._activate(
+                wave, readiness, present, is_last=wave is waves[-1]
+            )
+            reports.append({"wave": wave.rule.text, "tag": wave.tag, **progress.facts()})
+            out.event("wave", **facts, **reports[-1])
+            warn_of_failures(progress, out)
+            if progress.has_failed:
+                facts |= {"waves": reports, "complete": False}
+                raise await self._stop(wave, progress, len(readiness.nodes), facts)
+        known = {node.id for node in readiness.nodes}
+        away = await away_from(self._process, f"{name.name}:{CURRENT}", known)
+        facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT}
+        return finish(out, facts, away, str(name), fails_if_away=request.fail_if_away)
+
+    # --- before the first wave -------------------------------------------------------------------
+
+    async def _readiness(self) -> Readiness:
+        report = await self._rollout.swarm(self._out)
+        return Readiness(await self._rollout.machines(), report)
+
+    def _refusal(self, readiness: Readiness) -> PartialError | None:
+        return readiness.refusal(str(self._name), self._request.quorum, self._request.waves)
+
+    async def _until_ready(self) -> Readiness:
+        """Find out which machines have the version. Raises PartialError if too few have it."""
+        readiness, published, now_s = await self._readiness(), self._published, time.time()
+        if not all(wave.is_all for wave in self._request.waves):
+            # a machine that installs at once would take part in the first wave
+            await require_staging(self._process, Name(self._name.name, CURRENT))
+        is_old = now_s - named_s(published.published_s, published.version, now_s) > STAGED_WITHIN_S
+        if readiness.lacking and self._refusal(readiness) and (readiness.has_deleted or is_old):
+            readiness = await self._download(readiness)
+        if (refusal := self._refusal(readiness)) is not None:
+            raise refusal
+        if readiness.lacking:
+            self._out.warn(
+                f"these machines do not have {self._name} yet, and activate it when they do: "
+                f"{waiting.listed(readiness.lacking)}"
+            )
+        return readiness
+
+    async def _download(self, readiness: Readiness) -> Readiness:
+        """Wait until enough machines have the version, or none makes progress. Machines that
+        deleted it because newer ones are kept download it when it is published again."""
+        name, now = self._name, asyncio.get_running_loop().time
+        lacking = f"{len(readiness.lacking)} of {readiness.total} machines"
+        if len(readiness.downloading) < len(readiness.lacking):
+            self._out.note(f"{lacking} download {name} again")
+            await self._rollout.publish(name.tag)
+        else:
+            self._out.note(f"waiting for {lacking} that still download {name}")
+        self._limit.reached = lambda: Reached(
+            f"{len(readiness.lacking)} of {readiness.total} machines do not have {name}",
+            f"not done: {waiting.listed(readiness.lacking)}",
         )
-    if count:
-        out.warn(f"these machines do not have {name} yet, and activate it when they do: {which}")
-    return {node.id for node in lacking.nodes}
+        progress_s, before = now(), None
+        while readiness.lacking and self._refusal(readiness):
+            chunks = [(node.id, node.have_chunks) for node in readiness.downloading]
+            if (chunks, len(readiness.lacking)) != before:
+                progress_s, before = now(), (chunks, len(readiness.lacking))
+            if now() - progress_s >= (waiting.STALLED_S if chunks else waiting.REFETCH_S):
+                break
+            await asyncio.sleep(REFETCH_PAUSE_S)
+            readiness = await self._readiness()
+        return readiness
 
+    # --- one wave --------------------------------------------------------------------------------
 
-async def _wave_record(
-    rollout: Rollout, tag: str, artifact: ArtifactId, *, again: bool
-) -> Publication:
-    """The record that activates the version on a wave: that of an earlier run if it still counts,
-    else a new one. With `again` it is always new: machines whose command failed run it again."""
-    known = await rollout.pointers()
-    current, present = known.get(CURRENT), known.get(tag)
-    if current is not None and current.artifact == artifact:
-        newer = [pointer for pointer in known.values() if pointer.version > current.version]
-        if all(pointer.artifact == artifact for pointer in newer):
+    async def _activate(
+        self, wave: Wave, planned: Readiness, present: Readiness, *, is_last: bool
+    ) -> tuple[WaveProgress, Readiness]:
+        """Activate the version on a wave. Before a further wave, pause and look at it again. The
+        waves were `planned` earlier than the `present` state; returns the state for the next."""
+        request, rollout = self._request, self._rollout
+        is_only = len(request.waves) == 1
+        awaited, tolerance = planned.demands(
+            wave, present.holders, request.quorum, request.max_failed
+        )
+        members = [node for node in present.nodes if is_in_wave(node, wave.tag)]
+        failed, done = command_results(members, self._name.name, self._artifact)
+        record = await self._record(wave.tag, again=failed > 0)
+        self._limit.reached = partial(rollout.reached, "" if is_only else wave.rule.text)
+        progress = await rollout.wait(record, awaited, tolerance, tag=wave.tag)
+        if not progress.has_failed:
+            self._out.line(_summary(self._name, wave, progress, is_only=is_only))
+            if is_last:
+                return progress, present
+            was_done = not rollout.has_published(record) and done >= progress.done
+            has_paused = await self._pause(wave, record.published_s if was_done else None)
+            present = await self._readiness()
+            if has_paused and not await self._is_overtaken(wave):
+                progress = await rollout.wait(record, awaited, tolerance, tag=wave.tag)
+        progress.overtaken |= await self._is_overtaken(wave)
+        return progress, present
+
+    async def _record(self, tag: str, *, again: bool) -> Publication:
+        """The record that activates the version on a wave: that of an earlier run if it still
+        counts, else a new one. With `again` it is always new, so that failed commands run again."""
+        rollout = self._rollout
+        known = await rollout.pointers()
+        record = in_force(known, tag, self._artifact)
+        if record is not None and record is known.get(CURRENT):
             await rollout.withdraw_waves(known)  # an earlier run may have ended before this
-            return await rollout.publish(CURRENT) if again else current
-    if tag == CURRENT:
-        return await rollout.make_current(known)
-    is_newest = current is None or (present is not None and present.version > current.version)
-    if present is not None and present.artifact == artifact and is_newest and not again:
-        return present
-    return await rollout.publish(tag)
+            return await rollout.publish(CURRENT) if again else record
+        if tag == CURRENT:
+            return await rollout.make_current(known)
+        return record if record is not None and not again else await rollout.publish(tag)
+
+    async def _is_overtaken(self, wave: Wave) -> bool:
+        """Whether somebody has rolled the wave back, or has activated another version."""
+        return in_force(await self._rollout.pointers(), wave.tag, self._artifact) is None
+
+    async def _pause(self, wave: Wave, began_s: float | None) -> bool:
+        """Wait after a wave, and return whether there was a pause. One that an earlier run began at
+        `began_s` continues by the wall clock, which may differ from that of the tracker."""
+        left_s = self._request.pause_s
+        if began_s is not None:
+            left_s = min(left_s, began_s + left_s - time.time())
+        if left_s <= 0:
+            return False
+        text = wave.rule.text
+        self._out.event("pause", wave=text, seconds=round(left_s, 1))
+        self._out.note(f"wave {text} is done; the next one follows in {format_duration(left_s)}")
+        await asyncio.sleep(left_s)
+        return True
+
+    async def _stop(
+        self, wave: Wave, progress: WaveProgress, total: int, facts: dict[str, Any]
+    ) -> PartialError:
+        """End a rollout to `total` machines that has failed: roll it back on request, and give the
+        result. Returns the error. The activation of somebody else is never rolled back."""
+        name, out = self._name, self._out
+        error = progress.error(str(name))
+        if progress.overtaken:
+            out.result(**facts)
+            return error
+        message, hint = error.message, "repair them and run the same command again"
+        if wave.tag != CURRENT:
+            message = f"stopped at wave {wave.rule.text}: {message}"
+            if (others := total - progress.total) > 0:
+                message += f"; it has not reached {counted(others, 'other machine')}"
+        if not self._request.rollback_on_failure:
+            hint += f", or undo it: strew rollback {name.name}"
+        else:
+            out.note(f"{name} has failed: rolling back")
+            back = await roll_back(
+                self._process, self._settings, name.name, out, self._limit, is_reversible=False
+            )
+            if back is None:
+                message += f"; not rolled back: no earlier version of {name.name} is known"
+            else:
+                message += f"; rolled back: {back.summary}"
+                facts = facts | {"rollback": back.facts()}
+        out.result(**facts)
+        return PartialError(message, hint=hint)
 
 
-async def _pause(
-    rollout: Rollout, record: Publication, pause_s: float, wave: WaveRule, out: Listener
-) -> bool:
-    """Wait after a wave. Only a pause that an earlier run began continues by the wall clock, which
-    may differ from that of the tracker. Returns whether it waited."""
-    left_s = pause_s
-    if not rollout.has_published(record):
-        left_s = min(pause_s, record.published_s + pause_s - time.time())
-    if left_s <= 0:
-        return False
-    out.event("pause", wave=wave.text, seconds=round(left_s, 1))
-    out.note(f"wave {wave.text} is done; the next one follows in {format_duration(left_s)}")
-    await asyncio.sleep(left_s)
-    return True
-
-
-def _summary(name: Name, wave: WaveRule, result: Result, *, is_only: bool) -> str:
-    if not result.machines:
+def _summary(name: Name, wave: Wave, progress: WaveProgress, *, is_only: bool) -> str:
+    if not wave.members and not progress.total:
         return f"{name} is the current version; no machine follows it with --layout releases"
-    where = "" if is_only else f"wave {wave.text}: "
-    return f"{where}{name} is active on {result.done} of {len(result.machines)} machines"
-
-
-def _error(name: Name, wave: WaveRule, result: Result, total: int) -> PartialError:
-    """Why a rollout to `total` machines ended early."""
-    hint = f"repair them and run the same command again, or undo it: strew rollback {name.name}"
-    error = result.error(str(name), hint)
-    others = total - len(result.machines)
-    if result.overtaken or not others:
-        return error
-    return PartialError(
-        f"stopped at wave {wave.text}: {error.message}; it has not reached "
-        f"{counted(others, 'other machine')}",
-        hint=hint,
-    )
+    where = "" if is_only else f"wave {wave.rule.text}: "
+    total = max(progress.total, len(wave.members))
+    return f"{where}{name} is active on {progress.done} of {total} machines"

@@ -14,6 +14,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
+import msgspec
+
 from strew.api.values import SwarmNode, SwarmReport
 from strew.client import waiting
 from strew.client.waiting import MachineFailure
@@ -136,6 +138,16 @@ class ExpectedNodes:
         had_all = node.state == "waiting" and node.done_s is not None  # now it has a newer version
         is_complete = node.state == "seeding" or had_all
         expected.done |= is_complete and self._is_fresh(node, now)
+        expected.done &= node.state != "failed"  # its command runs after the download
+
+    def fail(self, peer: PeerId, why: str) -> None:
+        """Count a node as failed that has the files, but could not activate them."""
+        expected = self._nodes.get(peer)
+        if expected is not None:
+            expected.done = False
+            expected.node = msgspec.structs.replace(
+                expected.node, state="failed", cause="failed", reason=why, why=why, remedy=""
+            )
 
     def _is_fresh(self, node: SwarmNode, now: float) -> bool:
         """Whether the node's state was reported since the publication. Before, it may have had this

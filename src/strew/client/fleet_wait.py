@@ -19,6 +19,7 @@ from strew.client.expected_nodes import SILENT, ExpectedNodes
 from strew.client.listener import TransferListener, TransferState
 from strew.client.naming import PublishedName
 from strew.client.pushing import Pushing
+from strew.client.rollout import returning_note, warn_of_failures
 from strew.client.text import counted, one_line
 from strew.client.waiting import NAMED_MAX, MachineFailure
 from strew.content.digest import ArtifactId
@@ -62,6 +63,20 @@ class FleetWait:
         nodes, name, out = self._nodes, str(self._name), self._out
         report, sent_ratio = await self._show_transfer()
         missing = nodes.missing(self._now())
+        failure, activation = self._failure(missing), self._pushing.activation
+        if not self._replaced:
+            self._warn_of(missing)
+        if activation is not None and not self._replaced:
+            # before the counts: a machine whose command fails does not have it
+            self._is_activating = True
+            activated = await activation.wait({one.node.id for one in nodes.nodes if one.done})
+            facts = facts | {"activation": activated.facts()}
+            warn_of_failures(activated, out)
+            for node, why, _ in activated.failures:
+                nodes.fail(node.id, why)
+            missing = nodes.missing(self._updated_s)
+            if activated.failures:
+                failure = self._failure(missing) if failure else activated.error(name)
         noted = [
             expected.node for expected in nodes.nodes if expected.done and expected.node.reason
         ]
@@ -76,16 +91,6 @@ class FleetWait:
                 f"no node follows {name}: check the name; 'strew status' lists what the nodes "
                 "follow"
             )
-        if not self._replaced:
-            self._warn_of(missing)
-        failure, activation = self._failure(missing), self._pushing.activation
-        if activation is not None and failure is None:
-            self._is_activating = True
-            activated = await activation.wait({machine.node.id for machine in missing})
-            facts = facts | {"activation": activated.facts()}
-            activated.warn(out)
-            if activated.failures:
-                failure = activated.error(name)
         facts = facts | {
             "nodes_done": nodes.done,
             "nodes_failed": len(missing),
@@ -118,10 +123,7 @@ class FleetWait:
         pushing, nodes, artifact, out = self._pushing, self._nodes, self._artifact, self._out
         first = await pushing.at_tracker(self._update)
         if first.returning_s:
-            out.note(
-                f"the tracker has just started: waiting {format_duration(first.returning_s)} for "
-                "its machines to reconnect"
-            )
+            out.note(returning_note(first))
         try:
             async with out.watch(
                 pushing.tracker, artifact, str(self._name), self._expected

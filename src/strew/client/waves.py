@@ -7,7 +7,7 @@ from typing import Final, NamedTuple, Self
 
 from strew.api.values import NodeReport
 from strew.errors import UsageError, quoted
-from strew.protocol.releases import CURRENT, NUMBERS, number_of
+from strew.protocol.releases import CURRENT, NUMBERS, applies_to, number_of
 
 _SHARE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*(%|percent)?", re.ASCII | re.IGNORECASE)
 
@@ -64,8 +64,8 @@ class WaveRule(NamedTuple):
         return self.share == ALL
 
     def select(self, nodes: Collection[NodeReport]) -> tuple[str, list[NodeReport]]:
-        """The tag that activates a version on this wave, and its machines. UsageError if there are
-        none."""
+        """The tag that activates a version on this wave, and its machines. Raises UsageError if a
+        label or a share below 100% means no machine."""
         if self.is_all:
             return CURRENT, list(nodes)
         if self.share is None:
@@ -74,18 +74,32 @@ class WaveRule(NamedTuple):
             ]
             if not chosen:
                 raise UsageError(
-                    f"no machine has the label wave={self.label}",
+                    f"no running machine has the label wave={self.label}",
                     hint=f"start some with --label wave={self.label}",
                 )
             return f"{CURRENT}.{self.label}", chosen
         count = min(len(nodes), self.share.least(len(nodes)))
-        numbers = sorted(number_of(node.id) for node in nodes)
-        last = numbers[count - 1] if count else 0
+        if not count:
+            raise UsageError(
+                f"wave {self.text} has no machine", hint="'strew status' lists those that run"
+            )
+        last = sorted(number_of(node.id) for node in nodes)[count - 1]
         chosen = [node for node in nodes if number_of(node.id) <= last]
         return f"{CURRENT}.{last:0{len(str(NUMBERS - 1))}}", chosen
 
 
 EVERY_MACHINE: Final = WaveRule("100%", share=ALL)
+
+
+def is_in_wave(node: NodeReport, tag: str) -> bool:
+    """Whether the pointer with this tag activates a version on a machine."""
+    wave = node.deployment.wave if node.deployment is not None else ""
+    return applies_to(tag.partition(".")[2] or None, wave, number_of(node.id))
+
+
+def keeps_versions(node: NodeReport) -> bool:
+    """Whether a machine keeps versions side by side, and installs none before it is activated."""
+    return node.deployment is not None and node.deployment.layout == "releases"
 
 
 def parse_waves(text: str) -> list[WaveRule]:

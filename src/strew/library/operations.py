@@ -141,12 +141,14 @@ def activate(
     pause: str | float = 0,
     quorum: str | int = "100%",
     max_failed: str | int = 0,
+    rollback_on_failure: bool = False,
     fail_if_away: bool = False,
     timeout: float | None = None,
     **options: Unpack[Options],
 ) -> Operation[Activated]:
     """Make a staged version the active one, as `strew activate` does: in `waves` such as
-    ["canary", "10%", "100%"], `pause` seconds apart. PartialError if a wave fails."""
+    ["canary", "10%", "100%"], `pause` seconds apart. Raises PartialError if a wave fails; with
+    `rollback_on_failure` the earlier version is activated again first."""
     settings = settings_of(options)
     request = Activate(
         name=parse_name(ref),
@@ -155,6 +157,7 @@ def activate(
         waves=parse_waves(waves if isinstance(waves, str) else ",".join(map(str, waves))),
         pause_s=parse_duration(pause if isinstance(pause, str) else f"{pause:f}"),
         fail_if_away=fail_if_away,
+        rollback_on_failure=rollback_on_failure,
     )
 
     async def work(out: Reporter, limit: Deadline) -> Activated:

@@ -25,9 +25,10 @@ from strew.api.values import (
 )
 from strew.content.digest import ArtifactId
 from strew.content.manifest import NEWEST_FORMAT
-from strew.discovery.announce.patterns import follower_of
+from strew.discovery.announce.patterns import follower_of, name_of
 from strew.errors import DeniedError, DiskError, NotFoundError
 from strew.protocol.publication import Signature
+from strew.protocol.releases import CURRENT
 from strew.security.trust.keys import KeyId
 from strew.settings.quantity import format_size
 from strew.settings.settings import Settings
@@ -108,7 +109,10 @@ class NodeRequests:
                 f"{format_size(request.size_bytes)} needed, {format_size(free_bytes)} free",
                 hint="unpublish old versions with 'strew rm NAME:TAG', or set --keep",
             )
-        is_follower, may_activate = follower_of([reference]), False
+        is_follower = follower_of([reference])
+        # machines that keep versions side by side may all be away
+        current = f"{name_of(reference)}:{CURRENT}"
+        may_activate = self._gossip.joined_index().get(current) is not None
         manifest_format: int = NEWEST_FORMAT
         pace = LoopTurns()
         for node in self._nodes():

@@ -63,6 +63,13 @@ async def activate(
             "[default: 0]",
         ),
     ] = None,
+    rollback_on_failure: Annotated[
+        bool,
+        flag(
+            "--rollback-on-failure",
+            "If a wave fails, activate the earlier version again. The exit code is still 8.",
+        ),
+    ] = False,
     fail_if_away: Annotated[bool, AWAY_FLAG] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     client: ClientFlags = ClientFlags(),
@@ -79,6 +86,7 @@ async def activate(
         waves=read_flag("--waves", waves, parse_waves, [EVERY_MACHINE]),
         pause_s=read_flag("--pause", pause, parse_duration, 0.0),
         fail_if_away=fail_if_away,
+        rollback_on_failure=rollback_on_failure,
     )
     settings = configuration("client", file, client, publisher, signing).settings
     async with interruptible(), deadline(deadline_in(within)) as limit:

@@ -18,15 +18,10 @@ from strew.cli.inputs.flags import (
 )
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
-from strew.client.away import away_from, finish
-from strew.client.connection import connected, deadline
-from strew.client.rollout import Rollout, pointers_in
-from strew.client.waves import ALL, NONE
-from strew.content.digest import ArtifactId
+from strew.client.connection import deadline
+from strew.client.rollback import run_rollback
 from strew.content.reference import LATEST, parse_name
-from strew.errors import NotFoundError, UsageError
-from strew.protocol.name_index import rank
-from strew.protocol.releases import CURRENT, PREVIOUS, version_in
+from strew.errors import UsageError
 
 app = command_app(
     "rollback",
@@ -56,41 +51,5 @@ async def rollback(
         )
     word = parse_name(name, LATEST).name
     settings = configuration("client", file, client, publisher, signing).settings
-    async with (
-        interruptible(),
-        deadline(deadline_in(within)) as limit,
-        connected(settings) as process,
-    ):
-        names = await process.names()
-        known = pointers_in(names, word)
-        current, previous = known.get(CURRENT), known.get(PREVIOUS)
-        is_partial = current is not None and any(
-            pointer.version > current.version and pointer.artifact != current.artifact
-            for tag, pointer in known.items()
-            if tag not in (CURRENT, PREVIOUS)
-        )
-        target = current if is_partial else previous
-        if target is None or (not is_partial and current and current.artifact == target.artifact):
-            raise NotFoundError(
-                f"no earlier version of {word} is known", hint="choose one: strew activate NAME:TAG"
-            )
-        rollout = Rollout(process, settings, word, ArtifactId(target.artifact))
-        limit.reached = rollout.reached
-        nodes = await rollout.machines()
-        if is_partial:
-            await rollout.withdraw_waves(known)
-            record = target
-        else:
-            record = await rollout.make_current(known)
-        last = max(pointer.version for pointer in known.values())
-        result = await rollout.wait(record.version, nodes, ALL, withdrawn=last)
-        named = sorted((other for other in names if other.artifact == target.artifact), key=rank)
-        reference = (version_in(word, named) or record).reference
-        result.warn(out)
-        out.line(f"{reference} is active on {result.done} of {len(result.machines)} machines")
-        away = await away_from(process, f"{word}:{CURRENT}", {node.id for node in nodes})
-        facts = {"reference": reference, "artifact": target.artifact, **result.facts()}
-        failure = None
-        if result.is_failure(NONE):
-            failure = result.error(reference, f"'strew activate {reference}' tries them again")
-        return finish(out, facts, away, reference, failure=failure, fails_if_away=fail_if_away)
+    async with interruptible(), deadline(deadline_in(within)) as limit:
+        return await run_rollback(word, settings, out, limit, fails_if_away=fail_if_away)
