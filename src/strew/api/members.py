@@ -5,13 +5,17 @@ Processes may disagree while the network between them is broken: comparing their
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
 from strew.api.values import MemberReport, MembersReport, MemberStateText
+from strew.discovery.gossip.membership import GONE
 from strew.discovery.gossip.protocol import Member, MemberState
 from strew.node import Node
+from strew.protocol.forgotten import is_forgotten
+from strew.protocol.name_index import NameIndex
 from strew.transfer.port import Identity
 
 MEMBERS_LISTED_MAX: Final = 10_000
@@ -37,7 +41,7 @@ def members_report(
     members: list[Member] = []
     strangers: frozenset[str] = frozenset()
     if gossip is not None:
-        members = [gossip.me, *gossip.all_members()]
+        members = without_forgotten([gossip.me, *gossip.all_members()], gossip.index)
         strangers = gossip.strangers
     listed = sorted(members, key=_trouble)[:MEMBERS_LISTED_MAX]
     return MembersReport(
@@ -50,6 +54,15 @@ def members_report(
         member_count=len(members),
         members=tuple(_report(member, strangers) for member in listed),
     )
+
+
+def without_forgotten(members: Iterable[Member], names: NameIndex) -> list[Member]:
+    """The members, without those that are gone and were forgotten since their last start."""
+    return [
+        member
+        for member in members
+        if member.state < GONE or not is_forgotten(member.id, member.incarnation / 1000.0, names)
+    ]
 
 
 def _trouble(member: Member) -> tuple[int, str, str, int]:

@@ -69,6 +69,7 @@ GROUPS: dict[str, tuple[Command, ...]] = {
         Command("mirror", "make containerd, podman or docker pull images through the node"),
         Command("token", "create, list and revoke access tokens"),
         Command("state", "move a tracker's state to a database, or back"),
+        Command("forget", "stop counting a retired machine as away"),
         Command("evict", "remove a machine from the fleet for good"),
         Command("config", "show settings and where their values come from"),
         Command("completion", "tab completion for bash, zsh and fish"),

@@ -1,6 +1,7 @@
 """Collects the state of a transfer, or of a whole fleet."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -14,10 +15,10 @@ from strew.client.away import away_facts, away_from
 from strew.client.board_stream import fetch_board
 from strew.client.connection import Found, connected, resolve
 from strew.client.images import names_of
-from strew.client.sites import ask_for_sites, sites_of, with_sites
+from strew.client.sites import ASKED_MAX, ask_for_sites, sites_of, with_sites
 from strew.content.image import parse_image
 from strew.content.reference import Link, Name, Reference, parse_reference
-from strew.errors import NotFoundError, ProtocolError, UsageError
+from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_address, is_image_name
 from strew.protocol.publication import Publication
@@ -93,7 +94,7 @@ async def transfer_status(
     found = await find(client, wanted, trackerless=trackerless)
     swarm = client.gossip_swarm if trackerless else client.swarm
     report = await swarm(found.artifact)
-    if _lack_sites(report.nodes) and await ask_for_sites(client, len(report.nodes)):
+    if await _ask_members(client, report.nodes):
         report = await swarm(found.artifact)
     watched = await fetch_board(client, found.artifact, trackerless=trackerless)
     rows = {row.id: row for row in watched.machines}
@@ -113,9 +114,19 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
     if _lack_sites(nodes):
         nodes = with_sites(nodes, await ask_for_sites(client, len(nodes)))
     away = [] if trackerless else await client.away()
-    transfers = [] if trackerless else await _transfers(client)
+    # first: for these the process asks its members, and learns which versions they have deleted
     releases = [] if trackerless else await _releases(client)
+    transfers = [] if trackerless else await _transfers(client)
     return FleetStatus(with_addresses(nodes, client.address, away), away, transfers, releases)
+
+
+async def _ask_members(client: NodeClient, nodes: Sequence[SwarmNode]) -> bool:
+    """Have the process ask its members for what gossip does not carry: their links, and whether
+    those that lack an artifact have deleted it. Returns whether it did."""
+    if len(nodes) <= ASKED_MAX and _lack_sites(node for node in nodes if node.state == "waiting"):
+        with suppress(StrewError):  # a token that may not ask
+            return bool(await client.nodes(deployments=True))
+    return _lack_sites(nodes) and bool(await ask_for_sites(client, len(nodes)))
 
 
 def _lack_sites(nodes: Iterable[NodeReport | SwarmNode]) -> bool:

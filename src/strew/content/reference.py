@@ -32,6 +32,9 @@ LOCALHOST = "127.0.0.1"
 EVICTED_NAME = "strew.evicted"
 """Records of this name evict a machine; see strew.security.certificates.eviction."""
 
+FORGOTTEN_NAME = "strew.forgotten"
+"""Records of this name say that a machine is retired; see strew.protocol.forgotten."""
+
 _RESERVED = {ARTIFACT_ID_PREFIX[:-1]: "artifact ids", EVICTED_NAME: "evictions"}
 """Names that nobody can publish or withdraw, and what they are reserved for."""
 

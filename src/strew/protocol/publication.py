@@ -98,6 +98,9 @@ def parse_valid(entries: Iterable[msgspec.Raw], read: Callable[[msgspec.Raw], T]
     return found
 
 
+NOTHING = ArtifactId("blake3:" + "0" * 64)
+"""The artifact of a record that is about a machine: one that evicts or forgets it."""
+
 TAKEN_BACK_S = 1.0
 """`expires_s` of a record that withdraws a name. It is in the past, so nodes that do not know
 withdrawals treat the name as expired."""

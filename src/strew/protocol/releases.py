@@ -66,6 +66,14 @@ class Release(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     line: ReasonText = ""
 
 
+class Deleted(msgspec.Struct, frozen=True, kw_only=True):
+    """The node's settings `keep` and `keep_for` have deleted versions of a NAME. Those that it
+    lacks are not missing if their newest record has at most the version `up_to`."""
+
+    name: Annotated[str, msgspec.Meta(max_length=128)]
+    up_to: Count
+
+
 class Deployment(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """How a node installs versions, and which are active there. Release 0.1.0 does not report it:
     it always installs at once."""
@@ -73,12 +81,18 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     layout: Annotated[str, msgspec.Meta(max_length=32)] = "flat"
     labels: Annotated[tuple[LabelText, ...], msgspec.Meta(max_length=LABELS_MAX)] = ()
     releases: Annotated[tuple[Release, ...], msgspec.Meta(max_length=RELEASES_MAX)] = ()
+    deleted: Annotated[tuple[Deleted, ...], msgspec.Meta(max_length=RELEASES_MAX)] = ()
 
     @property
     def wave(self) -> str:
         """The machine's wave; empty if it has no such label."""
         values = (label.partition("=") for label in self.labels)
         return next((value for key, _, value in values if key == WAVE_LABEL), "")
+
+    def has_deleted(self, reference: str, version: int) -> bool:
+        """Whether the node's settings do not keep what a record of this version names."""
+        name = reference.rpartition(":")[0]
+        return any(known.name == name and version <= known.up_to for known in self.deleted)
 
 
 class DeploymentChanged(Event, frozen=True, gc=False):

@@ -9,7 +9,7 @@ calculated when someone displays them. Times are unix seconds of a clock that do
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import nlargest
 from operator import itemgetter
 from statistics import median
@@ -171,9 +171,15 @@ class Board:
         """Process an announce. Ignored if there are too many machines."""
         self._add(announce, now, None)
 
-    def set_members(self, machines: Iterable[MachineAnnounce | None], now: float) -> Steps[bool]:
+    def set_members(
+        self,
+        machines: Iterable[MachineAnnounce | None],
+        now: float,
+        has_deleted: Callable[[PeerId], bool] = lambda _: False,
+    ) -> Steps[bool]:
         """Set all machines that are known by gossip only; None is skipped. Those of the last call
-        that are missing have left, unless they announced since. Returns whether any changed."""
+        that are missing have left, unless they announced since, or lack the artifact on purpose
+        (`has_deleted`). Returns whether any changed."""
         done_unix_s = now if now - self._members_s <= LOOKS_APART_S else None
         members: list[Row] = []
         has_changed = False
@@ -188,7 +194,8 @@ class Board:
                 yield
         for count, row in enumerate(set(self._members).difference(members), 1):
             if row.by_gossip is not None:
-                self.mark_left(row.id, now)
+                is_excused = row.is_under_way and has_deleted(row.id)
+                (self.mark_replaced if is_excused else self.mark_left)(row.id, now)
                 has_changed = True
             if count % ROWS == 0:
                 yield
@@ -288,8 +295,8 @@ class Board:
             self.changes.note(row.number, urgent=True)
 
     def mark_replaced(self, peer: PeerId, now: float) -> bool:
-        """A machine was evicted, or is back with another id: this one does not count any more.
-        Returns whether it is on the board."""
+        """A machine does not count any more: it was evicted or forgotten, is back with another id,
+        or its settings do not keep this version. Returns whether it is on the board."""
         row = self.row(peer)
         if row is None:
             return False

@@ -46,6 +46,8 @@ class Facts(msgspec.Struct, frozen=True, kw_only=True):
     newer: tuple[ReferenceText, ...] = ()
     """Newer names with the same file name: nodes that follow one of them download that instead,
     unless they keep versions side by side."""
+    versions: tuple[int, ...] = ()
+    """The version of the record of each of `references`."""
     upload_s: float = 0.0
     """How much later than `published_unix_s` the name came."""
     is_image: bool = False

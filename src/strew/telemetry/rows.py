@@ -101,6 +101,8 @@ class Row:
     telemetry_s: float = 0.0
     reported_s: float = 0.0
     left_s: float | None = None
+    left_as: MachineState = "gone"
+    """Its last state before it left."""
     received_s: float = 0.0
     """When it last received something."""
     is_confirmed: bool = False
@@ -165,7 +167,7 @@ class Row:
             return self.state
         if not self.follows or self.left_s is None or now - self.left_s > LEFT_COUNTED_S:
             return None
-        if self.have_chunks == self.chunk_count:
+        if self.have_chunks == self.chunk_count and self.left_as != "failed":
             return "seeding"
         if superseded(self):
             return None
@@ -233,7 +235,7 @@ class Row:
 
     def leave(self, now: float) -> None:
         """The machine left, or its lease ended."""
-        self.state, self.left_s = "gone", now
+        self.state, self.left_as, self.left_s = "gone", self.state, now
         self.received_bytes_per_s = self.sent_bytes_per_s = 0.0
 
     def drop_old_rates(self, now: float, wait_s: float) -> None:

@@ -218,6 +218,8 @@ class TransferSummary(msgspec.Struct, frozen=True, kw_only=True):
     eta_s: float | None = None
     is_outside: bool = False
     """It comes from an address outside the fleet, `reference`, and has no page of its own."""
+    is_retired: bool = False
+    """No machine is expected to get it any more: it has lost its name, or newer versions count."""
 
 
 class MachineSwarm(Traffic, frozen=True, kw_only=True):

@@ -16,6 +16,7 @@ import msgspec
 
 from strew.api.arriving import Arriving
 from strew.api.client import Clients
+from strew.api.members import without_forgotten
 from strew.api.snapshots import AT_ONCE, snapshot_of, with_snapshots
 from strew.api.targets import Caller, targeting
 from strew.api.turns import LoopTurns
@@ -31,10 +32,12 @@ from strew.discovery.gossip.protocol import Held, Member
 from strew.errors import NotFoundError
 from strew.limits.bounded import BoundedMap
 from strew.node.participation import REASON_CHARS_MAX
+from strew.protocol.forgotten import stand_in
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.prefetches import is_too_old
 from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.releases import Deployment
 from strew.tasks import together
 from strew.telemetry.progress import Facts
 from strew.telemetry.recording import Recording
@@ -47,6 +50,7 @@ from strew.tracker.state import MemoryState, StateStore
 from strew.tracker.summaries import (
     artifact_report,
     board_facts,
+    is_deleted_at,
     member_machine,
     member_report,
     node_report,
@@ -136,6 +140,8 @@ class FleetView:
         self._departed: BoundedMap[PeerId, _Departure] = BoundedMap(MEMBERS_MAX)
         self._reasons: BoundedMap[Held, str] = BoundedMap(MEMBERS_MAX)
         """Why members have failed, as they answered: gossip does not say."""
+        self._deployments: BoundedMap[PeerId, Deployment] = BoundedMap(MEMBERS_MAX)
+        """Which versions members have deleted, as they answered last."""
         self.is_tracker = state is not None
         self.followers = followers
         self.gossip = gossip
@@ -172,6 +178,7 @@ class FleetView:
             (living if self._is_living(member) else gone).append(member)
         self.followers.set_members(living)
         self.followers.set_gone(gone)
+        self.followers.drop_forgotten(self.index)
 
     def mark_departed(self, peer: PeerId, for_s: float) -> None:
         """A node said that it leaves. For `for_s`, gossip that lags behind does not bring it back,
@@ -230,6 +237,8 @@ class FleetView:
         answers = await with_snapshots(by_gossip, clients)
         for node, _ in answers:
             nodes[node.id] = node
+            if node.deployment is not None:
+                self._deployments[node.id] = msgspec.structs.replace(node.deployment, releases=())
             if node.machine is not None:
                 self.followers.set_host_name(node.id, node.machine.name)
         self.sites.set_members(answers)
@@ -245,6 +254,7 @@ class FleetView:
 
     def targets(self, caller: Caller) -> Steps[list[TargetGroup]]:
         members = self.gossip.members() if self.gossip is not None else []
+        members = without_forgotten(members, self.index)
         return targeting(members, self._state.nodes(), self.own, caller)
 
     # --- artifacts -------------------------------------------------------------------------------
@@ -343,6 +353,12 @@ class FleetView:
             raise NotFoundError(f"no artifact is named {reference}", hint="see `strew ls`")
         return record
 
+    def to_withdraw(self, reference: str, *, draft: bool) -> Publication:
+        """The record that a withdrawal of a name replaces. For a `draft` it may be a withdrawal
+        itself. Raises NotFoundError if there is none."""
+        known = self.index.get(reference) if draft else None
+        return known or stand_in(reference) or self.resolve(reference)
+
     def is_named_by_gossip(self, artifact: ArtifactId) -> bool:
         """Whether the names of an artifact can differ from those published at this process."""
         return not self.is_catalogued(artifact) or any(
@@ -402,6 +418,7 @@ class FleetView:
                 takes_part = held is not None and is_silent and artifact not in record.holdings
             else:
                 is_expected = is_follower(member.follows) and member.id not in has_newer
+                is_expected = is_expected and not self.has_deleted(facts, member.id)
                 takes_part = held is not None or (is_expected and not is_over)
             if takes_part and self._is_living(member):
                 yield member_machine(
@@ -414,6 +431,12 @@ class FleetView:
                 )
             else:
                 yield None
+
+    def has_deleted(self, facts: Facts, peer: PeerId) -> bool:
+        """Whether a member has answered that its settings do not keep an artifact."""
+        deployment = self._deployments.get(peer)
+        member = self.member(peer) if deployment is not None and deployment.deleted else None
+        return member is not None and is_deleted_at(facts, member.follows, deployment)
 
     async def ask_reasons(self, artifact: ArtifactId, clients: Clients) -> bool:
         facts, gossip = self.facts(artifact), self.gossip

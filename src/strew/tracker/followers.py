@@ -2,8 +2,8 @@
 
 Which machines should have a version is answered from here for all commands, the dashboard and the
 metrics. A machine is here while it announces to a tracker or is a living member by gossip. After
-that it is away, until it returns, is evicted, or has been away for the time of the setting
-`away-for`. All are saved, so that a restart forgets nobody.
+that it is away, until it returns, is evicted or forgotten (strew.protocol.forgotten), or has been
+away for the time of the setting `away-for`. All are saved, so that a restart forgets nobody.
 
 After a restart of a tracker its nodes announce within half a minute. Until they do, or gossip knows
 them, they are neither here nor away, and clients that wait for all followers must know that.
@@ -23,7 +23,9 @@ from strew.discovery.announce.patterns import follower_of, follows
 from strew.discovery.announce.protocol import MachineFacts
 from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member
+from strew.protocol.forgotten import is_forgotten
 from strew.protocol.messages import PeerId
+from strew.protocol.name_index import NameIndex
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
 
@@ -50,7 +52,7 @@ FORGET_AFTER_S: Final = 3600.0
 
 class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     """What is remembered of a machine. `heard_s`: the unix time at which it last showed that it
-    lives; 0 while it is here."""
+    lives; 0 while it is here. `came_s`: when it came here last, if that is known."""
 
     host: str
     port: int
@@ -58,6 +60,7 @@ class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     zone: str = ""
     name: str = ""
     heard_s: float = 0.0
+    came_s: float = 0.0
 
 
 Saved = dict[PeerId, KnownFollower | tuple[str, ...]]
@@ -109,7 +112,7 @@ class Followers:
         self.joins_others = False
         """Whether this process gets all members from other trackers when it starts."""
         self.on_replaced: Callable[[PeerId], None] = lambda _: None
-        """Called with an id that is gone for good: it was evicted, or its machine has another."""
+        """Called with an id that is gone for good: evicted, forgotten, or replaced by another."""
         self._read()
 
     # --- machines that are here -------------------------------------------------------------------
@@ -156,9 +159,8 @@ class Followers:
             address = member.host, member.port
             is_known = any(member.id in known for known in self._known())
             if not (is_known or address in self._last_at or address in self._addresses):
-                follower = KnownFollower(
-                    *address, member.follows, member.zone, heard_s=self._clock()
-                )
+                now, came_s = self._clock(), member.incarnation / 1000.0
+                follower = KnownFollower(*address, member.follows, member.zone, "", now, came_s)
                 self._set_away(member.id, follower)
         self._gone = {member.id for member in members}
 
@@ -179,11 +181,22 @@ class Followers:
             for peer, follower in list(known.items()):
                 address = f"{follower.host}:{follower.port}"
                 if machine in (peer, follower.name, follower.host, address):
-                    del known[peer]
-                    self._gone.add(peer)
-                    self._vacate(peer, follower)
-                    self._changed()
-                    self.on_replaced(peer)
+                    self._remove(peer, known)
+
+    def drop_forgotten(self, names: NameIndex) -> None:
+        """Drop the machines that are not here, and were forgotten since they came last."""
+        for known in (self._away, self._returning):
+            for peer, follower in list(known.items()):
+                if is_forgotten(peer, follower.came_s, names):
+                    self._remove(peer, known)
+
+    def _remove(self, peer: PeerId, known: dict[PeerId, KnownFollower]) -> None:
+        self._vacate(peer, known[peer])
+        self._drop_away(peer)
+        known.pop(peer, None)
+        self._gone.add(peer)
+        self._changed()
+        self.on_replaced(peer)
 
     def _known(self) -> tuple[dict[PeerId, KnownFollower], ...]:
         return self._here, self._away, self._returning
@@ -203,6 +216,8 @@ class Followers:
             self._drop_away(peer)
             return
         before = self._here.get(peer)
+        came_s = before.came_s if before is not None else self._clock()
+        follower = msgspec.structs.replace(follower, came_s=came_s)
         if before == follower:
             return
         self._drop_away(peer)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Iterator
 
 import msgspec
 
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import name_of
 from strew.errors import StrewError
+from strew.protocol.name_index import NameIndex
 from strew.telemetry.board import Board
 from strew.telemetry.bound import ratio_of
 from strew.telemetry.recording import Recording
@@ -30,7 +31,9 @@ class History:
     def _summaries(self) -> tuple[Summary, ...]:
         return self._recordings.summaries() if self._recordings is not None else ()
 
-    def transfers(self, boards: Collection[Board], now: float) -> Steps[list[TransferSummary]]:
+    def transfers(
+        self, boards: Collection[Board], names: NameIndex, now: float
+    ) -> Steps[list[TransferSummary]]:
         """All transfers, newest first, one for each artifact on a board, however often it was
         named. Which machines have it comes from the board; when each had it from the recording,
         which is more exact, unless it lacks machines that are known by gossip only."""
@@ -52,7 +55,7 @@ class History:
                 on_boards[on_board.artifact] = _joined(on_board, kept)
         found += on_boards.values()
         found.sort(key=lambda transfer: -transfer.published_unix_s)
-        return found[:TRANSFERS_MAX]
+        return list(_with_retired(found[:TRANSFERS_MAX], on_boards, names))
 
     async def previous(self, board: Board, boards: Collection[Board]) -> Previous | None:
         """The last transfer before this one of the same name, else of about the same size."""
@@ -82,6 +85,24 @@ class History:
             return None  # it was dropped for a newer one meanwhile, or its disk does not read
         self._read = (summary, previous)
         return previous
+
+
+def _with_retired(
+    transfers: Iterable[TransferSummary], on_boards: Collection[ArtifactId], names: NameIndex
+) -> Iterator[TransferSummary]:
+    """The transfers, newest first. One that was withdrawn or followed by another version is done if
+    no machine is known to want it still. Machines that gave it up are not counted then."""
+    newer: set[str] = set()
+    for transfer in transfers:
+        name = name_of(transfer.reference)
+        is_old = name in newer or not names.has_artifact(transfer.artifact)
+        newer.add(name)
+        if is_old and not (transfer.total and transfer.artifact in on_boards):
+            yield msgspec.structs.replace(
+                transfer, state="done", total=transfer.done, failed=0, away=0, is_retired=True
+            )
+        else:
+            yield transfer
 
 
 def _last_of(names: set[str], before_s: float, boards: Collection[Board]) -> Board | None:

@@ -43,7 +43,7 @@ from strew.tracker.liveness import probe
 from strew.tracker.new_boards import NewBoards
 from strew.tracker.recordings import Recordings
 from strew.tracker.reporting_nodes import ReportingNodes, machine_view
-from strew.tracker.summaries import board_machine, report_of_board
+from strew.tracker.summaries import board_machine, lacks_on_purpose, report_of_board
 from strew.tracker.telemetry_interval import TelemetryInterval
 
 LISTED_MAX: Final = 16
@@ -189,7 +189,8 @@ class Observer:
                     self._on_change(artifact)
                 board.add_announce(machine, now)
             elif row is not None and row.is_under_way:
-                board.mark_left(row.id, now)
+                is_excused = lacks_on_purpose(board.facts, record)
+                (board.mark_replaced if is_excused else board.mark_left)(row.id, now)
 
     def on_leave(self, peer: PeerId, heard_s: float | None = None) -> None:
         """A node has left, or its lease has expired. `heard_s`: when it showed that it lives for
@@ -316,7 +317,8 @@ class Observer:
         board.away = self._followers.away_count(board.facts.references)
         kept.needs_members = False
         machines = self._fleet.machines_by_gossip(board.facts)
-        has_changed = yield from board.set_members(machines, self._clock())
+        has_deleted = partial(self._fleet.has_deleted, board.facts)
+        has_changed = yield from board.set_members(machines, self._clock(), has_deleted)
         yield from board.set_sites(self._fleet.sites.map)
         if has_changed and self._kept.get(artifact) is kept:  # one that is not kept is always new
             self._on_change(artifact)
@@ -514,7 +516,7 @@ class Observer:
         for completing in [self._completing(kept) for kept in self._kept.values()]:
             yield from completing
             yield
-        return (yield from self._history.transfers(boards, self._clock()))
+        return (yield from self._history.transfers(boards, self._fleet.index, self._clock()))
 
     def nodes_missing(self) -> int:
         """Machines that left before they had all of the newest artifact, and did not come back."""

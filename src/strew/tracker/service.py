@@ -530,8 +530,7 @@ class Tracker:
     async def withdraw(
         self, reference: str, on_change: OnChange | None = None, *, draft: bool = False
     ) -> Publication:
-        known = self.fleet.index.get(reference) if draft else None
-        known = known or self.fleet.resolve(reference)
+        known = self.fleet.to_withdraw(reference, draft=draft)
         above = self.fleet.newest_by_gossip()
         event = WithdrawAsked(known, draft, above)
         withdrawn, is_new = await self._change(lambda: self._decided(event))

@@ -29,6 +29,7 @@ from strew.protocol.prefetches import (
     layers_key,
 )
 from strew.protocol.publication import Publication, named_s
+from strew.protocol.releases import Deployment
 from strew.telemetry.board import Board
 from strew.telemetry.progress import Facts, superseded_in
 from strew.telemetry.rows import CountedState, MachineAnnounce, Row, rounded
@@ -201,6 +202,7 @@ def board_facts(
     return Facts(
         artifact=known.artifact,
         references=tuple(p.reference for p in names),
+        versions=tuple(p.version for p in names),
         name=known.name or "container image",
         size_bytes=known.size_bytes,
         chunk_count=STEPS if is_image else known.chunk_count,
@@ -211,8 +213,29 @@ def board_facts(
     )
 
 
+def is_deleted_at(facts: Facts, patterns: Sequence[str], deployment: Deployment | None) -> bool:
+    """Whether a machine that follows these patterns lacks an artifact on purpose, if it lacks it:
+    its settings `keep` and `keep_for` do not keep it under any of its names."""
+    if deployment is None or not deployment.deleted:
+        return False
+    followed = [
+        deployment.has_deleted(reference, version)
+        for reference, version in zip(facts.references, facts.versions, strict=False)
+        if follows(patterns, reference)
+    ]
+    return bool(followed) and all(followed)
+
+
+def lacks_on_purpose(facts: Facts, record: NodeRecord) -> bool:
+    """Whether a node lacks an artifact because its settings do not keep it."""
+    is_lacking = facts.reported_as not in record.holdings
+    return is_lacking and is_deleted_at(facts, record.follows, record.deployment)
+
+
 def board_machine(facts: Facts, record: NodeRecord) -> MachineAnnounce | None:
-    """A node as a board needs it; None if it is not in the swarm and follows none of the names."""
+    """A node as a board needs it; None if it is not in the swarm, and is not expected there."""
+    if lacks_on_purpose(facts, record):
+        return None
     following = any(follows(record.follows, reference) for reference in facts.references)
     tracked = record.holdings.get(facts.reported_as)
     is_in = tracked is not None if facts.is_image else facts.artifact in record.swarms

@@ -88,8 +88,7 @@ class GossipPublisher:
     async def withdraw(
         self, reference: str, on_change: OnChange | None = None, *, draft: bool = False
     ) -> Publication:
-        known = self._fleet.index.get(reference) if draft else None
-        known = known or self._fleet.resolve(reference)
+        known = self._fleet.to_withdraw(reference, draft=draft)
         withdrawn = withdrawal_of(known, newest_version(self._fleet.index), time.time())
         if draft:
             return withdrawn

@@ -24,14 +24,13 @@ from strew.agent.supervision import restart
 from strew.agent.trust.securing import Security
 from strew.agent.trust.trusting import Trusting
 from strew.api.values import EvictionReport, EvictionRequest
-from strew.content.digest import ArtifactId
 from strew.discovery.announce.naming import next_version
 from strew.errors import ConfigurationError, DeniedError, UsageError, see_manual
 from strew.fleet import SECRET_BYTES, FleetKey
 from strew.logs import Logger
 from strew.node import PublishedHere
 from strew.protocol.messages import PeerId
-from strew.protocol.publication import TAKEN_BACK_S, Publication
+from strew.protocol.publication import NOTHING, TAKEN_BACK_S, Publication
 from strew.security.certificates.eviction import EVICTED_BACK_S, reference_for
 from strew.security.vault import Vault
 from strew.settings.config import FLEET_KEY_FILE
@@ -41,9 +40,6 @@ from strew.tasks import in_thread
 
 ANSWER_WITHIN_S = 0.5
 """Delay of the restart, to send the answer first."""
-
-NOTHING = ArtifactId("blake3:" + "0" * 64)
-"""Artifact of the record of an eviction."""
 
 _log = Logger(__name__)
 

@@ -43,7 +43,8 @@ app = command_app(
     "Run it where 'strew serve' runs, or the first node of a fleet without one. In profile "
     "strict, all nodes reject the machine's certificate from now on, and it is not renewed. In "
     "profile lab, every machine with the fleet key is a member, so the key must be replaced "
-    "(--new-key). All other machines then have to join again; the command prints how.",
+    "(--new-key). All other machines then have to join again; the command prints how. For a "
+    "machine that is only retired, 'strew forget' is enough.",
 )
 
 AGAIN_WITHIN_S: Final = 60.0
@@ -118,7 +119,7 @@ async def evict(
             raise UsageError(
                 "in profile lab this replaces the fleet key: all machines are disconnected, and "
                 "those that stay have to join again",
-                hint="confirm with --new-key",
+                hint="confirm with --new-key; if the machine is only retired, use 'strew forget'",
             )
         report = await client.evict(EvictionRequest(name=node[:64], fleet_key=before))
     staying = [other for other in nodes if other.id not in (*target.ids, report.node)]

@@ -143,7 +143,7 @@ def transfer_table(transfers: Iterable[TransferSummary], columns: int | None = N
             _with_other_names(transfer),
             size(transfer.size_bytes),
             state_of(transfer)[0],
-            done_of(transfer),
+            "no longer kept" if transfer.is_retired and not transfer.total else done_of(transfer),
             "-" if transfer.seconds_last is None else duration(transfer.seconds_last),
             ratio(transfer.ratio_to_bound),
             ratio(transfer.origin_sent_ratio),

@@ -106,9 +106,10 @@ MachineText = Annotated[
 ]
 
 
-class MachineFacts(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     """The machine on which a process runs: host name, version of strew, and size and free space of
-    its fullest disk. Empty or 0 if unknown."""
+    its fullest disk. Empty or 0 if unknown. No field is left out in JSON: a full disk has 0 free
+    bytes."""
 
     name: MachineText = ""
     version: MachineText = ""

@@ -64,7 +64,7 @@ function bytes(transfer) {
 function Machines({ transfer }) {
   const problems = problemsOf(transfer);
   const isUpload = transfer.state === "uploading";
-  if (!transfer.total && !problems.length) return html`<span class="empty">no machine follows it</span>`;
+  if (!transfer.total && !problems.length) return html`<span class="empty">${transfer.is_retired ? "no longer kept" : "no machine follows it"}</span>`;
   const noted = problems.map(([tone, count, word], at) => html`${at > 0 && ", "}<strong class=${`tone ${tone}`}>${format.count(count)} ${word}</strong>`);
   if (!transfer.total) return noted;
   const text = isUpload ? "to the origin" : `${format.count(transfer.done)} of ${format.count(transfer.total)}`;

@@ -1,0 +1,91 @@
+"""`strew forget`: removes retired machines from all counts and alerts."""
+
+from collections.abc import Iterable
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from strew.api.values import NodeReport
+from strew.cli.call import command_app
+from strew.cli.inputs.flags import (
+    ClientFlags,
+    ConfigFlags,
+    PublishFlags,
+    SigningFlags,
+    configuration,
+)
+from strew.cli.signals import interruptible
+from strew.cli.terminal.output import Output
+from strew.client.addresses import address_of, label_of, name_of, with_addresses
+from strew.client.away import away_facts
+from strew.client.connection import connected
+from strew.client.naming import own_signatory, withdraw
+from strew.client.waiting import listed
+from strew.errors import NotFoundError, UsageError, quoted
+from strew.protocol.forgotten import reference_for, stand_in
+
+app = command_app(
+    "forget",
+    "Remove retired machines from all counts and alerts.\n\n"
+    "They are no longer listed as away, and do not fail --fail-if-away. No key changes: a machine "
+    "that is started again counts again. To shut one out, use 'strew evict'.",
+)
+
+ID_CHARS_MIN = 8
+"""The shortest beginning of a peer id that names a machine; `strew status` shows 12 digits."""
+
+
+@app.default
+async def forget(
+    *hosts: Annotated[
+        str,
+        Parameter(name="HOST", help="Host name, address or peer id, as 'strew status' shows them."),
+    ],
+    client: ClientFlags = ClientFlags(),
+    publisher: PublishFlags = PublishFlags(),
+    signing: SigningFlags = SigningFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    out: Output = Output(),
+) -> None:
+    """Forget machines that are away. If one of them is not, none is forgotten."""
+    if not hosts:
+        raise UsageError("no machine given", hint="strew forget HOST; 'strew status' lists them")
+    settings = configuration("client", file, client, publisher, signing).settings
+    signatory = own_signatory(settings)
+    async with interruptible(), connected(settings) as process:
+        nodes = [*await process.nodes(deployments=True), *await process.away()]
+        nodes += with_addresses(nodes, process.address)  # as `strew status` prints them
+        retired = {node.id: node for host in hosts for node in _retired(host, nodes)}
+        for peer, node in retired.items():
+            record = stand_in(reference_for(peer))
+            assert record is not None
+            try:
+                await withdraw(process, record, settings, signatory)
+            except NotFoundError:
+                raise NotFoundError(
+                    f"{process.address} runs an older strew, which cannot forget machines",
+                    hint="upgrade it",
+                ) from None
+            out.line(f"{label_of(node)} is forgotten")
+    out.result(forgotten=away_facts(list(retired.values())))
+
+
+def _retired(host: str, nodes: Iterable[NodeReport]) -> list[NodeReport]:
+    """The machines that are away and have this name, address or id. Raises UsageError if only
+    connected machines match, and NotFoundError if none does."""
+    found = {node.id: node for node in nodes if _matches(host.lower(), node)}.values()
+    if away := [node for node in found if node.away_s]:
+        return away
+    if found:
+        raise UsageError(
+            f"{listed(found)} is still connected",
+            hint="stop its node, and wait until 'strew status' shows it as away",
+        )
+    raise NotFoundError(
+        f"no machine that is away matches {quoted(host)}", hint="'strew status' lists them"
+    )
+
+
+def _matches(host: str, node: NodeReport) -> bool:
+    is_id = len(host) >= ID_CHARS_MIN and node.id.startswith(host)
+    return is_id or host in filter(None, (name_of(node).lower(), node.host, address_of(node)))
