@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import msgspec
@@ -53,6 +53,14 @@ def test_a_tracker_hears_what_another_one_publishes(trackers: Trackers) -> None:
     assert two.publications() == two.take_news() == [publication("app", 5)]
     assert two.manifest(artifact_id("app")) == b"app" and two.facts(artifact_id("app"))
     assert two.take_news() == [] and two.last_version() == 5
+
+
+def test_a_database_in_sql_ascii_gives_text(postgres: Server) -> None:
+    postgres.run("CREATE DATABASE plain ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0")
+    url = postgres.url().replace("/postgres?", "/plain?")
+    with closing(database.Database(url)) as shared, shared.transaction() as cursor:
+        cursor.execute("SELECT current_setting('server_encoding'), %s::text", ("caf\xe9",))
+        assert cursor.fetchone() == ("SQL_ASCII", "caf\xe9")
 
 
 def test_a_name_that_comes_while_others_are_read_is_told_to_nodes(

@@ -192,9 +192,9 @@ class _Connection(psycopg.Connection[Any]):
 
 
 class Database:
-    """One connection, used by any thread in turn. ConfigurationError for an invalid URL, or tables
-    of a newer strew; DatabaseAwayError if the server does not answer. No message has the
-    password."""
+    """One connection, used by any thread in turn. It raises ConfigurationError for an invalid
+    URL or tables of a newer strew, and DatabaseAwayError if the server does not answer. No message
+    has the password."""
 
     def __init__(self, url: str) -> None:
         try:
@@ -209,6 +209,7 @@ class Database:
             **_DEFAULTS,
             **several,
             **parameters,
+            "client_encoding": "UTF8",  # else text comes as bytes from a database in SQL_ASCII
             "prepare_threshold": None,  # PgBouncer gives each transaction another connection
         }
         self._password = str(parameters.get("password") or "")
@@ -322,7 +323,7 @@ def _away(reason: str, *, answers: bool = False) -> DatabaseAwayError:
 
 def _prepare(cursor: Cursor) -> None:
     """Make the tables, or bring them up to date. Trackers that start together do it in turn.
-    ConfigurationError."""
+    Raises ConfigurationError if they are of a newer strew, or may not be made."""
     cursor.execute("SELECT pg_advisory_xact_lock(%s)", (LOCK,))
     cursor.execute("SELECT to_regnamespace('strew') IS NULL")
     try:
