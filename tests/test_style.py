@@ -44,17 +44,6 @@ STARTS_TASKS = (
     "library/calls.py",  # the main task of an event loop that is not running yet
 )
 
-NOT_YET_OWNED = (
-    "store",
-    "mirrors",
-    "agent/artifacts",
-    "agent/requests",
-    "agent/process.py",
-    "agent/install/early_downloads.py",
-    "agent/install/following.py",
-    "agent/install/images.py",
-)
-
 MODULES = sorted(SOURCE.parent.rglob("*.py"))
 CORE_MODULES = [path for core in CORES for path in MODULES if path.is_relative_to(SOURCE / core)]
 
@@ -158,7 +147,7 @@ def test_the_check_of_purity_accepts_a_generator_that_is_passed_in(source: str) 
 
 
 def test_tasks_and_threads_have_an_owner() -> None:
-    exempt = [SOURCE / name for name in (*STARTS_TASKS, *NOT_YET_OWNED)]
+    exempt = [SOURCE / name for name in STARTS_TASKS]
     checked = [path for path in MODULES if not any(map(path.is_relative_to, exempt))]
     starts = {name_of(path): list(starts_without_owner(tree_of(path))) for path in checked}
     assert checked and not {name: found for name, found in starts.items() if found}
@@ -186,3 +175,16 @@ def test_the_repository_names_no_machine() -> None:
     listed = [*MODULES, *sorted((ROOT / "tests").rglob("*.py")), *sorted(ROOT.glob("docs/**/*.md"))]
     own = Path.home().as_posix() + "/"
     assert not [path for path in listed if own != "//" and own in path.read_text()]
+
+
+@pytest.mark.parametrize(
+    ("calls", "owner"),
+    [
+        (r"\bOpened\(\s+artifact|\bClosed\(", "agent/artifacts/swarms.py"),
+        (r"swarms\.(open|change|close)\(", "agent/artifacts/runner.py"),
+        (r"store\.(abandon|uninstall|drop|gc)\b", "agent/artifacts/deleting.py"),
+    ],
+)
+def test_one_module_of_a_process_opens_swarms_and_one_deletes(calls: str, owner: str) -> None:
+    running = [*(SOURCE / "agent").rglob("*.py"), *(SOURCE / "mirrors").rglob("*.py")]
+    assert [path for path in running if re.search(calls, path.read_text())] == [SOURCE / owner]

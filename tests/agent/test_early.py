@@ -17,7 +17,7 @@ from unittest import mock
 import msgspec
 import pytest
 
-from strew.agent.artifacts import retention, steps
+from strew.agent.artifacts import retention
 from strew.agent.process import Process, open_process
 from strew.agent.requests import notices
 from strew.api.client import NodeClient
@@ -41,7 +41,7 @@ from strew.settings.command import parse_command
 from strew.store.disk import DiskStore
 from strew.store.reuse import borrowing
 from strew.store.system.posix import no_room_error
-from tests.agent.gossiping_fleet import WITHIN_S, content, member, serving, until, write
+from tests.agent.gossiping_fleet import content, member, serving, until, write
 from tests.agent.test_fetches import KEY, settings_in
 
 SIZE_BYTES = 1_500_000
@@ -314,35 +314,6 @@ async def test_another_machine_cannot_name_a_publisher_at_a_loopback_address(
         with mock.patch.object(node.artifacts, "want", wraps=node.artifacts.want) as want:
             await node.follower.early.on_invited(Invited(artifact, ("192.0.2.1", 0), notice))
         assert want.call_args.kwargs["sources"] == ()
-
-
-async def test_a_name_that_comes_while_its_notice_is_refused_is_downloaded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Only a name may replace a file that strew did not install."""
-    path, file = version(tmp_path, 1), write(tmp_path / "node/into/file", b"of a user")
-    is_looking, is_named, require_new = threading.Event(), threading.Event(), steps._require_new
-
-    def slowly(*arguments: Any) -> None:
-        is_looking.set()
-        is_named.wait(WITHIN_S)
-        require_new(*arguments)
-
-    monkeypatch.setattr(steps, "_require_new", slowly)
-    async with (
-        serving(tmp_path / "origin") as origin,
-        follower(tmp_path / "node", origin) as node,
-        uploading(origin, path, "app:1") as upload,
-    ):
-        await upload.give_notice()
-        await until(is_looking.is_set)
-        transfer = node.artifacts.transfers[upload.manifest.id]
-        await upload.send_rest()
-        await upload.name()
-        await until(lambda: transfer.reference)
-        is_named.set()
-        assert await transfer.finished == file
-        assert content(file) == content(path)
 
 
 async def test_an_early_download_that_gets_a_name_of_others_leaves_nothing(

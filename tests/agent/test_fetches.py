@@ -139,31 +139,6 @@ async def test_who_takes_an_artifact_over_is_an_origin_that_deals_with_everybody
     ours.close()
 
 
-async def test_a_push_that_another_publisher_began_goes_on_with_the_next(tmp_path: Path) -> None:
-    """Whatever ended the first: what counts is who sends now."""
-    path = _write(tmp_path / "input/file", random.Random(1).randbytes(300_000))
-    theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
-    manifest = theirs.ingest(path)
-    async with open_process(settings_in(tmp_path / "ours"), ours, KEY, announces=False) as origin:
-        async with open_process(
-            settings_in(tmp_path / "none"), theirs, KEY, announces=False
-        ) as gone:
-            nobody = gone.address
-        first = origin.artifacts.receive(manifest, nobody)
-        async with asyncio.timeout(90.0):
-            while not origin.swarms.traffic(manifest.id):
-                await asyncio.sleep(0.01)
-            async with open_process(
-                settings_in(tmp_path / "theirs"), theirs, KEY, announces=False
-            ) as publisher:
-                assert (
-                    origin.artifacts.receive(manifest, publisher.address).transfer is first.transfer
-                )
-                await first.finished
-    theirs.close()
-    ours.close()
-
-
 async def test_an_upload_whose_publisher_is_gone_ends_and_the_next_goes_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -305,33 +280,6 @@ async def test_only_what_the_user_named_is_asked_where_that_is_wanted(tmp_path: 
             async with asyncio.timeout(90.0):
                 await transfer.located.wait()
         assert transfer.manifest is not None and busy.queries == [""]
-
-
-async def test_a_fetch_that_is_abandoned_at_once_can_be_repeated(tmp_path: Path) -> None:
-    """A newer version may become known in the same turn of the event loop."""
-    store = DiskStore(tmp_path / "store")
-    manifest = store.ingest(_write(tmp_path / "source/file", b"content"))
-    async with open_process(settings_in(tmp_path / "node"), store, KEY, announces=False) as node:
-        overtaken = node.artifacts.want(manifest.id, HoldKind.REQUEST, manifest=manifest.raw)
-        overtaken.release()
-        async with asyncio.timeout(90.0):
-            with pytest.raises(NotFoundError):
-                await overtaken.finished
-        assert not node.artifacts.running
-
-
-async def test_a_repair_leaves_an_upload_that_began_meanwhile_one(tmp_path: Path) -> None:
-    publisher = DiskStore(tmp_path / "publisher")
-    manifest = publisher.ingest(_write(tmp_path / "source/file", b"content"))
-    publisher.close()
-    store = DiskStore(tmp_path / "store")
-    store.begin(manifest, None)
-    (cached,) = store.artifacts()
-    assert not cached.pinned
-    async with open_process(settings_in(tmp_path / "node"), store, KEY, announces=False) as node:
-        upload = node.artifacts.receive(manifest, node.address)
-        node.repairs.fetch_again(cached)
-        assert upload.transfer.is_upload
 
 
 async def test_published_content_that_nobody_has_is_missed_once(

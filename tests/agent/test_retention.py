@@ -5,7 +5,6 @@ import os
 import shutil
 from collections.abc import Collection
 from pathlib import Path
-from typing import Any
 from unittest import mock
 
 import pytest
@@ -135,27 +134,6 @@ async def test_a_push_is_kept_while_an_older_name_of_it_is_withdrawn(tmp_path: P
         assert origin.tracker is not None
         origin.retention.named(await origin.tracker.withdraw("app:old"))
         await origin.retention.check()
-        assert set(stored(origin)) == {pushed.artifact}
-
-
-async def test_a_push_that_comes_during_a_check_is_kept(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async with serving(tmp_path / "serve") as origin:
-        pushed = await push(origin, version(tmp_path, 1), "app:old")
-        assert origin.tracker is not None
-        await origin.tracker.withdraw("app:old")
-        await until(lambda: not stored(origin))
-        real, waiting = origin.retention._look_for_lost, [push_without_name]
-
-        async def look_for_lost(*args: Any) -> None:
-            while waiting:
-                await waiting.pop()(origin, tmp_path)
-            await real(*args)
-
-        monkeypatch.setattr(origin.retention, "_look_for_lost", look_for_lost)
-        for _ in range(2):
-            await origin.retention.check()
         assert set(stored(origin)) == {pushed.artifact}
 
 

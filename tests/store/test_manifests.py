@@ -3,6 +3,7 @@ from pathlib import Path
 
 import pytest
 
+from strew.api.parsing import parse_manifest
 from strew.content.manifest import Manifest
 from strew.errors import IntegrityError, NotFoundError
 from strew.store.index import manifests
@@ -95,5 +96,5 @@ async def test_a_large_manifest_is_parsed_once_while_it_is_used(tmp_path: Path) 
         (tmp_path / f"{number:03}-{'x' * 30}").touch()
     raw = read_manifest(scan(tmp_path, "tree"), None).raw
     assert len(raw) > 64 * 1024
-    first = await manifests.parse(raw)
-    assert await manifests.parse(bytes(bytearray(raw))) is first
+    first = await parse_manifest(raw)
+    assert await parse_manifest(bytes(bytearray(raw))) is first

@@ -16,6 +16,7 @@ from aiohttp import web
 
 from strew.api.fleet import Fleet
 from strew.api.gate import Handler
+from strew.api.parsing import parse_manifest
 from strew.api.responses import json_response
 from strew.api.values import ContentsEntry, ContentsReport, ContentsVersion
 from strew.content.digest import ArtifactId, parse_artifact_id
@@ -25,7 +26,6 @@ from strew.content.paths import printable
 from strew.discovery.announce.patterns import name_of
 from strew.errors import NotFoundError, PeerError
 from strew.protocol.publication import Publication, ReferenceText
-from strew.store.index import manifests
 from strew.store.store import ChunkStore
 from strew.tasks import in_thread
 
@@ -60,7 +60,7 @@ class ContentHandlers:
         try:
             manifest = await in_thread(self.manifest, artifact)  # it may have 64 MiB
         except NotFoundError:
-            manifest = await manifests.parse(await self._fleet.manifest(artifact))
+            manifest = await parse_manifest(await self._fleet.manifest(artifact))
         names = self._fleet.names()
         return json_response(await in_thread(self.report, manifest, names))
 

@@ -13,6 +13,7 @@ from aiohttp import web
 from strew.api.bodies import body_of
 from strew.api.gate import Gate, Handler, check_readable, named_in, port_of, reference_of
 from strew.api.names import require_final
+from strew.api.parsing import parse_manifest
 from strew.api.responses import json_response
 from strew.api.values import FetchRequest, NoticeRequest, PriorityRequest
 from strew.content.digest import ArtifactId, parse_artifact_id
@@ -21,7 +22,6 @@ from strew.content.reference import Address
 from strew.discovery.announce.protocol import decoded
 from strew.errors import NotFoundError, UsageError
 from strew.protocol.publication import Publication
-from strew.store.index import manifests
 from strew.telemetry.view import TransferSummary
 
 REQUEST_BYTES_MAX = 64 << 10
@@ -123,7 +123,7 @@ class TransferHandlers:
         """The body is the manifest, `port` in the query is that of the publisher; its address is
         that of this connection."""
         artifact = parse_artifact_id(request.match_info["id"])
-        manifest = await manifests.parse(await body_of(request, MANIFEST_BYTES_MAX))
+        manifest = await parse_manifest(await body_of(request, MANIFEST_BYTES_MAX))
         if manifest.id != artifact:
             raise UsageError(f"the uploaded manifest is not that of {artifact}")
         require_final(manifest)

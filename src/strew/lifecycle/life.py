@@ -26,7 +26,6 @@ from strew.lifecycle.messages import (
     CopyLost,
     Deadline,
     Delete,
-    Deleted,
     DeletionWanted,
     Filled,
     Finish,
@@ -55,6 +54,7 @@ from strew.lifecycle.messages import (
     TransferEnded,
     WishEnded,
     Work,
+    WorkDone,
     WorkFailed,
     WorkResult,
     WriteFailed,
@@ -211,7 +211,7 @@ class Life:
 
     def _on_found(self, serving: Serving) -> None:
         if self.state is LifeState.DELETING and self.serving is None:
-            return  # `Deleted` says what remains
+            return  # its result says what remains
         before = self.serving
         if before is None or serving.listed > before.listed:
             self.serving = serving
@@ -258,7 +258,7 @@ class Life:
         if state in (LifeState.STOPPING, LifeState.DELETING):
             self._enter(LifeState.IDLE)
             self._changed_s = self._now
-            if isinstance(result, Deleted) and result.remains is not None:
+            if isinstance(result, WorkDone) and result.remains is not None:
                 self._on_found(result.remains)
             return
         assert download is not None

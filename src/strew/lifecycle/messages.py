@@ -159,15 +159,11 @@ class RoomMade:
 
 
 @dataclass(frozen=True, slots=True)
-class Deleted:
-    """The result of `Delete`. `remains` is set if the store still has an intact complete copy."""
+class WorkDone:
+    """The result of other work, and of work that was cancelled. `remains` is set if a deletion or a
+    cancelled `Finish` has left an intact complete copy in the store."""
 
     remains: Serving | None = None
-
-
-@dataclass(frozen=True, slots=True)
-class WorkDone:
-    """The result of other work, and of work that was cancelled."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,7 +174,7 @@ class WorkFailed:
     is_passing: bool = False
 
 
-WorkResult = Located | Prepared | RoomMade | Deleted | WorkDone | WorkFailed
+WorkResult = Located | Prepared | RoomMade | WorkDone | WorkFailed
 
 LifeEvent = (
     HoldTaken

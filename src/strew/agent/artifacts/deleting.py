@@ -25,7 +25,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import StrewError
 from strew.lifecycle.holds import HoldKind
-from strew.lifecycle.messages import Deleted, Serving
+from strew.lifecycle.messages import Serving, WorkDone
 from strew.logs import Logger
 from strew.store.store import ChunkStore, StoredArtifact
 from strew.tasks import in_thread
@@ -43,7 +43,7 @@ class NameHolds:
     """Says which artifacts are held by a published name."""
 
     def __init__(
-        self, names: KnownNames, versions: Versions | None, folder: FollowedFolder
+        self, names: KnownNames, versions: Versions, folder: FollowedFolder
     ) -> None:
         self._names = names
         self._versions = versions
@@ -60,7 +60,7 @@ class NameHolds:
 
     def is_surplus(self, artifact: ArtifactId) -> bool:
         """Whether the settings `keep` and `keep_for` no longer keep a version."""
-        return self._versions is not None and self._versions.is_surplus(artifact)
+        return self._versions.is_surplus(artifact)
 
 
 class Deleter:
@@ -116,7 +116,7 @@ class Deleter:
 
     # --- the work --------------------------------------------------------------------------------
 
-    async def remove(self, owned: Owned, *, only_incomplete: bool) -> Deleted:
+    async def remove(self, owned: Owned, *, only_incomplete: bool) -> WorkDone:
         """Delete the files of an artifact whose state machine has ordered it."""
         deletion, transfer = owned.deletion, owned.transfer
         stored = None
@@ -134,12 +134,12 @@ class Deleter:
         elif transfer is not None and only_incomplete:
             self.remove_folders_of(transfer)
         if stored is not None and (stored.state == "partial" or not only_incomplete):
-            return Deleted()
+            return WorkDone()
         remains = await in_thread(self._servable, owned.artifact)
         if remains is None:
-            return Deleted()
+            return WorkDone()
         owned.manifest, serving = remains
-        return Deleted(serving)
+        return WorkDone(serving)
 
     def _abandon(self, artifact: ArtifactId) -> StoredArtifact | None:
         """Delete the incomplete data of an artifact. Returns what the store had of it."""

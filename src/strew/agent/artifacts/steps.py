@@ -22,6 +22,7 @@ from strew.agent.artifacts.targets import Followed, GivenPath
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.trackers import Trackers
+from strew.api.parsing import parse_manifest
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -39,13 +40,13 @@ from strew.lifecycle.messages import (
     Prepared,
     Reuse,
     RoomMade,
+    Serving,
     Settle,
     Work,
     WorkDone,
     WorkFailed,
     WorkResult,
 )
-from strew.store.index import manifests
 from strew.store.store import ChunkStore
 from strew.tasks import Step, Tasks, in_thread, stoppable
 
@@ -111,7 +112,7 @@ class Steps:
             offered = (wish.manifest for wish in owned.wishes.values())
             raw = next((raw for raw in offered if raw and isinstance(raw, bytes)), b"")
             raw = raw or await in_thread(self._stored_manifest, owned.artifact)
-            manifest = await manifests.parse(raw or await self._trackers.manifest(transfer))
+            manifest = await parse_manifest(raw or await self._trackers.manifest(transfer))
         if manifest.id != owned.artifact:
             raise IntegrityError(f"manifest of {owned.artifact} has another digest")
         owned.manifest = manifest
@@ -192,8 +193,16 @@ class Steps:
                 self._swarms.offer(artifact, self._store.bitfield(artifact))
 
     async def _finish(self, transfer: Transfer) -> WorkResult:
+        def finish() -> None:
+            transfer.path = self._store.finish(transfer.artifact)
+
+        is_cached = transfer.plan.lead.place is Inside.CACHE
         try:
-            transfer.path = await in_thread(self._store.finish, transfer.artifact)
+            await in_thread(finish)
+        except asyncio.CancelledError:
+            if transfer.path is None or is_cached:
+                raise
+            return WorkDone(remains=Serving())  # the thread has put it in place all the same
         except UsageError as error:
             if self._store.bitfield(transfer.artifact).complete:
                 raise

@@ -11,6 +11,7 @@ import asyncio
 from typing import Any
 
 from strew.api.mirror_values import LOST_MAX, ContentState, ReadingAct, ReadingRequest
+from strew.api.parsing import parse_manifest
 from strew.content.digest import ArtifactId
 from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.discovery.announce.protocol import Peer
@@ -23,7 +24,6 @@ from strew.mirrors.engine.reading import DESCRIBED_WITHIN_S, Reading, refusal_in
 from strew.mirrors.host import Download
 from strew.mirrors.sources.retries import is_outage
 from strew.protocol.messages import PeerId
-from strew.store.index import manifests
 from strew.tasks import Tasks, in_thread
 
 STALL_S, LEFT_S = 1.0, 0.15
@@ -233,7 +233,7 @@ class Fetch:
             self._lose([peer for peer in named if peer.complete])
             self._left = named[0].id if named and state.final is None else None
             return None
-        manifest, original = await manifests.parse(raw), self._content.original
+        manifest, original = await parse_manifest(raw), self._content.original
         is_kind = manifest.is_provisional == (state.final is None)
         if not (is_kind and await in_thread(_fits, manifest, original, state)):
             raise IntegrityError("another node named an artifact that is not this content")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import hashlib
 import importlib.util
@@ -36,7 +35,7 @@ from strew.mirrors.sources.remote import (
 from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import READ_BYTES, Upstream
-from strew.tasks import in_thread
+from strew.tasks import in_thread, together
 
 if TYPE_CHECKING:
     from obstore.store import S3Store
@@ -174,10 +173,7 @@ class _Bucket:
                 if await self._head(objects[path]["path"]) is None:
                     markers.add(path)
 
-        checks = (check() for _ in range(FILES_AT_ONCE))
-        for failure in await asyncio.gather(*checks, return_exceptions=True):
-            if failure is not None:
-                raise failure
+        await together(check() for _ in range(FILES_AT_ONCE))
         return markers
 
     def _file(self, path: str, found: Listed) -> RemoteFile:

@@ -1,6 +1,5 @@
 """Manifests on disk, with a small cache."""
 
-import asyncio
 import contextlib
 import os
 import threading
@@ -27,24 +26,6 @@ _PARSED_BYTES = 2048
 """What a small manifest takes in memory beside its bytes."""
 
 _SUFFIX = ".manifest"
-
-_PARSED_AT_ONCE_BYTES = 64 * 1024
-"""Larger manifests are parsed in a thread: half a million files take 1.5 s of processor time."""
-
-
-_parsed: weakref.WeakValueDictionary[ArtifactId, Manifest] = weakref.WeakValueDictionary()
-"""Large manifests that somebody uses."""
-
-
-async def parse(raw: bytes) -> Manifest:
-    """`Manifest.parse`, without delaying the event loop, and only once while it is used."""
-    if len(raw) <= _PARSED_AT_ONCE_BYTES:
-        return Manifest.parse(raw)
-    known = _parsed.get(artifact_id_of(raw))
-    if known is None:
-        known = await asyncio.to_thread(Manifest.parse, raw)
-        _parsed[known.id] = known
-    return known
 
 
 class ManifestFiles:
