@@ -41,7 +41,7 @@ KEEP_BYTES = 600_000
 class File:
     """An original in memory. It is described only while `answers` is set."""
 
-    is_fixed = is_folder = False
+    is_fixed = is_folder = is_in_record = False
     is_streamed = True
     size_bytes = None
     digest = ""

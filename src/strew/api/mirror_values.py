@@ -27,7 +27,8 @@ class SourceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
 
     `version` tells contents of the same address apart, `size_bytes` is None while unknown. `status`
     is that of an answer without content, with its `reason`. `part_of` names the repository or the
-    address for people."""
+    address for people. `checked_unix_s` is when the source last said that this is its content. It
+    is 0 for a content that never changes, and in the records of earlier releases."""
 
     version: _Version
     size_bytes: Annotated[int, msgspec.Meta(ge=0)] | None = None
@@ -37,6 +38,7 @@ class SourceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     status: Annotated[int, msgspec.Meta(ge=200, le=599)] = 200
     reason: Annotated[str, msgspec.Meta(max_length=300)] = ""
     part_of: Annotated[str, msgspec.Meta(max_length=PART_OF_MAX)] = ""
+    checked_unix_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
 
 
 ReadingAct = Literal["open", "follow", "claim", "read", "leave", "have"]
@@ -90,7 +92,10 @@ class ReadingRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     if `is_whole`. It `verifies` them by digests that it knows itself. Seeds that are `lost` did
     not send to it. `read_bytes` came from the source since its last report. `of_tracker`: only a
     tracker is to answer. What the source said is up to date for `fresh_s`: the lower one of the
-    reader and the asker counts."""
+    reader and the asker counts.
+
+    A reader that leaves `is_unanswered` if the source was away or out of its reach. A caller that
+    `may_check` would rather ask the source itself after that than wait for its turn."""
 
     node: Peer
     act: ReadingAct
@@ -108,15 +113,21 @@ class ReadingRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     read_bytes: Count = 0
     of_tracker: bool = False
     fresh_s: Annotated[float, msgspec.Meta(ge=0)] = FRESH_S
+    is_unanswered: bool = False
+    may_check: bool = False
 
 
 class ReadingReport(msgspec.Struct, frozen=True, omit_defaults=True):
     """`reads`: the caller has the lease. `peers` are nodes that have the content, or else its
     reader, and then others that are getting it. Without `state` and `refusal` the caller is to ask
-    again. Another `table` than before does not know what the caller has."""
+    again. Another `table` than before does not know what the caller has.
+
+    `checks`: the `state` is outdated, and a reader has got no answer from the source. The caller is
+    to use that state only if it gets no answer either."""
 
     table: str = ""
     reads: bool = False
+    checks: bool = False
     state: ContentState | None = None
     revision: int = 0
     peers: tuple[Peer, ...] = ()

@@ -44,6 +44,7 @@ from strew.mirrors.oci.registry import RegistryHandlers
 from strew.mirrors.serving.resumes import Resumes
 from strew.mirrors.serving.sending import Sender, read_all, refusal_of
 from strew.mirrors.sources.addresses import Sources
+from strew.mirrors.sources.description import fresh_for_s
 from strew.mirrors.sources.repositories import PAGE_BYTES_MAX, Page
 from strew.mirrors.sources.upstream import url_from
 from strew.mirrors.sources.web import Location
@@ -61,7 +62,7 @@ class Mirrors:
         self._settings = settings
         now = asyncio.get_running_loop().time
         kind = {"is_tracker": is_tracker, "is_strict": settings.profile == "strict"}
-        self._leases = Leases(now, **kind)
+        self._leases = Leases(now, self._member, **kind)
         self._released = ReleasedLeases(now, self._leases, **kind)
         self._allowed = [ipaddress.ip_network(text) for text in settings.mirror_allow]
         self._running: _Running | None = None
@@ -107,7 +108,7 @@ class Mirrors:
         running = self._admit(request, "url")
         url = url_in(request.raw_path.removeprefix("/url/"))
         try:
-            location = await running.sources.urls.location(url)
+            location = await running.sources.urls.location(url, fresh_for_s(request.headers))
         except UnavailableError as error:
             raise refusal_of(error) from None
         return await running.send(request, location)
@@ -157,7 +158,10 @@ class Mirrors:
 
     def _required(self) -> _Running:
         if self._running is None:
-            raise UnavailableError("this process starts or stops", hint="try again")
+            # a refusal, as a StrewError would be logged for each request
+            raise HttpRefusal(
+                503, UnavailableError.code, "this process starts or stops", "try again"
+            )
         return self._running
 
 
@@ -223,7 +227,7 @@ class _Running:
     ) -> web.StreamResponse:
         """Answer a program with a content. Raises HttpRefusal or StrewError if it cannot be had."""
         self._sender.check(request, location)
-        with self.contents.open(AtLocation(location)) as content:
+        with self.contents.open(AtLocation(location, fresh_for_s(request.headers))) as content:
             try:
                 return await self._sender.send(request, content, location, record)
             except (PeerError, InputChangedError) as error:

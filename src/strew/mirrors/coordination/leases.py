@@ -3,6 +3,10 @@
 One node at a time has the lease of a content. It describes the content and names its artifacts; the
 others are told these, and peers to get them from. The table is in memory: if it is lost, nodes tell
 the next one what they have and what they are reading.
+
+Only an answer of the source makes a content up to date. A reader that gets none may be the only
+node without a way to the source, so its failure does not speak for the others. Of the versions that
+nodes have, the table names the one that the source has confirmed last.
 """
 
 from __future__ import annotations
@@ -28,9 +32,11 @@ from strew.api.mirror_values import (
 )
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import NEIGHBOURS, Peer
+from strew.discovery.gossip.protocol import Member, MemberState
 from strew.errors import NotFoundError
-from strew.limits.bounded import evicted
+from strew.limits.bounded import BoundedMap, evicted
 from strew.mirrors.coordination.downloads import Downloads
+from strew.protocol.messages import PeerId
 
 RENEW_S = 1.0
 """How often a reader reports."""
@@ -48,6 +54,17 @@ POLL_S = 5.0
 
 REFUSED_S = 5.0
 """For so long the source's refusal is the answer to all nodes."""
+
+UNANSWERED_MAX = 2
+"""After so many readers in a row have got no answer, the source counts as away for all nodes.
+Lower: one node without a way to the source stops the others; higher: refusals take longer."""
+
+REPORT_S = 20.0
+"""How often, on average, a node that has contents reports to the coordinator."""
+
+ABSENT_S, DEAD_S = 4 * REPORT_S, 2 * REPORT_S
+"""A seed that has not reported for so long is not named; the second if gossip takes it for dead.
+Gossip alone does not decide that, as blocked UDP makes a node seem dead."""
 
 SEEDS_MAX, SEEDS_NAMED = 32, 8
 """Nodes with all of a content that are remembered, and that are named in one answer."""
@@ -78,6 +95,8 @@ class _Entry:
     reported_s: float = -math.inf
     refusal: SourceRecord | None = None
     refused_s: float = -math.inf
+    unanswered: dict[str, float] = field(default_factory=dict)
+    """The last readers that have got no answer since the source gave one, and when they left."""
     failed: ArtifactId | None = None
     """The provisional artifact that was given up with the refusal."""
     is_wrong: bool = False
@@ -107,18 +126,38 @@ class _Entry:
             return -math.inf
         return self.reported_s + (SUSPECT_S if self.reader.id == left else LEASE_S)
 
-    def seeds_for(self, lost: Collection[str]) -> list[Peer]:
-        return [peer for peer in self.seeds.values() if peer.id not in lost]
+    def has_failure(self, now: float) -> bool:
+        """Whether a reader has just got no answer from the source."""
+        return any(now - left_s <= REFUSED_S for left_s in self.unanswered.values())
+
+    def is_refused(self, node: str, now: float) -> bool:
+        """Whether the last refusal is the answer to this node too."""
+        if now - self.refused_s > REFUSED_S:
+            return False
+        if not self.unanswered:
+            return True
+        has_earlier = self.state is not None and self.state.is_read
+        is_away = node in self.unanswered or len(self.unanswered) >= UNANSWERED_MAX
+        return is_away and not has_earlier
 
 
 class Leases:
     """The table of one process. If it `is_strict`, what a node without the lease says of a content
-    is passed on only to nodes that know its digests themselves."""
+    is passed on only to nodes that know its digests themselves. `member` looks a node up in
+    gossip."""
 
     def __init__(
-        self, now: Callable[[], float], *, is_tracker: bool = False, is_strict: bool = False
+        self,
+        now: Callable[[], float],
+        member: Callable[[PeerId], Member | None] = lambda _: None,
+        *,
+        is_tracker: bool = False,
+        is_strict: bool = False,
     ) -> None:
         self._now = now
+        self._member = member
+        self._heard_s: BoundedMap[str, float] = BoundedMap(NODES_MAX)
+        """When each node has sent its last request."""
         self._is_tracker = is_tracker
         self._is_strict = is_strict
         self._entries: dict[str, _Entry] = {}
@@ -133,6 +172,7 @@ class Leases:
         asks for a tracker, and this process is none."""
         if request.of_tracker and not self._is_tracker:
             raise NotFoundError("this process is no tracker")
+        self._heard_s[request.node.id] = self._now()
         if request.act == "have":
             report = ReadingReport()
         elif request.act in ("read", "leave"):
@@ -203,8 +243,10 @@ class Leases:
                 return None
             peers = self._peers(entry, lost)
             return ReadingReport(state=state, revision=entry.revision, peers=tuple(peers))
-        if now - entry.refused_s <= REFUSED_S:
+        if entry.is_refused(node.id, now):
             return ReadingReport(refusal=entry.refusal)
+        if request.may_check and state is not None and state.is_read and entry.has_failure(now):
+            return ReadingReport(checks=True, state=state, peers=tuple(self._peers(entry, lost)))
         if not is_own and now < self._free_s(entry, request):
             return None
         peers = self._peers(entry, lost) if state is not None else []
@@ -226,19 +268,36 @@ class Leases:
         assert entry.state is not None
         if not entry.state.is_read:
             return now < entry.lease_ends_s(left)
-        return entry.checked_s >= since_s and bool(entry.state.answer or entry.seeds_for(lost))
+        return entry.checked_s >= since_s and bool(entry.state.answer or self._seeds(entry, lost))
+
+    def _seeds(self, entry: _Entry, lost: Collection[str]) -> list[Peer]:
+        """The nodes that have all of a content, and can be expected to send it."""
+        return [
+            peer for peer in entry.seeds.values() if peer.id not in lost and self._is_present(peer)
+        ]
+
+    def _is_present(self, seed: Peer) -> bool:
+        state = self._state_of(seed)
+        silent_s = self._now() - self._heard_s.get(seed.id, -math.inf)
+        limit_s = DEAD_S if state is MemberState.DEAD else ABSENT_S
+        return state is not MemberState.LEFT and silent_s <= limit_s
+
+    def _state_of(self, peer: Peer) -> MemberState | None:
+        member = self._member(PeerId(peer.id))
+        return member.state if member is not None else None
 
     def _peers(self, entry: _Entry, lost: Collection[str]) -> list[Peer]:
         """The reader or some seeds, then the latest participants."""
         if entry.state is not None and entry.state.answer:
             return []
-        seeds = entry.seeds_for(lost)
+        seeds = self._seeds(entry, lost)
         peers = self._rng.sample(seeds, min(SEEDS_NAMED, len(seeds)))
         if not peers and entry.reader is not None:
             peers.append(entry.reader)
         named = {peer.id for peer in peers}.union(lost)
         latest = itertools.islice(reversed(entry.participants.values()), NEIGHBOURS)
-        return peers + [peer for peer in latest if peer.id not in named]
+        others = (peer for peer in latest if peer.id not in named)
+        return peers + [peer for peer in others if self._state_of(peer) is not MemberState.LEFT]
 
     # --- reports ---------------------------------------------------------------------------------
 
@@ -252,12 +311,18 @@ class Leases:
             if state.record.complete and (state != entry.state or state.is_read):
                 entry.checked_s, entry.fresh_s = now, request.fresh_s
             self._set_state(entry, state)
-            entry.is_from_reader, entry.refused_s = True, -math.inf
+            entry.is_from_reader, entry.refused_s, entry.unanswered = True, -math.inf, {}
             self._count(request.key, entry, node.id, is_done=request.is_whole)
         if entry.state is not None:
             self.downloads.read(entry.state.record, request.read_bytes)
         if request.refusal is not None:
             self._refuse(entry, request, now)
+        if request.is_unanswered:
+            entry.unanswered.pop(node.id, None)
+            others = list(entry.unanswered.items())[1 - UNANSWERED_MAX :]
+            entry.unanswered = dict([*others, (node.id, now)])
+        elif request.refusal is not None:
+            entry.unanswered = {}
         if request.act == "leave" or (state is not None and state.is_read):
             entry.reader, entry.unplanned = None, {}
             entry.wake()
@@ -293,9 +358,9 @@ class Leases:
             self._add_seed(self._entry(stored.key), stored, request.node)
 
     def _add_seed(self, entry: _Entry, stored: CompleteContent, node: Peer) -> None:
-        if entry.state is None and self._now() >= entry.lease_ends_s():
+        if self._is_news(entry, stored):
             self._set_state(entry, ContentState(stored.record, final=stored.final))
-            entry.is_from_reader = False
+            entry.is_from_reader, entry.checked_s = False, -math.inf
         if entry.state is None or entry.state.final != stored.final:
             return
         self._count(stored.key, entry, node.id, is_done=True)
@@ -306,6 +371,15 @@ class Leases:
         for oldest, _ in evicted(entry.seeds, lambda: len(entry.seeds) > SEEDS_MAX):
             entry.counted.pop(oldest, None)
         self._node_count += entry.node_count - before
+
+    def _is_news(self, entry: _Entry, stored: CompleteContent) -> bool:
+        """Whether what a node has is to replace the state: the later answer of the source wins."""
+        if entry.state is None:
+            return self._now() >= entry.lease_ends_s()
+        known = entry.state.record
+        if entry.is_from_reader and (self._is_strict or not known.checked_unix_s):
+            return False
+        return entry.state.is_read and stored.record.checked_unix_s > known.checked_unix_s
 
     # --- bounds and counts -----------------------------------------------------------------------
 

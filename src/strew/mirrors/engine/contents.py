@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
@@ -65,6 +66,9 @@ class Contents:
         """By key, and whether it is to be published."""
         self._failed_keys: BoundedMap[str, None] = BoundedMap(FAILED_KEYS_MAX)
         """Keys whose download from other nodes has failed: the next one is read from the source."""
+        self._unanswered_s: BoundedMap[str, float] = BoundedMap(FAILED_KEYS_MAX)
+        """When this node has last asked a source in vain whether a content has changed. It waits as
+        long with its next question as after an answer."""
         self._stopping = asyncio.Event()
 
     @contextmanager
@@ -93,6 +97,10 @@ class Contents:
     def has_failed_in_fleet(self, key: str) -> bool:
         """Whether the download from other nodes has failed, so that the next uses the source."""
         return key in self._failed_keys
+
+    def on_answered(self, key: str) -> None:
+        """Note that the source of a content answers this node again."""
+        self._unanswered_s.pop(key, None)
 
     async def close(self) -> None:
         """End all contents, and the leases of this node."""
@@ -168,8 +176,10 @@ class Contents:
         fetch, content = Fetch(intake, self.coordinator), intake.content
         if _is_large(content) and any(map(_is_large, self._running.keys() - {content})):
             await asyncio.sleep(random.uniform(0.0, STAGGER_S))
+        key, fresh_s = content.original.key, content.original.fresh_s
+        unanswered_for_s = self._host.now() - self._unanswered_s.get(key, -math.inf)
         try:
-            await fetch.run()
+            await fetch.run(takes_outdated=unanswered_for_s < fresh_s)
         except (OperatorError, TooLargeError):
             raise
         except StrewError as error:
@@ -177,9 +187,12 @@ class Contents:
             if fetch.is_reading or not (is_strict or isinstance(error, IntegrityError)):
                 raise
             if content.record is not None:
-                self._failed_keys[content.original.key] = None
+                self._failed_keys[key] = None
                 raise
             await Reading(intake, None).run()
+        finally:
+            if fetch.is_unanswered:
+                self._unanswered_s[key] = self._host.now()
 
     async def _watch_users(self, intake: Intake) -> None:
         """Raise UnavailableError when nobody needs the content any more: no program here, nor a

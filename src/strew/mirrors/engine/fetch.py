@@ -3,6 +3,8 @@
 The coordinator says which node reads the source (strew.mirrors.coordination.leases). If it is
 another one, this node joins the swarm of the content. It asks again only when it needs to: when it
 has all chunks, when none comes, and when one has the seal of a reader that it does not know.
+
+A node uses an outdated version only after it has itself failed to get an answer from the source.
 """
 
 from __future__ import annotations
@@ -15,13 +17,20 @@ from strew.api.parsing import parse_manifest
 from strew.content.digest import ArtifactId
 from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.discovery.announce.protocol import Peer
-from strew.errors import InputChangedError, IntegrityError, StrewError
+from strew.errors import InputChangedError, IntegrityError, StrewError, UnavailableError
 from strew.logs import Logger
 from strew.mirrors.coordination.coordinator import Coordinator, CoordinatorAnswer
 from strew.mirrors.engine.intake import Intake
 from strew.mirrors.engine.originals import Original
-from strew.mirrors.engine.reading import DESCRIBED_WITHIN_S, Reading, refusal_in
+from strew.mirrors.engine.reading import (
+    CHECKED_WITHIN_S,
+    DESCRIBED_WITHIN_S,
+    Reading,
+    describe_within,
+    refusal_in,
+)
 from strew.mirrors.host import Download
+from strew.mirrors.sources.description import fresh_for_s
 from strew.mirrors.sources.retries import is_outage
 from strew.protocol.messages import PeerId
 from strew.tasks import Tasks, in_thread
@@ -46,6 +55,9 @@ MANIFEST_PEERS_MAX = 8
 DESCRIBED_BY_FLEET_S = DESCRIBED_WITHIN_S + 5.0
 """A node that has not even got headers by then stops waiting for the reader."""
 
+CHECK_MIN_S = 2.0
+"""A node that checks a content after a reader's failure waits at least so long for the source."""
+
 _log = Logger(__name__)
 
 
@@ -68,13 +80,16 @@ class Fetch:
         """The reader, if it has left the swarm."""
         self.is_reading = False
         """Whether this node reads the source."""
+        self.is_unanswered = False
+        """Whether this node has asked the source if a known version is current, in vain."""
 
-    async def run(self) -> None:
-        """Bring the content. It is read alone if the node with the lease gives nothing. Raises
-        StrewError if it cannot be had."""
-        intake, content = self._intake, self._content
-        end_s = self._host.now() + DESCRIBED_BY_FLEET_S
-        act: ReadingAct = "follow" if content.original.is_fixed else "open"
+    async def run(self, *, takes_outdated: bool = False) -> None:
+        """Bring the content; if it `takes_outdated`, the last version that the fleet has. It is
+        read alone if the node with the lease gives nothing. Raises StrewError if it cannot be
+        had."""
+        intake, content, began_s = self._intake, self._content, self._host.now()
+        end_s, may_check = began_s + DESCRIBED_BY_FLEET_S, True
+        act: ReadingAct = "follow" if content.original.is_fixed or takes_outdated else "open"
         while not content.is_stored:
             if content.record is None and self._host.now() > end_s:
                 self.is_reading = True
@@ -82,7 +97,14 @@ class Fetch:
                 return
             found = (intake.found.content,) if intake.found is not None else ()
             lost = tuple(self._lost)[-LOST_MAX:]
-            answer = await self._ask(act, held=found, seen=self._seen, lost=lost, left=self._left)
+            answer = await self._ask(
+                act,
+                held=found,
+                seen=self._seen,
+                lost=lost,
+                left=self._left,
+                may_check=may_check and act == "open",
+            )
             report = answer.report
             if report.refusal is not None:
                 if report.is_wrong:
@@ -96,12 +118,20 @@ class Fetch:
                 await self._read(answer)
                 self.is_reading = False
                 act, self._seen = "follow", 0
+            elif report.checks and report.state is not None:
+                may_check = False
+                within_s = max(CHECK_MIN_S, began_s + CHECKED_WITHIN_S - self._host.now())
+                if not await self._reaches_source(report.state, within_s):
+                    act, self._named, self.is_unanswered = "follow", report.peers, True
+                    await self._follow(report.state, answer)
             elif report.state is not None:
                 act, self._seen, self._named = "follow", report.revision, report.peers
                 await self._follow(report.state, answer)
 
     async def _ask(self, act: ReadingAct, **fields: Any) -> CoordinatorAnswer:
-        content = self._content
+        content, fresh_s = self._content, self._content.original.fresh_s
+        if (state := fields.get("state")) is not None:
+            fresh_s = min(fresh_s, fresh_for_s(state.record.headers))
         request = ReadingRequest(
             self._coordinator.me,
             act,
@@ -109,10 +139,21 @@ class Fetch:
             provisional=content.provisional.artifact if content.provisional else None,
             verifies=bool(content.original.digest),
             is_whole=content.is_hashed,
-            fresh_s=content.original.fresh_s,
+            fresh_s=fresh_s,
             **fields,
         )
         return await self._coordinator.ask(request)
+
+    async def _reaches_source(self, state: ContentState, within_s: float) -> bool:
+        """Whether the source answers this node. Its answer is not used: a reader gets it again."""
+        original = self._content.original
+        try:
+            await describe_within(original, state.record, within_s)
+        except UnavailableError as error:
+            return not is_outage(error)
+        finally:
+            await original.aclose()
+        return True
 
     async def _read(self, answer: CoordinatorAnswer) -> None:
         """This node has the lease. It goes on with the artifact of the reader before, if that is
@@ -128,9 +169,12 @@ class Fetch:
                 self._accept(state, answer)
             return True
 
-        is_offered = any(peer.complete for peer in answer.report.peers)
+        is_held = any(peer.complete for peer in answer.report.peers)
+        is_offered = is_held or self._content.original.is_in_record
         offered = state if is_offered and intake.download is None else None
-        await Reading(intake, self._ask).run(offered, resume)
+        reading = Reading(intake, self._ask)
+        await reading.run(offered, resume)
+        self.is_unanswered |= reading.is_unanswered
 
     # --- from other nodes ------------------------------------------------------------------------
 
@@ -139,7 +183,10 @@ class Fetch:
         intake = self._intake
         if intake.download is None:
             if intake.has_version(state.record.version):
-                await intake.reuse()
+                await intake.reuse(state.record.checked_unix_s)
+                return
+            if self._content.original.is_in_record:
+                await Reading(intake, None).bring(state.record)
                 return
             await self._join(state, answer)
         else:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import asyncio
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, closing
 
+from msgspec import structs
+
 from strew.api.mirror_values import CompleteContent
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -83,17 +85,24 @@ class Intake:
         """Whether this is the version that was found in the store."""
         return self.found is not None and self.found.content.record.version == version
 
-    async def reuse(self) -> None:
-        """Serve the version in the store. It is hashed unless this node has verified it before.
-        Raises IntegrityError if it is wrong."""
+    async def reuse(self, checked_unix_s: float = 0.0) -> None:
+        """Serve the version in the store, and save when the source has confirmed it. It is hashed
+        unless this node has verified it before. Raises IntegrityError if it is wrong."""
         content, found = self.content, self.found
         assert found is not None
-        content.describe(found.content.record)
+        record = found.content.record
+        is_confirmed = checked_unix_s > record.checked_unix_s
+        if is_confirmed:
+            record = structs.replace(record, checked_unix_s=checked_unix_s)
+        content.describe(record)
         content.enter(ContentStage.FOUND)
         content.read_from(found.hold)
         if found.checked != content.original.digest:
             await self._hash()
             await self._remember(found.hold.artifact)
+        elif is_confirmed:
+            confirmed = structs.replace(found.content, record=record)
+            await self._stored.remember(confirmed, found.checked)
         content.have_bytes = found.content.record.size_bytes or 0
         content.enter(ContentStage.REUSED)
 
@@ -193,7 +202,8 @@ class Intake:
         await self.store(final.artifact)
 
     async def open_spool(self) -> tuple[Spool, Check]:
-        """Let programs read a spool that the caller writes and hashes. Raises DiskError."""
+        """Let programs read a spool that the caller writes and hashes. Raises DiskError if the
+        spool cannot be created."""
         name, cache = self.content.original.layout(0)[0].path, self.host.store.cache
         # the thread puts it on the stack, so that it is closed after a cancellation too
         spool = await in_thread(lambda: self._stack.enter_context(closing(cache.spool(name))))

@@ -52,6 +52,10 @@ class Original(Protocol):
     def is_streamed(self) -> bool:
         """Whether its users read bytes as they arrive. Else they wait for the final artifact."""
 
+    @property
+    def is_in_record(self) -> bool:
+        """Whether `read` takes the bytes from the record, so that no node has to send them."""
+
     def layout(self, size_bytes: int) -> tuple[Entry, list[Entry]]:
         """The root and the entries of its manifest."""
 
@@ -69,14 +73,15 @@ class Original(Protocol):
 
 
 class AtLocation:
-    """A file that a program requests from a mirror."""
+    """A file that a program requests from a mirror. The program may want it to be checked at the
+    source sooner than usual, after `fresh_s`."""
 
-    is_folder = False
+    is_folder = is_in_record = False
     is_streamed = True
-    fresh_s = FRESH_S
 
-    def __init__(self, location: Location) -> None:
+    def __init__(self, location: Location, fresh_s: float = FRESH_S) -> None:
         self.location = location
+        self.fresh_s = min(fresh_s, FRESH_S)
         self.key = location.key
         self.is_fixed = location.fixed
         self.digest = location.expected.digest
@@ -100,10 +105,10 @@ class AtLocation:
         if earlier is not None and found is known:
             return earlier
         part_of = self.location.part_of
-        # only lists of a hub need their links, and those of others may be signed
-        headers = {
-            name: text for name, text in found.headers.items() if name != hdrs.LINK or not part_of
-        }
+        # Only lists of a hub need their links, and those of others may be signed. These lists are
+        # fresh for the usual time, as hubs allow few requests.
+        dropped = hdrs.LINK if part_of else hdrs.CACHE_CONTROL
+        headers = {name: text for name, text in found.headers.items() if name != dropped}
         return SourceRecord(found.version, found.size_bytes, headers, found.sha256, part_of=part_of)
 
     async def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
@@ -127,7 +132,7 @@ class AtRemote:
     lists of transfers."""
 
     is_fixed = True
-    is_streamed = False
+    is_streamed = is_in_record = False
     fresh_s = FRESH_S
 
     def __init__(self, remote: Remote, key: str, part_of: str = "") -> None:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import secrets
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from typing import Any
@@ -36,9 +38,10 @@ from strew.mirrors.coordination.coordinator import CoordinatorAnswer
 from strew.mirrors.coordination.leases import RENEW_S
 from strew.mirrors.engine.content import first_error
 from strew.mirrors.engine.intake import Intake, TooLargeError
+from strew.mirrors.engine.originals import Original
 from strew.mirrors.host import Feeding
 from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.retries import BRIEF, ONCE, SourceRefused, is_outage
+from strew.mirrors.sources.retries import BRIEF, ONCE, SourceRefused, is_limited, is_outage
 from strew.mirrors.sources.upstream import status_of
 from strew.tasks import in_thread
 
@@ -54,7 +57,7 @@ DESCRIBED_WITHIN_S = 45.0
 
 LEAVE_WITHIN_S = 3.0
 
-CHECKED_WITHIN_S = 5.0
+CHECKED_WITHIN_S = 7.0
 """For the question whether a content has changed: clients give up after 10 s."""
 
 Ask = Callable[..., Awaitable[CoordinatorAnswer]]
@@ -79,6 +82,9 @@ class Reading:
         """What the coordinator is to know."""
         self._reporting = asyncio.Lock()
         self._unreported_bytes = 0
+        self.is_unanswered = False
+        """Whether the source was away, or out of this node's reach, when it was to describe the
+        content."""
 
     async def run(
         self,
@@ -87,8 +93,9 @@ class Reading:
     ) -> None:
         """Bring the content, or find that the version is current which other nodes have
         (`offered`) or which the store has. `resume` says whether there is a provisional download to
-        go on with. It also returns when another node has taken over. Raises StrewError if the
-        content cannot be had."""
+        go on with. It also returns when another node has taken over, and when the source does not
+        answer and other nodes have the last version. Raises StrewError if the content cannot be
+        had."""
         failure: StrewError | None = None
         try:
             async with asyncio.TaskGroup() as group:
@@ -112,18 +119,29 @@ class Reading:
         raise failure
 
     async def _begin(self, offered: ContentState | None) -> None:
-        intake, original = self._intake, self._content.original
-        record = self._content.record if self._content.has_begun else None
+        intake, content = self._intake, self._content
+        is_in_record = content.original.is_in_record
+        if content.has_begun and content.record is not None:
+            await self.bring(content.record)
+            return
+        stored = intake.found.content if intake.found is not None else None
+        known = [version.record for version in (offered, stored) if version is not None]
+        record = await self._current(known)
         if record is None:
-            earlier = offered or (intake.found.content if intake.found is not None else None)
-            record = await self._current(earlier.record if earlier is not None else None)
-            if intake.has_version(record.version):
-                await intake.reuse()
-                await self._report_final()
-                return
-            if offered is not None and offered.record.version == record.version:
-                await self._report(offered)
-                return
+            async with self._reporting:
+                await self._leave(None)
+            record = known[0]
+        if intake.has_version(record.version):
+            await intake.reuse(record.checked_unix_s)
+            await self._report_final()
+        elif offered and offered.record.version == record.version and not is_in_record:
+            await self._report(structs.replace(offered, record=record))
+        else:
+            await self.bring(record)
+
+    async def bring(self, record: SourceRecord) -> None:
+        """Read and store this version. Raises StrewError if it cannot be had."""
+        intake, original = self._intake, self._content.original
         record = structs.replace(record, complete=False)
         size_bytes = record.size_bytes
         intake.give_up_final()
@@ -139,26 +157,26 @@ class Reading:
         else:
             await self._spool(record)
 
-    async def _current(self, earlier: SourceRecord | None) -> SourceRecord:
-        """What the source has now. An earlier content stays while the source does not answer."""
-        original = self._content.original
-        if earlier is None:
-            try:
-                async with asyncio.timeout(DESCRIBED_WITHIN_S):
-                    return await original.describe(None, BRIEF)
-            except TimeoutError:
-                raise UnavailableError(
-                    f"the source has not answered within {DESCRIBED_WITHIN_S:.0f} s",
-                    hint="try again later",
-                ) from None
+    async def _current(self, known: list[SourceRecord]) -> SourceRecord | None:
+        """What the source has now, with the time of its answer. None if it does not answer, and the
+        first of the `known` versions is to be used."""
+        original, earlier = self._content.original, known[0] if known else None
+        within_s = CHECKED_WITHIN_S if known else DESCRIBED_WITHIN_S
         try:
-            async with asyncio.timeout(CHECKED_WITHIN_S):
-                return await original.describe(earlier, ONCE)
-        except (UnavailableError, TimeoutError) as error:
-            if not is_outage(error):
+            record = await describe_within(original, earlier, within_s)
+        except UnavailableError as error:
+            # a rate limit is passed on to all nodes that have nothing else, to spare the source
+            self.is_unanswered = is_outage(error) and bool(known or not is_limited(error))
+            if not (known and is_outage(error)):
                 raise
             _log.warning("a source does not answer, its last content is used", reason=str(error))
-            return earlier
+            return None
+        if original.is_fixed:
+            return record
+        # later than the answers that it replaces, whatever the clocks of their readers said
+        replaced_s = max((each.checked_unix_s for each in known), default=0.0)
+        checked_unix_s = max(time.time(), math.nextafter(replaced_s, math.inf))
+        return structs.replace(record, checked_unix_s=checked_unix_s)
 
     # --- the bytes -------------------------------------------------------------------------------
 
@@ -281,8 +299,25 @@ class Reading:
             _log.warning("cannot read a source", reason=failure.message)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_WITHIN_S):
-                await self._tell("leave", refusal=refusal, is_wrong=is_wrong)
+                await self._tell(
+                    "leave", refusal=refusal, is_wrong=is_wrong, is_unanswered=self.is_unanswered
+                )
+        self._ask = None
         return refusal
+
+
+async def describe_within(
+    original: Original, earlier: SourceRecord | None, within_s: float
+) -> SourceRecord:
+    """What the source has now. Raises UnavailableError if it does not answer in time, and
+    StrewError if it refuses."""
+    try:
+        async with asyncio.timeout(within_s):
+            return await original.describe(earlier, BRIEF if earlier is None else ONCE)
+    except TimeoutError:
+        raise UnavailableError(
+            f"the source has not answered within {within_s:.0f} s", hint="try again later"
+        ) from None
 
 
 class _LeaseLost(Exception):

@@ -13,12 +13,9 @@ from strew.api.mirror_values import REPORTED_MAX, CompleteContent, ReadingReques
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.coordination.coordinator import Coordinator
-from strew.mirrors.coordination.leases import CONTENTS_MAX, Leases
+from strew.mirrors.coordination.leases import CONTENTS_MAX, REPORT_S, Leases
 from strew.mirrors.engine.stored import StoredContents
 from strew.mirrors.host import Host
-
-WATCH_S = 20.0
-"""How often a node that has contents checks that the coordinator is still the same."""
 
 BATCH_S = 0.05
 """Contents that are stored within this time are reported together."""
@@ -60,8 +57,8 @@ class Reports:
             await self._until_due(mark)
 
     async def _until_due(self, mark: object) -> None:
-        """Wait for something to report, for another coordinator, or for the regular check."""
-        end_s = self._now() + WATCH_S * random.uniform(0.5, 1.5)
+        """Wait for something to report, for another coordinator, or for the regular report."""
+        end_s = self._now() + REPORT_S * random.uniform(0.5, 1.5)
         while not self._due.is_set() and self.coordinator.mark() == mark and self._now() < end_s:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(1.0):

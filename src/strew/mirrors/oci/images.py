@@ -2,7 +2,8 @@
 
 A caller gets a manifest or a blob only after the registry has said that the caller's rights may
 read it, also if the fleet has it. That answer, which for a tag has its digest, is a small content
-of its own: one node asks for all, and the last answer is used while the registry is away.
+of its own: one node asks for all, and the last answer is used while the registry is away. Without
+such an answer only public contents are served then.
 
 Contents are shared by digest, across repositories, but only among callers with the same kind of
 rights. So a manifest can admit its caller to the layers that it names: if it lies, that leads only
@@ -41,10 +42,13 @@ from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import AtLocation
-from strew.mirrors.oci.lookups import look_up
+from strew.mirrors.engine.reading import CHECKED_WITHIN_S, DESCRIBED_WITHIN_S
+from strew.mirrors.oci.lists import Lists
+from strew.mirrors.oci.lookups import Lookups
+from strew.mirrors.oci.presence import Presence
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.logins import Login, login_of_machine
+from strew.mirrors.sources.logins import REFRESH_USER, Login, login_of_machine
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.registries import ANY_MANIFEST, Kind, Registries, Session
 from strew.mirrors.sources.retries import HIDDEN, ONCE, Patience, SourceRefused, is_outage, retried
@@ -53,7 +57,8 @@ from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
 ADMITTED_S = 300.0
-"""How long a permission to read a manifest or a blob is remembered."""
+"""How long a permission to read a manifest or a blob holds. For the login of a node that includes
+the time for which the fleet has kept the registry's answer."""
 
 ADMITTED_MAX = 50_000
 """Manifests and blobs for which that is remembered: 25 MB."""
@@ -61,17 +66,14 @@ ADMITTED_MAX = 50_000
 LOGIN_S = 60.0
 """For so long the logins of this machine are not read again."""
 
-ANSWER_WITHIN_S = 5.0
-"""For a question to a registry, with its token."""
-
-SLOW_S, AWAY_S = 3.0, 30.0
-"""After a request that took SLOW_S to fail, this node sends that registry none for AWAY_S. Else a
-runtime that reaches it by another way, such as a proxy, would wait for each layer."""
+DIGEST_WITHIN_S = CHECKED_WITHIN_S + 1.0
+"""For the permission to read a digest. After that the fleet's public contents are looked at."""
 
 REPOSITORIES_MAX = 10_000
 
-_TWICE = Patience(2, 0.0)
-"""Runtimes retry, and have the registry to go to."""
+_PATIENCE: dict[Kind, Patience] = {"manifests": Patience(2, 6.0), "blobs": Patience(2, 15.0)}
+"""A failed request is repeated once, as runtimes retry and have the registry to go to. A rate limit
+is waited for while runtimes wait: a refusal would send all of them to that registry."""
 
 _log = Logger(__name__)
 
@@ -86,8 +88,10 @@ class Rights(NamedTuple):
 
     @classmethod
     def of_node(cls, repository: Repository, login: Login) -> Rights:
-        """Nodes that log in as the same user are one group."""
-        return cls(f"node {repository.registry} {login.user}", login)
+        """Nodes that log in as the same user are one group. An identity token names no user, and
+        some registries save the same name beside all of them: there the token is the group."""
+        user = login.digest.hex() if login.user == REFRESH_USER else login.user
+        return cls(f"node {repository.registry} {user}", login)
 
     @classmethod
     def of_program(cls, repository: Repository, login: Login) -> Rights:
@@ -101,13 +105,15 @@ ANONYMOUS = Rights("public")
 @dataclass(frozen=True, slots=True)
 class ImagePart:
     """A manifest or a blob that a caller may read. `part_of` names its image in lists of
-    downloads; without it, it is not counted there."""
+    downloads; without it, it is not counted there. The permission ends at `until_s`, also for all
+    that a manifest names."""
 
     session: Session
     rights: Rights
     kind: Kind
     descriptor: Descriptor
     part_of: str
+    until_s: float = 0.0
 
     def child(self, kind: Kind, descriptor: Descriptor) -> ImagePart:
         """What this manifest names. It proves no right of a program with a login of its own."""
@@ -130,8 +136,9 @@ class ImagePart:
             fixed=True,
             expected=expected,
             identity=f"image {self.rights.group} {digest}",
-            patience=ONCE if self.session.is_away else _TWICE,
+            patience=ONCE if self.session.is_away else _PATIENCE[self.kind],
             is_for_runtimes=True,
+            bytes_max=MANIFEST_BYTES_MAX if self.kind == "manifests" else None,
         )
 
 
@@ -176,11 +183,16 @@ class Images:
         """By group and digest."""
         self._private: BoundedMap[Repository, float] = BoundedMap(REPOSITORIES_MAX)
         """Until when a program's login is tried first."""
-        self._away: BoundedMap[str, float] = BoundedMap(REPOSITORIES_MAX)
+        self._lookups = Lookups(contents)
+        self._presence = Presence()
+        self.lists = Lists(self._presence)
 
     async def close(self) -> None:
         """End all requests."""
+        await self.lists.close()
+        await self._lookups.close()
         await self._answers.close()
+        await self._presence.close()
         await self._logins.close()
         await self.registries.close()
 
@@ -235,27 +247,57 @@ class Images:
             known = self._admitted.get((each.group, repository, kind, reference))
             if known is not None and known.until_s > self._now():
                 session = self.registries.session(repository, each.login)
-                return ImagePart(session, each, kind, known.descriptor, known.part_of)
-        errors: list[UnavailableError] = []
+                return ImagePart(
+                    session, each, kind, known.descriptor, known.part_of, known.until_s
+                )
+        if not is_digest(reference):
+            fresh_s = self._settings.oci_tag_ttl_s if fresh_s is None else fresh_s
+            found = await self._first(image, kind, rights, accept, fresh_s, {})
+            self._admit(found)
+            return found
+        errors: dict[Rights, UnavailableError] = {}
+        session = self.registries.session(repository, None)
+        try:
+            async with asyncio.timeout(DIGEST_WITHIN_S):
+                return await self._first(image, kind, rights, ANY_MANIFEST, ADMITTED_S, errors)
+        except TimeoutError:
+            if ANONYMOUS in errors and not is_outage(errors[ANONYMOUS]):
+                raise
+        except UnavailableError:
+            if not is_outage(errors[ANONYMOUS]):
+                raise
+            session = replace(session, is_away=True)
+        # The fleet may have it from a pull by tag. A login is not tried like this, as the registry
+        # may have refused it since.
+        until_s = self._now() + ADMITTED_S
+        return ImagePart(session, ANONYMOUS, kind, Descriptor(reference), _part_of(image), until_s)
+
+    async def _first(
+        self,
+        image: Image,
+        kind: Kind,
+        rights: Sequence[Rights],
+        accept: str,
+        fresh_s: float,
+        errors: dict[Rights, UnavailableError],
+    ) -> ImagePart:
+        """The answer for the first rights that get one. `errors` receives those of the others."""
+        repository, reference = image
         for each in rights:
             session = self.registries.session(repository, each.login)
+            kept_s, until_s = fresh_s, self._now() + ADMITTED_S
+            if each.login is not None and not each.is_personal:
+                kept_s = min(fresh_s, ADMITTED_S / 2)
+                until_s -= kept_s
             try:
-                descriptor = await self._describe(session, each, kind, reference, accept, fresh_s)
+                descriptor = await self._describe(session, each, kind, reference, accept, kept_s)
             except UnavailableError as error:
-                errors.append(error)
+                errors[each] = error
                 continue
             if each.is_personal and errors:
                 self._private[repository] = self._now() + LOGIN_S
-            found = ImagePart(session, each, kind, descriptor, _part_of(image))
-            if not is_digest(reference):
-                self._admit(found)
-            return found
-        shared = next(each for each in rights if not each.is_personal)
-        if not (is_digest(reference) and is_outage(errors[rights.index(shared)])):
-            raise next((error for error in errors if is_outage(error)), errors[-1])
-        # the fleet may have it from a pull by tag
-        session = replace(self.registries.session(repository, shared.login), is_away=True)
-        return ImagePart(session, shared, kind, Descriptor(reference), _part_of(image))
+            return ImagePart(session, each, kind, descriptor, _part_of(image), until_s)
+        raise next(filter(is_outage, errors.values()), errors[rights[-1]])
 
     async def _describe(
         self,
@@ -264,33 +306,43 @@ class Images:
         kind: Kind,
         reference: str,
         accept: str,
-        fresh_s: float | None,
+        fresh_s: float,
     ) -> Descriptor:
-        registry, began_s = session.repository.registry, self._now()
-        session = replace(session, is_away=self._away.get(registry, 0.0) > began_s)
-        if is_digest(reference):
-            accept, fresh_s = ANY_MANIFEST, ADMITTED_S
-        elif fresh_s is None:
-            fresh_s = self._settings.oci_tag_ttl_s
-        request = partial(_describe_in_time, session, kind, reference, accept)
+        request = partial(self._request, session, kind, reference, accept)
         name = f"{rights.group} {session.url(f'{kind}/{reference}')} {accept}"
         key = (name, rights.login.digest if rights.login and rights.is_personal else None)
         if not fresh_s:
             self._answers.expire(key)
         ask_alone = partial(self._answers.get, key, request, fresh_s)
+        if rights.is_personal or self._is_strict:
+            return await ask_alone(outlasts_outage=not rights.is_personal)
         try:
-            if rights.is_personal or self._is_strict:
-                return await ask_alone(outlasts_outage=not rights.is_personal)
-            try:
-                return await look_up(self._contents, name, request, fresh_s)
-            except SourceRefused as refused:
-                if rights.login is None or refused.status not in (401, 403):
-                    raise
-            return await ask_alone()  # the password of the node that has asked may have expired
-        except UnavailableError as error:
-            if is_outage(error) and self._now() - began_s >= SLOW_S:
-                self._away[registry] = self._now() + AWAY_S
-            raise
+            found = await self._lookups.get(name, request, fresh_s)
+        except SourceRefused as refused:
+            # the password of the node that has asked may have expired
+            if rights.login is None or refused.status not in (401, 403):
+                raise
+        else:
+            if found.digest == reference or not is_digest(reference):
+                return found
+            _log.warning("another node answered with a wrong digest", digest=reference)
+        return await ask_alone()
+
+    async def _request(
+        self, session: Session, kind: Kind, reference: str, accept: str
+    ) -> Descriptor:
+        """This node's own question to the registry."""
+        registry = session.repository.registry
+        if self._presence.is_away(session):
+            raise UnavailableError(f"{registry} does not answer")
+        request = partial(self._presence.describe, session, kind, reference, accept)
+        try:
+            async with asyncio.timeout(DESCRIBED_WITHIN_S):
+                return await retried(request, _PATIENCE["manifests"]._replace(tries=1))
+        except TimeoutError:
+            raise UnavailableError(
+                f"{registry} has not answered within {DESCRIBED_WITHIN_S:.0f} s"
+            ) from None
 
     async def resolve(self, image: Image) -> ImagePart:
         """An image for a caller that may publish: this process asks the registry itself, with the
@@ -302,9 +354,10 @@ class Images:
         async def describe(rights: Rights) -> ImagePart:
             session = self.registries.session(repository, rights.login)
             request = partial(
-                _describe_in_time, session, "manifests", image.reference, ANY_MANIFEST
+                self._presence.describe, session, "manifests", image.reference, ANY_MANIFEST
             )
-            return ImagePart(session, rights, "manifests", await retried(request, _TWICE), "")
+            descriptor = await retried(request, _PATIENCE["manifests"])
+            return ImagePart(session, rights, "manifests", descriptor, "")
 
         try:
             return await describe(ANONYMOUS)
@@ -316,10 +369,11 @@ class Images:
         return await describe(Rights.of_node(repository, login))
 
     def _admit(self, found: ImagePart) -> None:
-        if not found.rights.is_personal:
-            descriptor, until_s = found.descriptor, self._now() + ADMITTED_S
-            key = (found.rights.group, found.session.repository, found.kind, descriptor.digest)
-            self._admitted[key] = _Admission(until_s, descriptor, found.part_of)
+        descriptor = found.descriptor
+        key = (found.rights.group, found.session.repository, found.kind, descriptor.digest)
+        known = self._admitted.get(key)
+        if not found.rights.is_personal and (known is None or known.until_s <= found.until_s):
+            self._admitted[key] = _Admission(found.until_s, descriptor, found.part_of)
 
     # --- contents --------------------------------------------------------------------------------
 
@@ -348,18 +402,6 @@ class Images:
     async def read(self, found: ImagePart) -> bytes:
         """A small blob, verified."""
         return (await self._read(found))[0]
-
-
-async def _describe_in_time(
-    session: Session, kind: Kind, reference: str, accept: str
-) -> Descriptor:
-    try:
-        async with asyncio.timeout(ANSWER_WITHIN_S):
-            return await session.describe(kind, reference, accept)
-    except TimeoutError:
-        raise UnavailableError(
-            f"{session.repository.registry} has not answered within {ANSWER_WITHIN_S:.0f} s"
-        ) from None
 
 
 def _part_of(image: Image) -> str:

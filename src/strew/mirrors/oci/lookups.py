@@ -3,21 +3,28 @@ the answer over a restart, and it is used while the registry is away."""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import hashlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from typing import Any
 
 import msgspec
 
 from strew.api.mirror_values import SourceRecord
 from strew.content.image import Descriptor, is_digest
 from strew.content.listing import Entry
-from strew.errors import ProtocolError
+from strew.errors import ProtocolError, StrewError
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import layout_of_file
 from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS
 from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.retries import HIDDEN, Patience, SourceRefused
+from strew.mirrors.sources.retries import HIDDEN, Patience, SourceRefused, is_outage
 from strew.mirrors.sources.verifier import Verifier
+from strew.tasks import Tasks
+
+Request = Callable[[], Coroutine[Any, Any, Descriptor]]
 
 _ANSWER = "Answer"
 """The header of the record that has the content's bytes too, so that nobody waits for these."""
@@ -34,7 +41,7 @@ class _Lookup:
     """A question to a registry, as an `Original` whose bytes are the answer."""
 
     is_fixed = is_folder = False
-    is_streamed = True
+    is_streamed = is_in_record = True
     digest = ""
     size_bytes = None
 
@@ -65,27 +72,59 @@ class _Lookup:
         return SourceRecord(version, len(body), {_ANSWER: body.decode()})
 
     async def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
-        yield record.headers[_ANSWER].encode()[offset:]
+        yield record.headers.get(_ANSWER, "").encode()[offset:]
 
     async def aclose(self) -> None:
         pass
 
 
-async def look_up(
-    contents: Contents, name: str, request: Callable[[], Awaitable[Descriptor]], fresh_s: float
-) -> Descriptor:
-    """The result of `request` at this node or at another one, at most `fresh_s` old unless the
-    registry is away. `name` stands for the question. Raises SourceRefused if the registry refuses,
-    or another StrewError if nobody can answer."""
-    key = hashlib.sha256(name.encode()).hexdigest()
-    with contents.open(_Lookup(key, request, fresh_s)) as content:
-        answer = _answer_in(await content.described())
-    if answer.found is None:
-        status = answer.status if answer.status in HIDDEN else 404
-        raise SourceRefused(status, f"the registry answered {status}")
-    if not is_digest(answer.found.digest):
-        raise ProtocolError("another node named no valid digest")
-    return answer.found
+class Lookups:
+    """Asks registries through the fleet. The caller closes it.
+
+    A request goes on when the engine has stopped waiting for it, and its answer then replaces the
+    fleet's. Otherwise a tag at a slow registry would never move."""
+
+    def __init__(self, contents: Contents) -> None:
+        self._contents = contents
+        self._tasks = Tasks()
+        self._now = asyncio.get_running_loop().time
+
+    async def close(self) -> None:
+        """End the requests that are under way."""
+        await self._tasks.aclose()
+
+    async def get(self, name: str, request: Request, fresh_s: float) -> Descriptor:
+        """The result of `request` at this node or at another one, at most `fresh_s` old unless this
+        node gets no answer from the registry. `name` stands for the question. Raises SourceRefused
+        if the registry refuses, or another StrewError if nobody can answer."""
+        key = hashlib.sha256(name.encode()).hexdigest()
+        lookup = _Lookup(key, partial(self._request, key, request), fresh_s)
+        with self._contents.open(lookup) as content:
+            answer = _answer_in(await content.described())
+        if answer.found is None:
+            status = answer.status if answer.status in HIDDEN else 404
+            raise SourceRefused(status, f"the registry answered {status}")
+        if not is_digest(answer.found.digest):
+            raise ProtocolError("another node named no valid digest")
+        return answer.found
+
+    async def _request(self, key: str, request: Request) -> Descriptor:
+        asking, began_s = self._tasks.submit(request()), self._now()
+        try:
+            return await asyncio.shield(asking)
+        except asyncio.CancelledError:
+            self._tasks.start(self._share_late(key, asking, began_s))
+            raise
+
+    async def _share_late(self, key: str, asking: asyncio.Task[Descriptor], began_s: float) -> None:
+        """Give the fleet an answer that came late, unless it has got another one meanwhile."""
+        await asyncio.wait([asking])
+        if asking.cancelled() or ((error := asking.exception()) and is_outage(error)):
+            return
+        self._contents.on_answered(key)
+        lookup = _Lookup(key, lambda: asking, self._now() - began_s)
+        with contextlib.suppress(StrewError), self._contents.open(lookup) as content:
+            await content.described()
 
 
 def _answer_in(record: SourceRecord) -> _Answer:

@@ -49,17 +49,14 @@ from strew.mirrors.sources.description import VERSION_CHARS
 from strew.mirrors.sources.logins import login_in
 from strew.mirrors.sources.registries import ANY_MANIFEST, CONTENT_DIGEST, Session, same_origin
 from strew.mirrors.sources.retries import HIDDEN, ONCE, Patience, SourceRefused, retried
-from strew.mirrors.sources.upstream import read_body
 from strew.mirrors.sources.web import headers_in, next_query_in, pieces_of, redirect_in, refusal_in
 
 MANIFEST_WITHIN_S, BLOB_WITHIN_S = 10.0, 20.0
 """Until the headers of an answer. Lower: a busy fleet sends runtimes to the registry; higher: they
 wait longer for one that does not work."""
 
-ENTRY_WITHIN_S = 3.0
-"""For the look at a manifest that an index names."""
-
-TAGS_BYTES_MAX = 16 << 20
+ENTRY_WITHIN_S = 8.0
+"""For the look at a manifest that an index names, with the wait for a rate limit."""
 
 _DURING_PULL = Patience(2, 60.0)
 """For a part that is passed through: podman itself would wait so long for a rate limit."""
@@ -72,7 +69,7 @@ _UNKNOWN = {"manifests": "MANIFEST_UNKNOWN", "blobs": "BLOB_UNKNOWN"}
 _MISSING = _UNKNOWN | {"tags": "NAME_UNKNOWN", "referrers": "UNSUPPORTED"}
 """The codes for the registry's 404. After that of referrers, clients look for the fallback tag,
 unless the code is NAME_UNKNOWN."""
-_PASSED_ON = (hdrs.CONTENT_TYPE, hdrs.CONTENT_RANGE, CONTENT_DIGEST, "OCI-Filters-Applied")
+_PASSED_ON = (hdrs.CONTENT_TYPE, hdrs.CONTENT_RANGE, CONTENT_DIGEST)
 
 _log = Logger(__name__)
 
@@ -173,7 +170,7 @@ class RegistryHandlers:
                 return await self._manifest(pull)
             if kind == "blobs":
                 return await self._blob(pull)
-            return await self._pass_through(pull, kind)
+            return await self._list(pull, kind)
         except TimeoutError:
             error: StrewError = UnavailableError("the fleet has not answered in time")
         except StrewError as failure:
@@ -295,8 +292,14 @@ class RegistryHandlers:
             return response_to(request, _record(pull, found, size_bytes))[0]
         self._sender.check(request, location)
         with self._contents.open(AtLocation(location)) as content:
-            async with asyncio.timeout_at(end_s):
-                size_bytes = (await content.described()).size_bytes
+            try:
+                async with asyncio.timeout_at(end_s):
+                    size_bytes = (await content.described()).size_bytes
+            except TimeoutError:
+                # A caching registry may send nothing until it has the whole layer. containerd gets
+                # the headers and waits: if the layer fails later, it can still go to the registry.
+                if size_bytes is None or not pull.can_fall_back:
+                    raise
             record = _record(pull, found, size_bytes)
             # After 206 containerd would read the rest in parallel ranges. These do not fall back
             # to the registry if this node ends, and gain nothing on one machine.
@@ -306,6 +309,28 @@ class RegistryHandlers:
             )
 
     # --- past the fleet --------------------------------------------------------------------------
+
+    async def _list(self, pull: _Pull, kind: str) -> web.Response:
+        """A page of tags or of referrers, for the first rights that get it."""
+        request, (repository, reference) = pull.request, pull.image
+        query = urlencode([pair for pair in request.query.items() if pair[0] != "ns"])
+        for rights in pull.rights:
+            session = self._images.registries.session(repository, rights.login)
+            url = session.url(f"{kind}/{reference}?{query}")
+            try:
+                body, headers = await self._images.lists.get(
+                    session, url, outlasts_outage=not rights.is_personal
+                )
+                break
+            except SourceRefused as refused:
+                if refused.status not in HIDDEN or rights is pull.rights[-1]:
+                    raise
+        if kind == "tags" and query and hdrs.LINK not in headers:
+            return _page_of_tags(pull, body)
+        headers = pull.headers | INERT | headers
+        if (following := next_query_in(headers.pop(hdrs.LINK, ""))) is not None:
+            headers[hdrs.LINK] = _link(request, following)
+        return web.Response(body=body, headers=headers)
 
     async def _pass_through(self, pull: _Pull, kind: str) -> web.StreamResponse:
         """The registry's own answer, for the first rights that get one."""
@@ -325,8 +350,7 @@ class RegistryHandlers:
 async def _pass_through(pull: _Pull, kind: str, session: Session) -> web.StreamResponse:
     """The client follows redirects to other hosts itself."""
     request, response = pull.request, web.StreamResponse(headers=pull.headers)
-    query = urlencode([pair for pair in request.query.items() if pair[0] != "ns"])
-    url = session.url(f"{kind}/{pull.image.reference}?{query if kind != 'blobs' else ''}")
+    url = session.url(f"{kind}/{pull.image.reference}")
     sent = headers_in(request.headers, (hdrs.RANGE,))
     try:
         async with session.open(url, sent, method=request.method, follows=same_origin) as answer:
@@ -335,11 +359,7 @@ async def _pass_through(pull: _Pull, kind: str, session: Session) -> web.StreamR
                 return web.Response(status=307, headers=pull.headers | location)
             if answer.status not in (200, 206, 416):
                 raise refusal_in(answer, session.repository.registry)
-            is_whole = answer.status == 200 and hdrs.LINK not in answer.headers
-            if kind == "tags" and query and is_whole:
-                body = await read_body(pieces_of(answer), TAGS_BYTES_MAX)
-                return _page_of_tags(pull, body)
-            _copy_head(request, answer, response)
+            _copy_head(answer, response)
             await response.prepare(request)
             async for piece in pieces_of(answer):
                 session.on_bytes(len(piece))
@@ -351,14 +371,10 @@ async def _pass_through(pull: _Pull, kind: str, session: Session) -> web.StreamR
     return response
 
 
-def _copy_head(
-    request: web.Request, answer: aiohttp.ClientResponse, response: web.StreamResponse
-) -> None:
+def _copy_head(answer: aiohttp.ClientResponse, response: web.StreamResponse) -> None:
     response.set_status(answer.status)
     response.content_length = answer.content_length
     response.headers.update(INERT | headers_in(answer.headers, _PASSED_ON))
-    if (following := next_query_in(answer.headers.get(hdrs.LINK, ""))) is not None:
-        response.headers[hdrs.LINK] = _link(request, following)
 
 
 def _page_of_tags(pull: _Pull, body: bytes) -> web.Response:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import math
+import re
 import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -18,6 +19,8 @@ SETTLED_S = 2.0
 file could have been written again within the same second (RFC 9110, section 8.8.2.2)."""
 
 VERSION_CHARS = 32
+
+_QUOTED_LIST = re.compile(r'"[^"]*,[^"]*"')
 
 
 class Expected(NamedTuple):
@@ -120,6 +123,26 @@ class Description:
     @property
     def _encoding(self) -> str:
         return self.headers.get(hdrs.CONTENT_ENCODING, "identity").lower()
+
+
+def fresh_for_s(headers: Mapping[str, str]) -> float:
+    """For how long a request or an answer lets a shared cache use a content without asking the
+    source (RFC 9111, sections 4.2 and 5.2). It is infinite if the headers set no limit."""
+    header = headers.get(hdrs.CACHE_CONTROL) or headers.get(hdrs.PRAGMA, "")
+    directives = (part.partition("=") for part in _QUOTED_LIST.sub("", header).lower().split(","))
+    values = {name.strip(): value for name, _, value in directives}
+    if values.keys() & {"no-cache", "no-store", "private"}:
+        return 0.0
+    limit = values.get("s-maxage", values.get("max-age"))
+    if limit is None:
+        return math.inf
+    return max(0.0, _seconds_in(limit) - _seconds_in(headers.get(hdrs.AGE, "")))
+
+
+def _seconds_in(text: str) -> float:
+    """The number in a header; 0 if it is not valid."""
+    digits = text.strip(' \t"')
+    return float(digits[:12]) if digits.isascii() and digits.isdecimal() else 0.0
 
 
 def unix_s(http_date: str) -> float | None:

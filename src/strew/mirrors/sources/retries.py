@@ -17,8 +17,9 @@ from strew.mirrors.sources.description import unix_s
 
 BACKOFF = Backoff(first_s=0.5, max_s=8.0)
 
-BUSY = frozenset((408, 425, 429, 500, 502, 503, 504))
-"""Statuses after which the same request may succeed."""
+BUSY = frozenset((408, 425, 429, *range(500, 600)))
+"""Statuses after which the same request may succeed. Proxies and content delivery networks have
+their own for a dead origin, such as 521."""
 
 HIDDEN = frozenset((401, 403, 404))
 """How sources answer a caller that may not see something."""
@@ -66,6 +67,11 @@ class SourceRefused(UnavailableError):
         """Whether the source works, but wants the request later."""
         return self.status == 429 or self.after_s is not None
 
+    @property
+    def is_outage(self) -> bool:
+        """Whether the source is away or busy, as opposed to having said no."""
+        return self.status in BUSY
+
     def for_command(self) -> StrewError:
         """The error with the exit code that fits the status."""
         if self.status in (404, 410):
@@ -81,8 +87,13 @@ class SourceRefused(UnavailableError):
 def is_outage(error: BaseException) -> bool:
     """Whether the source is away or busy, as opposed to having said no."""
     if isinstance(error, SourceRefused):
-        return error.status in BUSY
+        return error.is_outage
     return isinstance(error, UnavailableError | TimeoutError)
+
+
+def is_limited(error: BaseException | None) -> bool:
+    """Whether the source has asked for fewer requests."""
+    return isinstance(error, SourceRefused) and error.is_limited
 
 
 def _after_s(status: int, headers: Mapping[str, str]) -> float | None:

@@ -19,7 +19,7 @@ from yarl import URL
 from strew.api.mirror_values import PART_OF_MAX
 from strew.content.paths import broken_name_rule
 from strew.limits.bounded import BoundedMap
-from strew.mirrors.sources.description import Description, Expected
+from strew.mirrors.sources.description import Description, Expected, fresh_for_s
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.remote import Remote, RemoteFile
 from strew.mirrors.sources.source import FIRST_RANGE_BYTES
@@ -67,16 +67,23 @@ class Urls:
         """End the checks that are under way."""
         await self._checked.close()
 
-    async def location(self, url: URL) -> Location:
-        """Where a mirror gets this URL. A signed one is checked first. Raises StrewError if the
-        URL may not be read, or if that check fails."""
+    async def location(self, url: URL, fresh_s: float = CHECKED_S) -> Location:
+        """Where a mirror gets this URL. A signed one is checked first, unless that was done within
+        `fresh_s`. Raises StrewError if the URL may not be read, or if that check fails."""
         self._upstream.check(url)
         location = Location(self._upstream, url, str(url.with_query(None))[:PART_OF_MAX])
         unsigned = without_signature(url)
         if unsigned is url:
             return location
         check = location.first_answer
-        known = await self._checked.get(location.key, check, CHECKED_S, outlasts_outage=True)
+        if fresh_s < CHECKED_S:
+            self._checked.expire(location.key)
+        known = await self._checked.get(
+            location.key,
+            check,
+            lambda found: min(CHECKED_S, fresh_for_s(found.headers)),
+            outlasts_outage=True,
+        )
         if not known.has_validator:
             return location
         identity = f"signed {known.version} {unsigned}"
