@@ -172,6 +172,37 @@ def test_the_caches_of_fsspec(here: Path, cache: str) -> None:
         assert file.read() == WEIGHTS[5:]
 
 
+def test_a_single_file_is_a_file_for_fsspec_and_is_listed_as_a_folder(here: Path) -> None:
+    Path("rows.csv").write_text("a,b\n")
+    strew.push("rows.csv", "tables/rows:1")
+    fs, name = fsspec.filesystem("strew"), "tables/rows:1"
+    assert (fs.isfile(name), fs.size(name), fs.isdir(f"{name}/")) == (True, 4, True)
+    assert fs.ls(name, detail=False) == fs.glob(f"{name}/*") == [f"{name}/rows.csv"]
+    fs.get(name, "copy")
+    fs.get(name, "version", recursive=True)
+    fs.get("tables", "all", recursive=True)
+    for path in ("copy", "version/rows.csv", "all/rows:1/rows.csv"):
+        assert Path(path).read_text() == "a,b\n"
+    options = {"simplecache": {"cache_storage": str(here / "cache")}}
+    with fsspec.open(f"simplecache::strew://{name}", **options) as file:
+        assert file.read() == b"a,b\n"
+
+
+def test_arguments_that_no_file_can_have_are_usage_errors(here: Path) -> None:
+    Path("file").touch()
+    for call in (
+        partial(strew.push, "file", "odd:1", times="9999-12-31"),
+        partial(strew.push, "file", "odd:1", times="0001-01-01"),
+        partial(strew.push, "a\0b", "odd:1"),
+        partial(strew.get, "model:1", "a\0b"),
+        partial(strew.get, "model:1", data="a\0b"),
+        partial(strew.status, "model:1", config="a\0b"),
+        partial(strew.status, "model:1", fleet_key="a\0b"),
+    ):
+        with pytest.raises((strew.UsageError, strew.ConfigurationError)):
+            call()
+
+
 def test_fsspec(fleet: Fleet, here: Path) -> None:
     Path("one.csv").write_text("a,b\n")
     strew.push("one.csv", "team/table:2026")

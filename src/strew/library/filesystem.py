@@ -2,9 +2,9 @@
 
     strew://NAME:TAG/PATH    strew://blake3:<64 hex digits>/PATH    strew://HOST:PORT/NAME:TAG/PATH
 
-A version is a folder, also if it is a single file, which can then be opened without PATH. Above the
-versions are the parts of names: `team/app:1` is in the folder `team`. Each call resolves the name
-anew.
+A version is listed as a folder, also if it is a single file. `NAME:TAG` alone is then that file,
+and `NAME:TAG/` the folder. Above the versions are the parts of names: `team/app:1` is in the folder
+`team`. Each call resolves the name anew.
 
 Libraries take FileNotFoundError for "no data here": zarr reads such a chunk as zeros, and version 2
 does so for any OSError. So an outage, and a version that this file system has read and that is gone
@@ -78,8 +78,19 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         return self._at(path, lambda *where: opening(*where).run())
 
     def info(self, path: str, **_: Any) -> Info:
-        path = self._strip_protocol(path)
-        return self._folder(path).info(path)
+        is_folder_meant, path = str(path).endswith("/"), self._strip_protocol(path)
+        folder = self._folder(path)
+        if isinstance(folder, _Files) and not is_folder_meant:
+            return folder.info_of_opened(path)
+        return folder.info(path)
+
+    def expand_path(self, path: Any, *words: Any, **keywords: Any) -> list[str]:
+        """A single file that is listed as a folder ends with a slash, so that `get` makes one."""
+        paths: list[str] = super().expand_path(path, *words, **keywords)
+        parents = {each.rpartition("/")[0] for each in paths}
+        versions = (each for each in paths if each in parents and ":" in each.rpartition("/")[2])
+        single = set(filter(self.isfile, versions))
+        return [f"{each}/" if each in single else each for each in paths]
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Info] | list[str]:
         path = self._strip_protocol(path)
@@ -187,7 +198,7 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     _rm = rm_file = rmdir = mkdir = makedirs = cp_file = put_file = _refuse
 
     def _folder(self, path: str) -> "_Files | _Names":
-        """What knows a path. FileNotFoundError."""
+        """What knows a path. Raises FileNotFoundError if no version has it."""
         if ":" in path:
             return self._at(path, _Files)
         settings = settings_of(self._options)
@@ -271,7 +282,7 @@ def _folder_info(path: str) -> Info:
 
 
 class _Files:
-    """A path inside an artifact. NotFoundError."""
+    """A path inside an artifact. Raises NotFoundError if there is no such artifact or path."""
 
     def __init__(self, settings: Settings, reference: Reference, inside: str) -> None:
         located = Operation(lambda _out, _limit: locate(settings, reference)).run()
@@ -280,6 +291,11 @@ class _Files:
 
     def info(self, path: str) -> Info:
         return self._info(path, self._index)
+
+    def info_of_opened(self, path: str) -> Info:
+        """Of what `open` finds at this path: a single file needs no name."""
+        is_single_file = self._index is None and not self._tree.manifest.is_tree
+        return self._info(path, 0 if is_single_file else self._index)
 
     def _info(self, path: str, index: int | None) -> Info:
         """With the id of the artifact, by which caches of fsspec notice a new version."""

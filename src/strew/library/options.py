@@ -38,7 +38,8 @@ class Options(TypedDict, total=False):
 
 def settings_of(options: Options) -> Settings:
     """The settings as commands find them. Without an address, and without a process at the default
-    one, that of this machine's node. TypeError, UsageError, ConfigurationError."""
+    one, that of this machine's node. Raises TypeError for an unknown keyword, and UsageError or
+    ConfigurationError for an invalid value."""
     for name in options.keys() - Options.__optional_keys__:
         raise TypeError(f"unexpected keyword argument {name!r}")
     flags = {name.replace("_", "-"): _text_of(value) for name, value in options.items()}
