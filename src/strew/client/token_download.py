@@ -30,6 +30,7 @@ from strew.content.reference import Address, Reference
 from strew.errors import DeniedError, IntegrityError, NotFoundError, PeerError, UnavailableError
 from strew.fleet import SECRET_BYTES, FleetKey
 from strew.settings.settings import Settings
+from strew.settings.timetable import rate_now
 from strew.store.store import ChunkStore
 from strew.tasks import in_thread, stoppable, together
 from strew.transfer.limits import ByteRate
@@ -69,10 +70,10 @@ async def download_by_token(job: Job, store: ChunkStore, out: Listener) -> Downl
                 f"this token does not open the files of {job.shown}",
                 hint="make one with 'strew token new --role read --scope PATTERN'",
             )
-        nodes = (await tracker.swarm(artifact)).nodes
-        origins = {tracker.address, *(Address(n.host, n.port) for n in nodes if n.origin)}
-        addresses = list(job.sources)
+        addresses, origins = list(job.sources), {tracker.address}
         if not addresses:
+            nodes = (await tracker.swarm(artifact)).nodes
+            origins |= {Address(node.host, node.port) for node in nodes if node.origin}
             holders, _ = await closest_holders(nodes, tracker.address.host, job.settings.zone)
             addresses = [*holders, tracker.address]
     await in_thread(store.begin, manifest, job.target)
@@ -117,7 +118,7 @@ class _Copying:
         self._token = token
         self._sources = sources
         self._progress = progress
-        self._rate = ByteRate(job.settings.rate_down_bytes_per_s, time.monotonic)
+        self._rate = ByteRate(rate_now(job.settings.rate_down_bytes_per_s), time.monotonic)
         self._left_bytes = 0
         self.bytes_from: dict[Address, int] = {}
 

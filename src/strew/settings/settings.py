@@ -217,7 +217,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "token",
             parse_token,
-            "access token for publishing or for managing tokens, or a file with it",
+            "access token for publishing, downloading or managing tokens, or a file with it",
             unit="token or file",
             secret=True,
         ),
