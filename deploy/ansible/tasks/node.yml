@@ -1,0 +1,67 @@
+- name: Install strew for the node
+  ansible.builtin.include_tasks: "{{ strew_installer }}.yml"
+  when: strew_serve_group not in group_names
+
+- name: Give the node a certificate
+  ansible.builtin.include_tasks: certificate.yml
+  vars:
+    strew_certificate:
+      file: "{{ strew_tls }}/node"
+      owner: strew
+      name: "{{ inventory_hostname }}"
+      hosts: ["{{ strew_address }}", 127.0.0.1]
+  when: strew_is_strict
+
+- name: Allow the service actions of hooks
+  ansible.builtin.template:
+    src: polkit.rules.j2
+    dest: /etc/polkit-1/rules.d/50-strew.rules
+    mode: "0644"
+  when: strew_hook_may | length > 0
+
+- name: Allow hooks no service action
+  ansible.builtin.file:
+    path: /etc/polkit-1/rules.d/50-strew.rules
+    state: absent
+  when: strew_hook_may | length == 0
+
+# A folder that exists keeps its owner: it may be /srv, or belong to another service.
+- name: Create the folder for releases
+  ansible.builtin.command:
+    argv: [install, -d, -o, strew, -g, strew, "{{ strew_node_settings.into }}"]
+    creates: "{{ strew_node_settings.into }}"
+  when: strew_node_settings.into is defined
+
+- name: Check that the user strew may write to the folder for releases
+  ansible.builtin.command:
+    argv: [runuser, -u, strew, --, test, -w, "{{ strew_node_settings.into }}"]
+  changed_when: false
+  when: strew_node_settings.into is defined
+
+- name: Read the fleet key
+  ansible.builtin.slurp:
+    src: "{{ strew_serve_data }}/fleet.key"
+  delegate_to: "{{ strew_serve_host }}"
+  run_once: true
+  register: strew_fleet_key
+  no_log: true
+
+- name: Hand out the fleet key
+  ansible.builtin.copy:
+    content: "{{ strew_fleet_key.content | b64decode }}"
+    dest: /etc/strew/fleet.key
+    owner: root
+    group: root
+    mode: "0600"
+  register: strew_fleet_key_file
+  no_log: true
+  diff: false
+
+- name: Run the node
+  ansible.builtin.include_tasks: process.yml
+  vars:
+    strew_process: node
+    strew_wanted: >-
+      {{ strew_derived_for_both
+         | combine(strew_derived_for_node, strew_node_settings, strew_trusted) }}
+    strew_has_new_key: "{{ strew_fleet_key_file is changed }}"
