@@ -25,7 +25,7 @@ CREDENTIALS = "/run/credentials"
 
 FOR_SYSTEMD = {
     *("Type", "NotifyAccess", "WatchdogSec", "Restart", "RestartSec", "RestartPreventExitStatus"),
-    *("TimeoutStopSec", "OOMPolicy", "RemoveIPC"),
+    *("TimeoutStopSec", "OOMPolicy", "RemoveIPC", "ExecReload"),
 }
 """Directives for systemd itself, not for the process."""
 

@@ -85,11 +85,13 @@ from strew.discovery.gossip.gossip import Evicted
 from strew.discovery.gossip.protocol import FOLLOWS_ALL
 from strew.errors import StrewError, UnavailableError
 from strew.fleet import FleetKey
+from strew.node import FollowsChanged
 from strew.node.node import Node
 from strew.protocol.messages import Leaving, PeerId, Retiring
 from strew.protocol.releases import DeploymentChanged
 from strew.security.audit import AuditLog
 from strew.security.vault import Vault
+from strew.settings.changes import reloaded
 from strew.settings.settings import Settings
 from strew.store.store import ChunkStore
 from strew.tasks import in_thread, uninterrupted
@@ -172,7 +174,6 @@ class Process:
         self.saved_names: SavedNames | None = None
         if seeds is not None and is_member:
             self.saved_names = SavedNames(self.driver, trusting, settings.data_folder)
-        self._as_mirror = patterns_of(settings, self.identity.node) if self.saved_names else ()
         self._connect_artifacts(into)
         self._connect_links(trackers, rates, announces=announces)
         self._connect_transfers(on_transfer)
@@ -202,9 +203,9 @@ class Process:
         """What holds, keeps and deletes artifacts."""
         settings, driver, store, swarms = self.settings, self.driver, self.store, self.swarms
         artifacts = self.artifacts = Artifacts(driver, store, swarms)
-        versions = Versions.from_settings(settings)
+        versions = Versions(settings.data, settings.keep, settings.keep_for_s)
         self.follower: Follower | None = None
-        if into is not None and settings.follow:
+        if into is not None:
             self.follower = self._follower_into(into, versions)
         self._folder: FollowedFolder = self.follower or NoFolder()
         named = NameHolds(self.names, versions, self._folder)
@@ -327,6 +328,11 @@ class Process:
         self.artifacts.connect(steps, reports, self._links.addresses_in)
 
     @property
+    def _as_mirror(self) -> tuple[str, ...]:
+        """The patterns by which a mirror of images gets their names."""
+        return patterns_of(self.settings, self.identity.node) if self.saved_names else ()
+
+    @property
     def _follows(self) -> tuple[str, ...]:
         """The patterns that this node announces."""
         own = self.settings.follow
@@ -335,15 +341,16 @@ class Process:
         has_room = len(own) + len(self._as_mirror) <= FOLLOWS_MAX
         return (*(own if has_room else FOLLOWS_ALL), *self._as_mirror)
 
-    def _follower_into(self, into: Path, versions: Versions | None) -> Follower:
+    def _follower_into(self, into: Path, versions: Versions) -> Follower:
         """What keeps the folder of followed names up to date."""
         settings, store, trusting = self.settings, self.store, self.trusting
         hooks = Hooks(settings, self.driver, self.metrics, store.notes)
-        self.tell(DeploymentChanged(hooks.deployment))
-        places: Places = FlatPlaces(into, settings.follow)
+        if settings.follow:
+            self.tell(DeploymentChanged(hooks.deployment))
+        places: Places = FlatPlaces(into)
         activator = None
         if settings.layout == "releases":
-            places = VersionPlaces(into, settings.follow, store)
+            places = VersionPlaces(into, store)
             peer = self.identity.node
             activator = Activator(into, peer, self.driver, store, trusting, hooks)
         return Follower(
@@ -434,7 +441,7 @@ class Process:
             }
             self.progress = observer
         gate.fleet, gate.upcoming = fleet, self.swarms.upcoming
-        node = NodeRequests(
+        node = self._node_requests = NodeRequests(
             self.settings,
             self.driver,
             self.port,
@@ -587,6 +594,30 @@ class Process:
                 await self.port.close()
                 if port or attempt == PORT_TRIES - 1:
                     raise
+
+    def apply(self, new: Settings) -> None:
+        """Take over those of the `new` settings that can be reloaded, while transfers go on. Raises
+        ConfigurationError, and changes nothing, if the process cannot work with them."""
+        settings, follows = reloaded(self.settings, new), self._follows
+        has_new_trust = self.trusting.apply(settings)  # first, because only this can refuse
+        self.settings = settings
+        for part in (
+            self._rates,
+            self.retention,
+            self.space,
+            self._machine,
+            self.readings,
+            self._node_requests,
+        ):
+            part.apply(settings)
+        if self.follower is not None:
+            self.follower.apply(settings)
+        if has_new_trust:
+            self._name_events.trust_changed()
+        if self._follows != follows:
+            self.prefetches.follow(self._as_mirror)
+            self.trackers.apply(structs.replace(settings, follow=self._follows))
+            self.tell(FollowsChanged(self._follows))
 
     async def hand_over(self) -> int:
         """Before `stop`: pass on chunks that only this node has, for HAND_OVER_MAX_S at most.

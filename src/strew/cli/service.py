@@ -1,17 +1,28 @@
-"""Shared by `strew node` and `strew serve`: output, reports of transfers, and the handover at
-shutdown."""
+"""Shared by `strew node` and `strew serve`: output, reports of transfers, reloads, and the handover
+at shutdown."""
 
 import asyncio
 import signal
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from msgspec import structs
+
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.process import Process
+from strew.agent.reloading import Reloader
+from strew.cli.inputs.flags import FlagGroup, own_configuration
+from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.streams import write_in_background
 from strew.errors import StrewError
 from strew.logs import Logger
+from strew.settings.changes import reloaded
+from strew.settings.config import Configuration, Role
+from strew.settings.settings import Settings
 
 _log = Logger(__name__)
 
@@ -73,6 +84,42 @@ class TransferReports:
             reused_bytes=size_bytes - transfer.fetched_bytes,
             from_origin_ratio=_from_origin_ratio(transfer),
         )
+
+
+class SettingsSource:
+    """The flags, variables and file of a process. `first` is what they said at its start, and
+    `hangup` is set by SIGHUP."""
+
+    def __init__(self, role: Role, groups: Sequence[FlagGroup], hangup: asyncio.Event) -> None:
+        self._role = role
+        self._groups = groups
+        self._hangup = hangup
+        self.first = self._load()
+
+    def _load(self) -> Configuration:
+        found = own_configuration(self._role, *self._groups)
+        if self._role == "serve":  # a file that it shares with a node may have patterns
+            return replace(found, settings=structs.replace(found.settings, follow=()))
+        return found
+
+    def reloading(
+        self, agent: Process, prepare: Callable[[Settings], None] | None = None
+    ) -> AbstractAsyncContextManager[None]:
+        """A context in which reloads are applied to a process and the log. `prepare` is called in a
+        thread before that, and may refuse the settings with a StrewError."""
+
+        def read() -> Settings:
+            settings = self._load().settings
+            if prepare is not None:
+                prepare(reloaded(agent.settings, settings))
+            return settings
+
+        def apply(settings: Settings) -> None:
+            agent.apply(settings)
+            configure_logs(replace(self.first, settings=settings))
+
+        reloader = Reloader(self.first.settings, read, apply)
+        return reloader.running(agent.settings.data_folder, self._hangup)
 
 
 async def stop_or_failure(

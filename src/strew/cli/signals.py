@@ -1,6 +1,7 @@
 """Signal handling of commands that run for a while."""
 
 import asyncio
+import os
 import signal
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -30,6 +31,39 @@ def stop_signal() -> Iterator[asyncio.Future[signal.Signals]]:
         yield received
     finally:
         release()
+
+
+@contextmanager
+def hangup_signal() -> Iterator[asyncio.Event]:
+    """An event that each SIGHUP sets. If the signal comes because the terminal of this process has
+    closed, it counts as SIGTERM instead, except under `nohup`."""
+    loop, received = asyncio.get_running_loop(), asyncio.Event()
+    before = signal.getsignal(signal.SIGHUP)
+    ends_with_terminal = before != signal.SIG_IGN and _has_terminal()
+
+    def on_hangup() -> None:
+        nonlocal ends_with_terminal
+        if ends_with_terminal and not _has_terminal():
+            ends_with_terminal = False  # the shell and the kernel both send one
+            os.kill(os.getpid(), signal.SIGTERM)
+        else:
+            received.set()
+
+    loop.add_signal_handler(signal.SIGHUP, on_hangup)
+    try:
+        yield received
+    finally:
+        loop.remove_signal_handler(signal.SIGHUP)
+        signal.signal(signal.SIGHUP, before)
+
+
+def _has_terminal() -> bool:
+    """Whether this process has a controlling terminal."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
+    except OSError:
+        return False
+    return True
 
 
 @asynccontextmanager

@@ -65,11 +65,15 @@ def record_address(settings: Settings, address: Address) -> None:
         new.replace(links / str(address.port))
 
 
+def own_folders() -> tuple[Path, ...]:
+    """This user's default data folders, of `strew serve` and of `strew node`."""
+    own = (default_data_folder(os.environ, role) for role in ("serve", "node"))
+    return tuple(folder for folder in own if folder is not None)
+
+
 def default_folders() -> tuple[Path, ...]:
     """Default data folders: those of this user, then those of the systemd units."""
-    own = (default_data_folder(os.environ, role) for role in ("serve", "node"))
-    of_units = (unit.data for unit in units.UNITS.values())
-    return (*(folder for folder in own if folder is not None), *of_units)
+    return (*own_folders(), *(unit.data for unit in units.UNITS.values()))
 
 
 def sudo_hint() -> str:

@@ -16,6 +16,7 @@ in `/etc/strew`.
 import os
 import secrets
 import socket
+from contextlib import suppress
 from pathlib import Path
 
 from strew.client import units
@@ -30,7 +31,7 @@ from strew.client.datafolders import (
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DiskError, StrewError
 from strew.fleet import SECRET_BYTES, FleetKey
-from strew.settings.config import CREDENTIALS, Precedence, config_folder, load
+from strew.settings.config import Precedence, config_folder
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.store.system.textfile import decode_text
@@ -49,6 +50,7 @@ def fleet_key(settings: Settings, *towards: Address) -> FleetKey:
         return FleetKey.parse(settings.fleet_key)
     folders = [folder for address in towards for folder in folders_listening_at(address)]
     folders += [folder for address in towards for folder in folders_joined_by(address)]
+    folders += [folder for address in towards for folder in _units_joining(address)]
     if settings.profile == "strict":  # other folders must be given explicitly
         folders = [folder for folder in folders if folder in default_folders()]
     if settings.data is not None:
@@ -56,19 +58,30 @@ def fleet_key(settings: Settings, *towards: Address) -> FleetKey:
     if any(map(is_local, towards)):  # older releases do not record their address
         folders += default_folders()
     for folder in folders:
-        key = _key_of_process(folder)
+        key = key_of_process(folder)
         if key is not None:
             return key
     named = ", ".join(map(str, towards))
     if towards and all(map(is_loopback, towards)) and not any(map(_listens, towards)):
         raise ConfigurationError(
             f"nothing runs at {named}",
-            hint="start 'strew serve' first, or give the address of a running process",
+            hint=sudo_hint()
+            or "start 'strew serve' first, or give the address of a running process",
         )
     raise ConfigurationError(f"no fleet key found for {named}", hint=_what_to_give())
 
 
-def _key_of_process(folder: Path) -> FleetKey | None:
+def _units_joining(address: Address) -> list[Path]:
+    """The data folders of the units whose settings join this address, even before their start."""
+    folders = []
+    for role, unit in units.UNITS.items():
+        with suppress(StrewError, OSError):
+            if units.is_set_up(role) and address in units.configuration_of(role).settings.join:
+                folders.append(unit.data)
+    return folders
+
+
+def key_of_process(folder: Path) -> FleetKey | None:
     """The key of the process with this data folder, as far as this user can read it."""
     path = folder / KEY_FILE
     kept = read_key(path)
@@ -76,9 +89,8 @@ def _key_of_process(folder: Path) -> FleetKey | None:
     if role is None:
         return kept
     file = units.UNITS[role].settings
-    environ = {CREDENTIALS: str(file.parent)} if role == "node" else {}
     try:
-        found = load(environ=environ, config_path=file if file.exists() else None, role=role)
+        found = units.configuration_of(role)
     except (StrewError, OSError):  # it cannot be read, or the process does not start with it either
         return kept
     settings, source = found.settings, found.origins["fleet_key"].source

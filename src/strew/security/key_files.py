@@ -107,3 +107,13 @@ def _plain(pem: bytes) -> bytes:
         return decode_text(pem).encode()
     except UnicodeDecodeError:
         return pem  # not a key; the caller reports it
+
+
+def own_public_key(folder: Path, sign_with: Path | None = None) -> PublicKey | None:
+    """The key with which a process signs: that of `sign_with`, or the one that `strew serve`
+    created in its data folder. None if it has none, or this user cannot read it."""
+    path = sign_with or folder / PUBLISHER_FILE
+    try:
+        return read_signing_key(path).public if path.exists() else None
+    except (ConfigurationError, OSError):
+        return None

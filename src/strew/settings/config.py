@@ -84,6 +84,8 @@ class Configuration:
     origins: Mapping[str, Origin]
     file: Path | None
     """The configuration file, if one was read."""
+    is_file_named: bool = False
+    """Whether --config or STREW_CONFIG has named that file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +136,9 @@ def load(
         else:
             values[field] = _parse(setting, chosen, role)
             origins[field] = chosen.origin
-    return Configuration(Settings(**values), origins, file)
+    return Configuration(
+        Settings(**values), origins, file, bool(config_path or environ.get("STREW_CONFIG"))
+    )
 
 
 def config_folder(environ: Mapping[str, str]) -> Path | None:

@@ -53,7 +53,7 @@ class StoreInspection:
     @property
     def exists(self) -> bool:
         """Whether there is a store in the folder."""
-        return (self.folder / STATE_FILE).exists()
+        return has_store(self.folder)
 
     def is_in_use(self) -> bool:
         """Whether a process uses the folder."""
@@ -77,6 +77,11 @@ class StoreInspection:
     def droppable(self, limit_bytes: int | None) -> list[IndexRow]:
         """What DiskStore.gc would delete, if nothing is being downloaded."""
         return collection.choose(self.rows, limit_bytes, is_busy=lambda artifact: False)
+
+
+def has_store(folder: Path) -> bool:
+    """Whether a process has ever used a folder as its data folder, as far as this user can see."""
+    return os.path.exists(folder / STATE_FILE)
 
 
 def is_in_use(folder: Path) -> bool:

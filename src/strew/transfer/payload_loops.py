@@ -236,7 +236,8 @@ class PayloadLoops:
 
     def download_limit_changed(self) -> None:
         """Let each loop expect no more of its connections than the limit allows."""
-        for loop in (self.main, *self._threads):
+        self._set_share(self.main)
+        for loop in self._threads:
             self._set_share(loop)
 
     def _set_share(self, loop: DataLoop) -> None:

@@ -42,9 +42,7 @@ _log = Logger(__name__)
 class NameHolds:
     """Says which artifacts are held by a published name."""
 
-    def __init__(
-        self, names: KnownNames, versions: Versions | None, folder: FollowedFolder
-    ) -> None:
+    def __init__(self, names: KnownNames, versions: Versions, folder: FollowedFolder) -> None:
         self._names = names
         self._versions = versions
         self._folder = folder
@@ -60,7 +58,7 @@ class NameHolds:
 
     def is_surplus(self, artifact: ArtifactId) -> bool:
         """Whether the settings `keep` and `keep_for` no longer keep a version."""
-        return self._versions is not None and self._versions.is_surplus(artifact)
+        return self._versions.is_surplus(artifact)
 
 
 class Deleter:

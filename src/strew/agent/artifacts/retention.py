@@ -96,7 +96,7 @@ class Retention:
         names: KnownNames,
         named: NameHolds,
         tracker: Tracker | None,
-        versions: Versions | None,
+        versions: Versions,
         folder: FollowedFolder,
         deleter: Deleter,
         space: Space,
@@ -127,6 +127,11 @@ class Retention:
 
     # --- events ----------------------------------------------------------------------------------
 
+    def apply(self, settings: Settings) -> None:
+        """Take over new settings, and check soon."""
+        self._versions.apply(settings)
+        self._due.set()
+
     def named(self, publication: Publication) -> None:
         """An artifact was named, or its name was withdrawn."""
         if is_withdrawn(publication):  # its artifact may just have been pushed for another name
@@ -153,7 +158,7 @@ class Retention:
         """An artifact was put in place. With `keep` it must be recorded before the next version
         replaces it."""
         self._due.set()
-        if self._versions is not None:
+        if self._versions.is_limited:
             with contextlib.suppress(StrewError):  # the next check repeats it
                 await self.check()
 
@@ -327,8 +332,6 @@ class Retention:
 
     async def surplus(self) -> set[ArtifactId]:
         """Versions that the settings do not keep."""
-        if self._versions is None:
-            return set()
         await self._versions.update(self._names.index())
         return self._versions.surplus()
 
@@ -338,7 +341,7 @@ class Retention:
         """Mark the versions that the settings keep, and withdraw the names of the others. Returns
         the listed artifacts with their new marks."""
         kept: set[ArtifactId] = set()
-        if self._versions is not None:
+        if self._versions.is_limited:
             for name, artifact in await in_thread(self._in_use):
                 self._versions.succeeded(name, artifact)
             await self._versions.update(names)
@@ -353,7 +356,7 @@ class Retention:
             with contextlib.suppress(NotFoundError):  # a newer version has replaced it just now
                 await in_thread(self._store.set_kept, stored.artifact, is_kept)
                 marked.append(structs.replace(stored, kept=is_kept))
-        if self._versions is not None and self._tracker is not None:
+        if self._tracker is not None:
             for artifact in self._versions.surplus():
                 for record in names.of_artifact(artifact):
                     with contextlib.suppress(NotFoundError):  # it was withdrawn already

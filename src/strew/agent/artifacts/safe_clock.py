@@ -53,8 +53,8 @@ class SafeClock:
 class SavedClock:
     """A SafeClock that goes on after a restart. `known_s` is used if nothing was saved."""
 
-    def __init__(self, folder: Path, known_s: float) -> None:
-        self._file = SavedFile(folder / CLOCK_FILE, float)
+    def __init__(self, folder: Path | None, known_s: float) -> None:
+        self._file = SavedFile(folder / CLOCK_FILE if folder is not None else None, float)
         self._saved_s = self._file.load() or 0.0
         self._clock = SafeClock(self._saved_s or known_s, time.time(), time.monotonic())
 

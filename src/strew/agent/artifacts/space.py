@@ -63,6 +63,10 @@ class Space:
         """The size of the store's own artifacts that are not cached, as retention last saw it."""
         self._admitting = asyncio.Lock()
 
+    def apply(self, settings: Settings) -> None:
+        """Take over new settings."""
+        self._settings = settings
+
     # --- limits ----------------------------------------------------------------------------------
 
     async def keep_store_limit(self) -> None:

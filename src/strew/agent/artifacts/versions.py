@@ -6,6 +6,7 @@ that were in use successfully. Whatever the settings are, these versions are kep
 
     the newest
     each that is active on some machine
+    the one to which `strew rollback` leads
     the last one whose command succeeded, or that was installed where no command is set
 
 A version that is published again counts as newest.
@@ -14,9 +15,11 @@ A version that is published again counts as newest.
 from __future__ import annotations
 
 import asyncio
+import heapq
 import math
 from collections import Counter
 from collections.abc import Collection
+from operator import itemgetter
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -28,7 +31,7 @@ from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import name_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import ArtifactText, Publication, is_withdrawn, named_s
-from strew.protocol.releases import is_active_name
+from strew.protocol.releases import RELEASES_MAX, Deleted, is_pointer
 from strew.settings.settings import Settings
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
@@ -51,7 +54,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True, order=True, omit_def
 
 
 class _Verdict(NamedTuple):
-    """On the versions of one NAME."""
+    """Says which versions of one NAME are kept, and which are too old."""
 
     kept: set[ArtifactId]
     old: set[ArtifactId]
@@ -60,17 +63,10 @@ class _Verdict(NamedTuple):
 class Versions:
     """`update` finds out what is kept; the other methods answer from its last result."""
 
-    @classmethod
-    def from_settings(cls, settings: Settings) -> Versions | None:
-        """None if the settings keep all versions."""
-        if settings.keep is None and settings.keep_for_s is None:
-            return None
-        return cls(settings.data_folder, settings.keep, settings.keep_for_s)
-
-    def __init__(self, folder: Path, keep: int | None, keep_for_s: float | None) -> None:
-        self._file = SavedFile(folder / VERSIONS_FILE, dict[str, list[Version]])
-        self._keep = max(1, keep or 0)
-        self._keep_for_s = keep_for_s or 0.0
+    def __init__(self, folder: Path | None, keep: int | None, keep_for_s: float | None) -> None:
+        path = folder / VERSIONS_FILE if folder is not None else None
+        self._file = SavedFile(path, dict[str, list[Version]])
+        self._keep, self._keep_for_s = keep or 0, keep_for_s or 0.0
         self._by_name = self._file.load() or {}
         """What was here at the last `remember`."""
         times = [version.published_s for versions in self._by_name.values() for version in versions]
@@ -90,6 +86,22 @@ class Versions:
         self._kept: Counter[ArtifactId] = Counter()
         self._old: Counter[ArtifactId] = Counter()
         """In how many NAMEs an artifact is either."""
+        self._old_up_to: dict[str, int] = {}
+        """By NAME, the highest version that is too old."""
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether `keep` or `keep_for` is set. Without them no version is surplus."""
+        return bool(self._keep or self._keep_for_s)
+
+    def apply(self, settings: Settings) -> None:
+        """Take over new settings. No version is surplus until `update` has judged it by them."""
+        limits = settings.keep or 0, settings.keep_for_s or 0.0
+        if limits != (self._keep, self._keep_for_s):
+            self._keep, self._keep_for_s = limits
+            self._revision = None
+            for results in (self._due, self._verdicts, self._kept, self._old, self._old_up_to):
+                results.clear()
 
     def is_surplus(self, artifact: str) -> bool:
         """Whether no setting keeps an artifact, under any NAME it has."""
@@ -98,6 +110,11 @@ class Versions:
     def surplus(self) -> set[ArtifactId]:
         """All these artifacts."""
         return self._old.keys() - self._kept.keys()
+
+    def deleted(self) -> tuple[Deleted, ...]:
+        """What the fleet has to know, so that it does not miss these artifacts on this machine."""
+        last = heapq.nlargest(RELEASES_MAX, self._old_up_to.items(), key=itemgetter(1))
+        return tuple(Deleted(name=name, up_to=up_to) for name, up_to in last)
 
     def known(self) -> set[ArtifactId]:
         """All recorded artifacts."""
@@ -113,41 +130,49 @@ class Versions:
     # --- which are kept --------------------------------------------------------------------------
 
     async def update(self, names: NameIndex) -> None:
-        """Judge the versions of the NAMEs that have changed; from time to time, of all."""
+        """Judge the versions of the NAMEs that have changed; from time to time, of all. Names that
+        arrive meanwhile are judged too, or the caller would take old versions for kept ones."""
         async with self._updating:
-            now_s = self._clock()
-            changed = names.changed_since(self._revision) if self._revision is not None else None
-            self._revision = names.revision
+            now_s, pace = self._clock(), LoopTurns()
             if self._keep_for_s and abs(now_s - self._judged_s) >= JUDGE_EVERY_S:
-                changed = None
-            due = self._due
-            if changed is None:
-                self._judged_s = now_s
-                changed = [record.reference for record in names.records()]
-                due |= self._by_name.keys() | self._verdicts.keys()
-            due.update(map(name_of, changed))
-            pace = LoopTurns()
-            while due:
-                name = due.pop()
+                self._revision = None
+            while self.is_limited and (self._due or self._revision != names.revision):
+                if self._revision != names.revision:
+                    self._note_changes(names, now_s)
+                    continue
+                name = self._due.pop()
                 self._judge(name, names.of_name(name), now_s)
                 await pace.step()
+
+    def _note_changes(self, names: NameIndex, now_s: float) -> None:
+        """Find the NAMEs that are due."""
+        changed = names.changed_since(self._revision) if self._revision is not None else None
+        self._revision = names.revision
+        if changed is None:
+            self._judged_s = now_s
+            changed = [record.reference for record in names.records()]
+            self._due |= self._by_name.keys() | self._verdicts.keys()
+        self._due.update(map(name_of, changed))
 
     def _judge(self, name: str, records: Collection[Publication], now_s: float) -> None:
         """Find out which versions of a NAME are kept. `records` are those of all its tags."""
         kept = {
             record.artifact
             for record in records
-            if not is_withdrawn(record) and is_active_name(record.reference)
+            if not is_withdrawn(record) and is_pointer(record.reference)
         }
         versions = self._versions_named(name, records)
         kept.update([version.artifact for version in versions if version.is_good][:1])
         newer_s = math.inf
         for place, version in enumerate(versions):
             is_young = self._keep_for_s > 0.0 and now_s - newer_s < self._keep_for_s
-            if place < self._keep or is_young:
+            if place < max(1, self._keep) or is_young:
                 kept.add(version.artifact)
             newer_s = named_s(version.published_s, version.version, now_s)
         verdict = _Verdict(kept, {version.artifact for version in versions} - kept)
+        self._old_up_to.pop(name, None)
+        if verdict.old:
+            self._old_up_to[name] = max(v.version for v in versions if v.artifact in verdict.old)
         before = self._verdicts.pop(name, _Verdict(set(), set()))
         if versions:
             self._verdicts[name] = verdict
@@ -166,8 +191,9 @@ class Versions:
         """Recorded and present versions of a NAME: each artifact once, the newest first."""
         found = {version.artifact: version for version in self._by_name.get(name, ())}
         good = self._good.get(name, set())
+        named = {record.artifact for record in records if not is_withdrawn(record)}
         for record in records:
-            if is_withdrawn(record):
+            if record.artifact not in named:
                 found.pop(record.artifact, None)
         for record in records:
             known = found.get(record.artifact)

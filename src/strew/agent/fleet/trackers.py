@@ -159,6 +159,10 @@ class Trackers:
         does not mend that."""
         self._denial_logged_s = -DENIAL_LOG_INTERVAL_S
 
+    def apply(self, settings: Settings) -> None:
+        """Take over new settings."""
+        self._settings = settings
+
     def add(self, address: tuple[str, int]) -> None:
         """Add the tracker that runs in this process, once its port is open. Call this before
         `start`."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from pathlib import Path
 
 from strew.agent.driver import Driver
@@ -71,6 +71,10 @@ class Activator:
         """By NAME, why its version cannot be activated, as it was logged."""
         self._locks: dict[str, asyncio.Lock] = {}
 
+    def set_wave(self, wave: str) -> None:
+        """This machine's wave may have changed; the next `update` looks at all NAMEs."""
+        self._wave, self._revision = wave, None
+
     def on_name(self, record: Publication, names: NameIndex) -> None:
         """Activate at once the version that a new record makes active. `names` has all names."""
         self._names = names
@@ -84,9 +88,9 @@ class Activator:
                 self._hooks.pushed(name, record)
             self._driver.spawn(self._activate(name))
 
-    async def update(self, names: NameIndex, *, with_links: bool) -> None:
+    async def update(self, names: NameIndex, wanted: Container[str], *, with_links: bool) -> None:
         """Compare the links of the NAMEs that have changed with the names; with `with_links`, find
-        links that were deleted or changed, too."""
+        links that were deleted or changed, too. Only `wanted` artifacts are activated."""
         changed = names.changed_since(self._revision) if self._revision is not None else None
         self._names, self._revision = names, names.revision
         if changed is None:
@@ -106,7 +110,8 @@ class Activator:
         if with_links:
             due += await in_thread(self._moved, self._done.copy())
         for name in due:
-            await self._activate(name)
+            if name in self._active and self._active[name].artifact in wanted:
+                await self._activate(name)
 
     def _moved(self, done: Mapping[str, Publication]) -> list[str]:
         """The NAMEs whose link was deleted or changed. Call this in a thread."""

@@ -187,6 +187,13 @@ class EarlyDownloads:
             if self._trusting.trust.notice_refusal(early.place.publication):
                 self._drop(early)
 
+    def follow(self, patterns: tuple[str, ...]) -> None:
+        """Change the patterns, and delete what was downloaded by notices that none matches."""
+        self._patterns = patterns
+        for early in self._begun.values():
+            if not follows(patterns, early.place.publication.reference):
+                self._drop(early)
+
     def _drop(self, early: _Early, *, is_void: bool = False) -> None:
         if early.has_data:
             early.has_data = False

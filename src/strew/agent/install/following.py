@@ -46,6 +46,7 @@ from strew.protocol.messages import StateChanged
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer, version_in
+from strew.settings.settings import Settings
 from strew.store.store import ChunkStore, StoredArtifact
 from strew.tasks import in_thread
 
@@ -91,7 +92,7 @@ class Follower:
         artifacts: Artifacts,
         names: KnownNames,
         trusting: Trusting,
-        versions: Versions | None,
+        versions: Versions,
     ) -> None:
         """Follows the names that match `patterns`. `activator` is None if `places` has one version
         of each file."""
@@ -107,11 +108,10 @@ class Follower:
         self._trusting = trusting
         self._versions = versions
         self.early = EarlyDownloads(patterns, places, driver, artifacts, names, trusting)
-        if versions is not None:
-            hooks.on_success = versions.succeeded
+        hooks.on_success = versions.succeeded
         self._due = asyncio.Event()
         self._checking = asyncio.Lock()
-        self._wanted = Wanted(places)
+        self._wanted = Wanted(patterns, places)
         self._wishes: dict[ArtifactId, Wish] = {}
         """The downloads that are under way by a name."""
         self._open: set[str] = set()
@@ -135,8 +135,24 @@ class Follower:
         """Artifacts in the folder that lost chunks by a disk fault."""
         self._has_earlier = False
         """Whether it was read what an earlier process put in place."""
+        self._is_idle = not patterns
+        """No name has been followed since the start, so there is nothing to check."""
 
     # --- events ----------------------------------------------------------------------------------
+
+    def apply(self, settings: Settings) -> None:
+        """Take over new settings. Downloads of names that are no longer followed are cancelled;
+        their installed files stay."""
+        self._hooks.apply(settings)
+        if self._activator is not None:
+            self._activator.set_wave(self._hooks.deployment.wave)
+        if settings.follow != self._patterns:
+            patterns = self._patterns = settings.follow
+            self._wanted.follow(patterns)
+            self.early.follow(patterns)
+            self._refused.retain(lambda publication: follows(patterns, publication.reference))
+            self._is_idle = False
+        self.names_changed()
 
     def on_name(self, obtain: Obtain) -> None:
         """The node starts the download of an artifact under a followed name."""
@@ -243,6 +259,8 @@ class Follower:
 
     async def check(self) -> None:
         """Compare names and folder once."""
+        if self._is_idle:
+            return
         async with self._checking:
             if not self._has_earlier:
                 earlier = await in_thread(self._earlier)
@@ -262,7 +280,9 @@ class Follower:
                 self._open |= self._wanted.places_of(lost)
             missing = await self._look(lost, now)
             if self._activator is not None:
-                await self._activator.update(self._names.index(), with_links=with_files)
+                await self._activator.update(
+                    self._names.index(), self._wanted, with_links=with_files
+                )
             else:
                 self._hooks.keep_only(self._wanted.by_place.keys())
             due = [publication for publication in missing if self._is_due(publication, now)]
@@ -272,11 +292,9 @@ class Follower:
     async def _read_names(self) -> None:
         """Find out what belongs in the folder now, and cancel downloads of anything else."""
         names = self._names.index()
-        surplus: Collection[str] = ()
-        if self._versions is not None:
-            await self._versions.update(names)
-            surplus = self._versions.surplus()
-        moved = await self._wanted.update(names, surplus)
+        await self._versions.update(names)
+        self._hooks.report_deleted(self._versions.deleted())
+        moved = await self._wanted.update(names, self._versions.surplus())
         self._open |= moved
         self._cancel_replaced()
         self._report_refused(names)
@@ -357,8 +375,9 @@ class Follower:
         artifact = publication.artifact
         transfer = self._artifacts.transfers.get(artifact)
         if transfer is not None and transfer.outcome == "done":
-            if transfer.version < publication.version:  # it got another name since
-                transfer.version = publication.version
+            # it got another name since, or its name is followed again
+            if transfer.version < publication.version or not self._hooks.has(publication.name):
+                transfer.version = max(transfer.version, publication.version)
                 path = transfer.finished.result()
                 if path is not None and self._activator is None:
                     self.installed(publication, path)

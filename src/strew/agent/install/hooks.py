@@ -10,12 +10,13 @@ versions replace, is in one of these states:
                                                              process is stopped: waiting
     done      the command succeeded                          another version is in place: waiting
     failed    it returned another code than 0, was ended     the same version is pushed or activated
-              by a signal or the timeout, or cannot be run   again, or another one is in place:
-                                                             waiting
+              by a signal or the timeout, cannot be run, or  again, or another one is in place:
+              was cut short STARTS_MAX times                 waiting
 
 The last command that ended is saved for each place. So a restart continues in the same state, and a
 command that was running then runs again; if the version before is back by then, its command runs.
-Nothing else runs a failed command again.
+Nothing else runs a failed command again. Starts are counted on disk, because a command that
+restarts its own node never ends.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import re
 import signal
 import tempfile
 from collections.abc import Callable, Collection
@@ -43,6 +45,7 @@ from strew.protocol.messages import StateChanged
 from strew.protocol.publication import ArtifactText, Publication
 from strew.protocol.releases import (
     RELEASES_MAX,
+    Deleted,
     Deployment,
     DeploymentChanged,
     Release,
@@ -54,6 +57,11 @@ from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
 
 HOOKS_FILE = "hooks.json"
+STARTS_FILE = "hook-starts.json"
+
+STARTS_MAX = 2
+"""How often a command is started without ending. Lower: one power cut makes it fail; higher: a
+command that restarts its node does so more often."""
 
 OUTPUT_BYTES_MAX = 16 << 10
 """The end of the output that is written to the log."""
@@ -70,12 +78,15 @@ STOP_WITHIN_S = 5.0
 
 STOP_CHECK_S = 0.05
 
+_POINTS_ELSEWHERE = re.compile(r"\s*(?:see|try|run|for more|hint:)\s", re.IGNORECASE)
+"""Lines with which programs end after the cause, such as systemctl's "See system logs"."""
+
 _log = Logger(__name__)
 
 
 class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     """The last command that ended at a place. `problem` is empty if it succeeded, `line` is the
-    last of its output. `version` and `published_s` are those of the record for which it ran; 0 if
+    gist of its output. `version` and `published_s` are those of the record for which it ran; 0 if
     an earlier release saved this. `is_outdated`: the command of another version has begun since."""
 
     artifact: ArtifactText
@@ -93,6 +104,14 @@ class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
             return False
         is_again = record.version > self.version and record.published_s != self.published_s
         return not (self.problem and self.version and is_again)
+
+
+class Started(msgspec.Struct, frozen=True):
+    """A command that was started `times` times and has not ended. `result` is what is reported if
+    it is not started again."""
+
+    result: Ended
+    times: int
 
 
 class Installed(NamedTuple):
@@ -125,6 +144,8 @@ class Hooks:
         self._timeout_s = settings.run_timeout_s
         path = settings.data / HOOKS_FILE if settings.data is not None else None
         self._file = SavedFile(path, dict[str, Ended])
+        self._starts_file = SavedFile(path and path.with_name(STARTS_FILE), dict[str, Started])
+        self._started = self._starts_file.load() or {}
         self._driver = driver
         self._metrics = metrics
         self._notes = notes
@@ -145,6 +166,27 @@ class Hooks:
         if self._commands:
             self._ended = self._file.load() or {}
         metrics.commands_failed.set_function(self._count_failed)
+
+    def apply(self, settings: Settings) -> None:
+        """Take over new commands and labels. As after a restart, a command runs for each installed
+        version for which none has ended."""
+        self._timeout_s = settings.run_timeout_s
+        if settings.follow or settings.label != self.deployment.labels:
+            self.deployment = msgspec.structs.replace(self.deployment, labels=settings.label)
+            self._driver.tell(DeploymentChanged(self.deployment, urgent=True))
+        if settings.run == self._commands:
+            return
+        if not (self._commands or self._ended):
+            self._ended = self._file.load() or {}
+        self._commands = settings.run
+        for place, (name, record, path, pushed) in list(self._installed.items()):
+            if self._releases[place].state == "failed" and not command_for(settings.run, str(name)):
+                self._tell(record, "seeding", "")
+            self.installed(place, name, record, path, pushed=pushed, urgent=True)
+
+    def has(self, place: str) -> bool:
+        """Whether a version is known to be installed at a place."""
+        return place in self._installed
 
     def installed(
         self,
@@ -215,9 +257,10 @@ class Hooks:
                     due = self._due.get(place)
                     if due is None:
                         break  # its name was withdrawn meanwhile
-                    ended = await self._execute(place, due)
+                    ended = await self._count_start(place, due) or await self._execute(place, due)
                 self._ended[place] = ended
-                await in_thread(self._file.save, self._ended)
+                self._started.pop(place, None)
+                await in_thread(self._save_end)
                 self._metrics.command_ended("failed" if ended.problem else "done")
                 now = self._due.get(place)
                 if now is not None and ended.is_over(now.pushed):
@@ -226,17 +269,48 @@ class Hooks:
         finally:
             self._running.discard(place)
 
+    async def _count_start(self, place: str, installed: Installed) -> Ended | None:
+        """Save that a command starts. Returns its failure instead if it was cut short too often."""
+        started, times = self._started.get(place), 0
+        if started is not None and started.result.is_over(installed.pushed):
+            times = started.times
+            if times >= STARTS_MAX:
+                problem = started.result.problem
+                _log.warning("command failed", reference=str(installed.name), reason=problem)
+                return _for_record(started.result, installed.pushed)
+        problem = (
+            f"was cut short {STARTS_MAX} times because the node stopped; a command must not "
+            "restart its own node"
+        )
+        result = _for_record(Ended(installed.artifact, problem), installed.pushed)
+        self._started[place] = Started(result, times + 1)
+        await in_thread(self._starts_file.save, self._started)
+        return None
+
+    def _save_end(self) -> None:
+        """Save that a command has ended. Its starts count until that is on disk."""
+        if self._file.save(self._ended):
+            self._starts_file.save(self._started)
+
+    def report_deleted(self, deleted: tuple[Deleted, ...]) -> None:
+        """Report the versions that this machine's settings do not keep."""
+        if deleted != self.deployment.deleted:
+            self.deployment = msgspec.structs.replace(self.deployment, deleted=deleted)
+            self._driver.tell(DeploymentChanged(self.deployment))
+            self._hurry()
+
     def keep_only(self, places: Collection[str]) -> None:
         """Forget what was installed at other places, and is not any more."""
         for place in self._releases.keys() - places:
             del self._releases[place]
             self._installed.pop(place, None)
             self._ended.pop(place, None)
+            self._started.pop(place, None)
             self._due.pop(place, None)
 
     def _count_failed(self) -> int:
         """For how many places the last command failed."""
-        return sum(bool(ended.problem) for ended in self._ended.values())
+        return sum(bool(ended.problem) for ended in self._ended.values()) if self._commands else 0
 
     def _finish(self, place: str, installed: Installed, ended: Ended) -> None:
         """Report the result of a command."""
@@ -278,7 +352,11 @@ class Hooks:
         last = tuple(self._releases.values())[-RELEASES_MAX:]
         self.deployment = msgspec.structs.replace(self.deployment, releases=last)
         self._driver.tell(DeploymentChanged(self.deployment))
-        if urgent and not self._reports_soon:
+        if urgent:
+            self._hurry()
+
+    def _hurry(self) -> None:
+        if not self._reports_soon:
             self._reports_soon = True
             self._driver.spawn(self._report_soon())
 
@@ -327,7 +405,7 @@ class Hooks:
             problem = f"cannot run: {error.strerror}"
         for line in lines:
             _log.info("output", **fields, line=line)
-        line = lines[-1][:LINE_CHARS_MAX] if lines else ""
+        line = _gist(lines, has_failed=bool(problem))[:LINE_CHARS_MAX]
         ended = _for_record(Ended(installed.artifact, problem, line), installed.pushed)
         if problem:
             _log.warning("command failed", **fields, reason=problem)
@@ -369,6 +447,12 @@ def _failure_text(ended: Ended) -> str:
     if not ended.problem:
         return ended.line
     return f"its command {ended.problem}" + (f": {ended.line}" if ended.line else "")
+
+
+def _gist(lines: list[str], *, has_failed: bool) -> str:
+    """The last line of a command's output; after a failure, the last that may name the cause."""
+    causes = [line for line in lines if not (has_failed and _POINTS_ELSEWHERE.match(line))]
+    return (causes or lines or [""])[-1]
 
 
 def _signal(process: asyncio.subprocess.Process, number: int) -> bool:

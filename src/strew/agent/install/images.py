@@ -185,6 +185,12 @@ class Prefetches:
             self._refused[record.reference] = record
         self._due.set()
 
+    def follow(self, patterns: tuple[str, ...]) -> None:
+        """This machine's wave, and so its patterns, may have changed."""
+        self._patterns = patterns
+        self._refused.retain(lambda record: is_meant(patterns, record.reference))
+        self._due.set()
+
     def trust_changed(self) -> None:
         """The trusted keys have changed."""
         self._names.keep_trusted(self._trusting.admits)

@@ -25,8 +25,8 @@ _log = Logger(__name__)
 
 
 class NameEvents:
-    """Routes these events. `follower` is None if no name is followed, and `security` is None in
-    profile lab."""
+    """Routes these events. `follower` is None in a process that installs no names, and `security`
+    is None in profile lab."""
 
     def __init__(
         self,

@@ -16,7 +16,6 @@ from typing import Protocol
 
 from strew.agent.artifacts.targets import Followed
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
-from strew.discovery.announce.patterns import follows
 from strew.errors import NotFoundError
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
@@ -37,7 +36,7 @@ class Places(Protocol):
         """The place of the version that a name refers to."""
 
     def names_at(self, place: str, names: NameIndex) -> Iterable[Publication]:
-        """The followed names of what may be at a place, the one that counts first."""
+        """The names of what may be at a place, the one that counts first."""
 
     def has(self, path: Path) -> bool:
         """Whether an installed artifact is where it belongs."""
@@ -59,9 +58,8 @@ class Places(Protocol):
 class FlatPlaces:
     """Each version replaces the one before with the same file name, which is its place."""
 
-    def __init__(self, into: Path, patterns: tuple[str, ...]) -> None:
+    def __init__(self, into: Path) -> None:
         self._into = into
-        self._patterns = patterns
 
     def place_of(self, record: Publication) -> str:
         return record.name
@@ -72,7 +70,7 @@ class FlatPlaces:
         found = names.of_file(place)
         last = [record for record in found if is_previous(record.reference)]
         first = (record for record in reversed(found) if not is_previous(record.reference))
-        return _followed(self._patterns, chain(first, reversed(last)))
+        return chain(first, reversed(last))
 
     def has(self, path: Path) -> bool:
         return str(path.parent) == os.path.realpath(self._into)
@@ -92,9 +90,8 @@ class FlatPlaces:
 class VersionPlaces:
     """Versions stay beside each other until retention deletes them. The place is the artifact."""
 
-    def __init__(self, into: Path, patterns: tuple[str, ...], store: ChunkStore) -> None:
+    def __init__(self, into: Path, store: ChunkStore) -> None:
         self._into = into
-        self._patterns = patterns
         self._store = store
         self._folders: dict[Path, ArtifactId] | None = None
         """What is or was installed in each folder. None until the store was asked."""
@@ -109,9 +106,7 @@ class VersionPlaces:
     def names_at(self, place: str, names: NameIndex) -> Iterable[Publication]:
         """The first name that it got as a version counts."""
         found = names.of_artifact(place)
-        return _followed(
-            self._patterns, sorted(found, key=lambda record: is_pointer(record.reference))
-        )
+        return sorted(found, key=lambda record: is_pointer(record.reference))
 
     def has(self, path: Path) -> bool:
         return release_folder(path, self._into) is not None
@@ -197,10 +192,6 @@ def _with_digest(folder: Path, artifact: ArtifactId) -> Path:
     """The folder for a version whose tag's folder is taken."""
     digest = artifact.removeprefix(ARTIFACT_ID_PREFIX)
     return folder.with_name(f"{folder.name}-{digest[:DIGEST_CHARS]}")
-
-
-def _followed(patterns: tuple[str, ...], names: Iterable[Publication]) -> Iterable[Publication]:
-    return (record for record in names if follows(patterns, record.reference))
 
 
 def release_folder(path: Path, into: Path) -> Path | None:

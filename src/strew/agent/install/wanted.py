@@ -1,7 +1,7 @@
 """What belongs in the folder of a node that follows names, by place.
 
-It depends on the known names and the layout only. After a change, only the places are looked at
-that the changed names name, or named before.
+It depends on the known names, the patterns and the layout only. After a change of names, only the
+places are looked at that the changed names name, or named before.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from strew.agent.install.places import Places
 from strew.api.turns import LoopTurns
+from strew.discovery.announce.patterns import follows
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn
 
@@ -26,7 +27,8 @@ class Wanted:
     """Keeps track of the version that belongs in each place. `by_place` is valid after each
     `update`."""
 
-    def __init__(self, places: Places) -> None:
+    def __init__(self, patterns: tuple[str, ...], places: Places) -> None:
+        self._patterns = patterns
         self._places = places
         self.by_place: dict[str, Publication] = {}
         self._by_artifact: dict[str, str] = {}
@@ -48,6 +50,10 @@ class Wanted:
     def places_of(self, artifacts: Iterable[str]) -> set[str]:
         """The places of those of these artifacts that belong in one."""
         return {self._by_artifact[artifact] for artifact in artifacts if artifact in self}
+
+    def follow(self, patterns: tuple[str, ...]) -> None:
+        """Change the patterns; the next `update` looks at all places."""
+        self._patterns, self._revision = patterns, None
 
     def set_earlier(self, earlier: Mapping[str, Earlier]) -> None:
         """Replace what was put in place before a restart."""
@@ -97,7 +103,7 @@ class Wanted:
         found = (
             record
             for record in self._places.names_at(place, names)
-            if record.artifact not in self._surplus
+            if follows(self._patterns, record.reference) and record.artifact not in self._surplus
         )
         record = next(found, None)
         earlier = self._earlier.get(place)

@@ -214,6 +214,10 @@ class Readings(Collector):
         self._stored_bytes = dict.fromkeys(STORED, 0)
         self._disks: dict[str, os.statvfs_result] = {}
 
+    def apply(self, settings: Settings) -> None:
+        """Take over new settings."""
+        self._settings = settings
+
     def collect(self) -> Iterator[Metric]:
         """The present state."""
         yield from self._of_transfers()

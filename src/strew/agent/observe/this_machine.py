@@ -25,13 +25,17 @@ class ThisMachine:
 
     def __init__(self, settings: Settings, image_pulls: ImagePulls) -> None:
         self._image_pulls = image_pulls if "oci" in settings.mirror else None
-        self._folders = (settings.data, settings.into if settings.follow else None)
+        self.apply(settings)
         self._facts = MachineFacts(
             name=_ODD.sub("", socket.gethostname())[:NAME_CHARS_MAX],
             version=_ODD.sub("", __version__)[:NAME_CHARS_MAX],
         )
         self._read_disks()
         self._reading: asyncio.Future[None] | None = None
+
+    def apply(self, settings: Settings) -> None:
+        """Take the folders from these settings."""
+        self._folders = (settings.data, settings.into if settings.follow else None)
 
     def facts(self) -> MachineFacts:
         """Host name, version, the fullest of the disks in use, and the state of its mirror."""

@@ -67,6 +67,10 @@ class NodeRequests:
         self._gossiping = gossiping
         self._security = security
 
+    def apply(self, settings: Settings) -> None:
+        """Take over new settings."""
+        self._settings = settings
+
     def snapshot(self) -> dict[str, Any]:
         node = self._driver.node
         assert node is not None

@@ -64,6 +64,7 @@ class Trusting:
         """The unix time of the tracker that answered last, less the monotonic time."""
         if records is not None:
             trust.recall(records.floors())
+        self._policy = Policy()
         if file is not None:
             self._apply(file.read())
 
@@ -174,6 +175,16 @@ class Trusting:
 
     # --- changes ---------------------------------------------------------------------------------
 
+    def apply(self, settings: Settings) -> bool:
+        """Take over the setting `trust`, and return whether it has changed. Raises
+        ConfigurationError, and changes nothing, if profile strict would have no trusted key."""
+        if settings.trust == self._configured:
+            return False
+        _require_key(settings, (*settings.trust, *self._policy.anchors, *self.trust.own))
+        self._configured = settings.trust
+        self._apply(self._policy)
+        return True
+
     async def watch(self, changed: Callable[[], None]) -> None:
         """Load the trust file whenever it changes, until cancelled. A missing or invalid file
         changes nothing."""
@@ -200,10 +211,11 @@ class Trusting:
             _log.info(
                 "trust changed", anchors=len(self.trust.anchors), revoked=len(self.trust.revoked)
             )
-            self._refused.clear()
             changed()
 
     def _apply(self, policy: Policy) -> None:
+        self._policy = policy
+        self._refused.clear()
         self.trust.change((*self._configured, *policy.anchors), policy.revoked)
 
 
@@ -249,12 +261,17 @@ def trusting_of(
         file=TrustFile(settings.data) if settings.data is not None else None,
         records=records,
     )
-    if not is_lab and not trust.anchors and not own:
+    _require_key(settings, (*trust.anchors, *own))
+    return trusting
+
+
+def _require_key(settings: Settings, keys: Sequence[object]) -> None:
+    """Raises ConfigurationError if there are no trusted keys in profile strict."""
+    if settings.profile != "lab" and not keys:
         raise ConfigurationError(
             "profile strict needs a trusted key, and none is configured",
             hint="give --trust KEY, or 'strew key trust KEY': 'strew serve' prints its own",
         )
-    return trusting
 
 
 def trust_nobody() -> Trusting:

@@ -1,4 +1,4 @@
-"""`strew config`: show and explain settings."""
+"""`strew config`: show, explain and reload settings."""
 
 import os
 import sys
@@ -11,6 +11,7 @@ from strew.cli.inputs.flags import (
     AgentFlags,
     ClientFlags,
     ConfigFlags,
+    DataFlags,
     FleetFlags,
     FollowFlags,
     JoinFlags,
@@ -20,14 +21,18 @@ from strew.cli.inputs.flags import (
     configuration,
     flag,
 )
+from strew.cli.inputs.packaged import unit_file, unreadable_unit
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
+from strew.client.datafolders import sudo_hint
 from strew.errors import NotFoundError, quoted
 from strew.settings.config import Precedence, config_folder, nearest_key
 from strew.settings.keys import ANY_KEYS, KEYS, SETTINGS, shown
 from strew.settings.setting import Setting
 
-app = command_app("config", "Show settings, what they mean, and where their values come from.")
+app = command_app(
+    "config", "Show settings, what they mean and where their values come from, and reload them."
+)
 
 
 @app.default
@@ -62,7 +67,9 @@ def show(
         settings |= dict.fromkeys(setting.earlier_keys, settings[setting.key])
     rows = rows if origin else [row[:2] for row in rows]
     out.lines(table(rows, cuts=rows[0][1:]))
-    if found.file is None and not any(
+    if problem := unreadable_unit(found):
+        out.warn(problem)
+    elif found.file is None and not any(
         where.source is not Precedence.DEFAULT for where in found.origins.values()
     ):
         out.note("all defaults; 'strew config explain' lists what can be set, and where")
@@ -74,18 +81,49 @@ app.command(show, name="show")
 
 @app.command
 def path(*, out: Output = Output()) -> None:
-    """Print the path of the default configuration file."""
+    """Print the path of the default configuration file: on a packaged machine, the service's."""
     folder = config_folder(os.environ)
-    if folder is None:
+    file = unit_file() or (folder / "config.toml" if folder is not None else None)
+    if file is None:
         raise NotFoundError(
             "no home folder, so there is no default configuration file",
             hint="name one with --config or STREW_CONFIG",
         )
-    file = folder / "config.toml"
     out.line(str(file))
     if not file.exists():
         out.note("it does not exist yet")
     out.result(path=str(file), exists=file.exists())
+
+
+@app.command
+def reload(
+    *, data: DataFlags = DataFlags(), file: ConfigFlags = ConfigFlags(), out: Output = Output()
+) -> None:
+    """Have the running node and 'strew serve' read their settings again, and wait for the result.
+
+    Transfers go on. Wrong settings change nothing, and this command fails. 'strew config explain'
+    shows which settings need a restart.
+    """
+    from strew.agent.reloading import request_reload  # these take long to import
+    from strew.cli.inputs.stores import data_folders
+    from strew.store.inspection import is_in_use
+
+    folders = data_folders(configuration("node", file, data))
+    running = list(filter(is_in_use, folders))
+    if not running:
+        places = " or ".join(repr(str(folder)) for folder in folders)
+        raise NotFoundError(
+            f"no process runs in {places or 'a default data folder'}",
+            hint=sudo_hint() or "name its data folder with --data",
+        )
+    processes = []
+    for folder in running:
+        changes = request_reload(folder)
+        out.line(f"{folder}: applied {', '.join(changes.applied) or 'no change'}")
+        if changes.needs_restart:
+            out.warn(f"{folder}: restart it to apply {', '.join(changes.needs_restart)}")
+        processes.append({"data": str(folder), **changes._asdict()})
+    out.result(processes=processes)
 
 
 @app.command(usage=usage("config explain"))
@@ -97,9 +135,9 @@ def explain(
 ) -> None:
     """Explain one setting (default, limits, effect of higher and lower values), or list all."""
     if key is None:
-        rows = [("SETTING", "UNIT", "DEFAULT", "ABOUT"), *map(_row, KEYS.values())]
+        rows = [("SETTING", "UNIT", "DEFAULT", "CHANGE BY", "ABOUT"), *map(_row, KEYS.values())]
         if sys.stdout.isatty():  # one setting alone shows the rest
-            rows = [(row[0], row[-1]) for row in rows]
+            rows = [(row[0], *row[-2:]) for row in rows]
         out.lines(table(rows, cuts=("ABOUT",)))
         out.note("'strew config explain SETTING' shows the effect of higher and lower values")
         out.result(settings=[_facts(setting) for setting in KEYS.values()])
@@ -116,7 +154,12 @@ def explain(
 
 
 def _row(setting: Setting) -> tuple[str, ...]:
-    return setting.key, setting.unit, setting.default or "-", setting.about
+    return setting.key, setting.unit, setting.default or "-", _change_by(setting), setting.about
+
+
+def _change_by(setting: Setting) -> str:
+    """What a running process needs to take a new value over."""
+    return "reload" if setting.reloads else "restart"
 
 
 def _facts(setting: Setting) -> dict[str, str]:
@@ -131,6 +174,7 @@ def _facts(setting: Setting) -> dict[str, str]:
         "default": setting.default,
         "lowest": "" if setting.lowest is None else setting.limit_text(setting.lowest),
         "highest": "" if setting.highest is None else setting.limit_text(setting.highest),
+        "change": _change_by(setting),
         "raising": setting.raising,
         "lowering": setting.lowering,
     }

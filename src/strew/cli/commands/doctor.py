@@ -29,7 +29,6 @@ from strew.cli.inputs.flags import (
 from strew.cli.inputs.local_node import node_configuration
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.text import Style
-from strew.client.units import as_in_unit
 from strew.content.image import parse_image
 from strew.errors import ConfigurationError
 
@@ -72,7 +71,7 @@ def doctor(
     """Run all checks. Exit code 1 if one failed."""
     groups = (client, join, fleet, follow, store, agent, mirrors)
     found = configuration("node", file, *groups)
-    settings = as_in_unit(found)
+    settings = found.settings
     named = read_flag("--image", image, parse_image, None)
     with suppress(ConfigurationError):  # the unit's file is checked only if it is named
         found = node_configuration(Path("/"), file, *groups)

@@ -7,13 +7,14 @@ from cyclopts import Parameter
 
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, Text, configuration, flag, read_flag
+from strew.cli.inputs.packaged import unreadable_unit
 from strew.cli.inputs.stores import data_folders, names_in
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_reference
-from strew.errors import NotFoundError, UsageError
+from strew.errors import ConfigurationError, NotFoundError, UsageError
 from strew.settings.config import Precedence
 from strew.settings.quantity import format_size, parse_size
 from strew.store.disk import DiskStore, in_use
@@ -68,6 +69,8 @@ def gc(
     """Delete cached artifacts over the limit and the given ones; list the rest."""
     found = configuration("node", file, store)
     configure_logs(found, quiet=True)
+    if problem := unreadable_unit(found):
+        raise ConfigurationError(problem, hint="or name a folder with --data")
     limit_bytes = read_flag("--limit", limit, parse_size, found.settings.store_limit_bytes)
     named = {_artifact(text) for text in artifacts[:ARTIFACTS_MAX]}
     surveys = [StoreInspection(folder) for folder in data_folders(found)]

@@ -92,7 +92,14 @@ async def get(
     """Download what the reference names."""
     disks = DiskFlags(data=store.data, keep_free=keep_free)
     found = configuration(
-        "client", file, client, access, rates, disks, SiteFlags(background=background)
+        "client",
+        file,
+        client,
+        access,
+        rates,
+        disks,
+        SiteFlags(background=background),
+        transfers=True,
     )
     configure_logs(found, quiet=True)
     named = _addresses(sources or [])

@@ -1,7 +1,6 @@
 """`strew key`: signing keys, trusted publishers and certificates."""
 
 import datetime
-import os
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -17,9 +16,10 @@ from strew.cli.inputs.flags import (
     flag,
     read_flag,
 )
+from strew.cli.inputs.packaged import unreadable_unit
+from strew.cli.inputs.stores import folders_meant
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
-from strew.client.datafolders import default_folders, sudo_hint
 from strew.errors import ConfigurationError, NotFoundError, UsageError
 from strew.security.access.tokens import parse_scope
 from strew.security.certificates.authority import (
@@ -30,23 +30,22 @@ from strew.security.certificates.authority import (
 )
 from strew.security.certificates.files import write_private, write_public
 from strew.security.key_files import (
-    PUBLISHER_FILE,
     new_signing_key,
+    own_public_key,
     read_public_key,
-    read_signing_key,
 )
 from strew.security.trust.keys import KeyId, PublicKey, is_key_id
 from strew.security.trust.policy import EVERY_NAME, Anchor
 from strew.security.trust_file import Policy, TrustFile, parse_anchor
-from strew.settings.config import Precedence
 from strew.settings.quantity import parse_duration
+from strew.store.inspection import is_in_use
 from strew.store.system.textfile import expanded
 
 app = command_app(
     "key",
     "Create signing keys, and choose which publishers to trust. Create a CA and certificates for "
     "profile strict.\n\n"
-    "'trust' and 'revoke' write into the data folder of a node or of 'strew serve' (--data DIR); "
+    "'trust' and 'revoke' write into the data folder of this machine's node or 'strew serve'; "
     "the running process applies the change within 2 s.",
 )
 
@@ -84,14 +83,18 @@ def show(
         out.lines(table([("key", public.text), ("id", public.id)]))
         out.result(**_facts(public))
         return
-    folder = _folder(data, file)
+    found = configuration("node", file, data)
+    folder = found.settings.data_folder
+    if problem := unreadable_unit(found):
+        raise ConfigurationError(problem, hint="or name a folder with --data")
     if data.data is not None and not folder.exists():
         raise NotFoundError(f"no folder {str(folder)!r}", hint="check --data")
     policy = TrustFile(folder).read()
-    own = _own(folder)
+    policy = Policy(tuple(dict.fromkeys((*found.settings.trust, *policy.anchors))), policy.revoked)
+    own = own_public_key(folder)
     out.lines(table([("KEY", "ID", "FOR"), *_rows(policy, own)]))
     if not policy.anchors and own is None:
-        out.note("no trusted keys here; unless settings name some, any member can publish")
+        out.note("no trusted keys here; unless its flags name some, any member can publish")
     out.result(
         data=str(folder),
         own=_facts(own) if own is not None else None,
@@ -113,11 +116,13 @@ def trust(
 ) -> None:
     """Trust a publisher's key, for all names or for those that match a pattern."""
     anchor = _anchor(key)
-    folder = _folder_to_change(data, file, out)
-    policy = TrustFile(folder).change(lambda policy: policy.trusting(anchor))
+    folders = folders_meant(configuration("node", file, data))
     scope = "every name" if anchor.pattern == EVERY_NAME else anchor.pattern
-    out.line(f"{folder}: {anchor.key.id} is trusted for {scope}")
-    out.result(data=str(folder), **_anchor_facts(anchor, policy))
+    for folder in folders:
+        policy = TrustFile(folder).change(lambda policy: policy.trusting(anchor))
+        out.line(f"{folder}: {anchor.key.id} is trusted for {scope}")
+        _note_if_stopped(folder, out)
+    out.result(data=str(folders[0]), **_anchor_facts(anchor, policy))
 
 
 @app.command
@@ -131,12 +136,14 @@ def revoke(
 ) -> None:
     """Stop trusting a key. Downloads signed only by it are cancelled; installed files stay."""
     revoked = KeyId(key) if is_key_id(key) else read_public_key(key).id
-    folder = _folder_to_change(data, file, out)
-    policy = TrustFile(folder).change(lambda policy: policy.revoking(revoked))
-    out.line(f"{folder}: {revoked} is revoked")
-    if policy.anchors and all(anchor.key.id in policy.revoked for anchor in policy.anchors):
-        out.warn("all keys that this folder trusted are revoked: trust the new one")
-    out.result(data=str(folder), id=revoked)
+    folders = folders_meant(configuration("node", file, data))
+    for folder in folders:
+        policy = TrustFile(folder).change(lambda policy: policy.revoking(revoked))
+        out.line(f"{folder}: {revoked} is revoked")
+        _note_if_stopped(folder, out)
+        if policy.anchors and all(anchor.key.id in policy.revoked for anchor in policy.anchors):
+            out.warn("all keys that this folder trusted are revoked: trust the new one")
+    out.result(data=str(folders[0]), id=revoked)
 
 
 @app.command
@@ -232,38 +239,9 @@ def _anchor(text: str) -> Anchor:
     return Anchor(read_public_key(text))
 
 
-def _folder(data: DataFlags, file: ConfigFlags) -> Path:
-    return configuration("node", file, data).settings.data_folder
-
-
-def _folder_to_change(data: DataFlags, file: ConfigFlags, out: Output) -> Path:
-    """The data folder to change, which is created with a warning if it is new. Raises NotFoundError
-    if another default folder exists and --data names none."""
-    found = configuration("node", file, data)
-    folder = found.settings.data_folder
-    if folder.exists():
-        return folder
-    if found.origins["data"].source is Precedence.DEFAULT:
-        other = next(
-            (str(candidate) for candidate in default_folders() if os.path.exists(candidate)), ""
-        )
-        if other or sudo_hint():
-            raise NotFoundError(
-                f"{str(folder)!r} is not a data folder"
-                + (f"; did you mean {other!r}?" if other else ""),
-                hint="give the folder with --data" if other else sudo_hint(),
-            )
-    out.warn(f"{str(folder)!r} is not a data folder yet; creating it (check --data)")
-    return folder
-
-
-def _own(folder: Path) -> PublicKey | None:
-    """The signing key that `strew serve` created in the folder."""
-    path = folder / PUBLISHER_FILE
-    try:
-        return read_signing_key(path).public if path.exists() else None
-    except (ConfigurationError, OSError):
-        return None
+def _note_if_stopped(folder: Path, out: Output) -> None:
+    if not is_in_use(folder):
+        out.warn(f"no process runs in {str(folder)!r} now: this applies from its next start")
 
 
 def _rows(policy: Policy, own: PublicKey | None) -> list[tuple[str, ...]]:

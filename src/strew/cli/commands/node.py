@@ -1,6 +1,7 @@
 """`strew node`: runs the agent of this machine."""
 
 import time
+from functools import partial
 
 from strew.agent.data_folder import open_guard, peer_id_in
 from strew.agent.process import open_process
@@ -18,11 +19,16 @@ from strew.cli.inputs.flags import (
     MirrorFlags,
     RateFlags,
     StoreFlags,
-    configuration,
 )
 from strew.cli.inputs.second_process import with_free_folder
-from strew.cli.service import TransferReports, hand_over, keep_writing, stop_or_failure
-from strew.cli.signals import EXIT_BY_SIGNAL, stop_signal
+from strew.cli.service import (
+    SettingsSource,
+    TransferReports,
+    hand_over,
+    keep_writing,
+    stop_or_failure,
+)
+from strew.cli.signals import EXIT_BY_SIGNAL, hangup_signal, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import STRICT, dashboard_address, join_command, push_command
@@ -39,7 +45,7 @@ from strew.tasks import in_thread
 
 app = command_app(
     "node",
-    "Run the agent of this machine, until SIGTERM or Ctrl-C.\n\n"
+    "Run the agent of this machine, until SIGTERM or Ctrl-C. SIGHUP reloads its settings.\n\n"
     "Downloads each artifact whose name matches --follow as soon as it is published, installs it "
     "atomically, and uploads it to other nodes. 'strew serve' prints the command to join its "
     "fleet. A node without --join starts a fleet without a tracker, and prints that command too.",
@@ -61,9 +67,14 @@ async def node(
 ) -> int:
     """Join a fleet, and install the names that it follows."""
     keep_writing(out)
-    found = with_free_folder(
-        configuration("node", file, rates, join, fleet, follow, store, agent_flags, mirrors)
-    )
+    groups = (file, rates, join, fleet, follow, store, agent_flags, mirrors)
+    with hangup_signal() as hangup:
+        return await _run(SettingsSource("node", groups, hangup), out)
+
+
+async def _run(source: SettingsSource, out: Output) -> int:
+    """Run until a signal comes. Returns the exit code."""
+    found = with_free_folder(source.first)
     configure_logs(found)
     require_valid_today(found.settings)
     settings = found.settings
@@ -74,7 +85,8 @@ async def node(
         keep_free=settings.keep_free,
     )
     try:
-        _prepare(settings, disk, out)
+        _prepare_folder(disk, out, settings)
+        _warn_of_loopback(settings, out)
         # after the folder is locked and writable, because a join token can be used only once
         key = await joining_key(found) if settings.join else serving_key(settings)
         reports = TransferReports(out)
@@ -96,6 +108,7 @@ async def node(
                     pages={**dashboard.handlers(key), **served.handlers()},
                 ) as agent,
                 served.running(agent),
+                source.reloading(agent, partial(_prepare_folder, disk, out)),
             ):
                 address = Address(*agent.address)
                 with stop_signal() as stopped:  # before anything is printed that others react to
@@ -124,9 +137,9 @@ async def node(
     return EXIT_BY_SIGNAL[number]
 
 
-def _prepare(settings: Settings, disk: DiskStore, out: Output) -> None:
-    """Create the folder for installed artifacts, and warn about configuration problems. If its disk
-    is not mounted, the node waits for it instead of filling the disk below."""
+def _prepare_folder(disk: DiskStore, out: Output, settings: Settings) -> None:
+    """Create the folder for installed artifacts. If its disk is not mounted, the node waits for it
+    instead of filling the disk below. Raises DiskError if the folder cannot be created."""
     problem = disk.disk_problem(settings.into.absolute()) if settings.follow else ""
     if problem:
         out.warn(f"cannot install into {str(settings.into)!r} yet: {problem}")
@@ -138,6 +151,10 @@ def _prepare(settings: Settings, disk: DiskStore, out: Output) -> None:
                 f"cannot create folder {str(settings.into)!r}: {error.strerror}",
                 hint="choose another with --into",
             ) from None
+
+
+def _warn_of_loopback(settings: Settings, out: Output) -> None:
+    """Warn if the other machines of the fleet cannot reach this node."""
     if is_loopback(settings.listen) and not all(map(is_loopback, settings.join)):
         out.warn(
             f"other machines cannot download from {settings.listen}: "

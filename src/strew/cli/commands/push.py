@@ -175,7 +175,7 @@ async def push(
         zone=zone,
         wave=wave,
     )
-    found = configuration("client", file, client, publisher, rates, signing)
+    found = configuration("client", file, client, publisher, rates, signing, transfers=True)
     configure_logs(found, quiet=True)
     async with interruptible(), deadline(deadline_in(within)) as limit:
         return await run_push(request, found.settings, out, limit)

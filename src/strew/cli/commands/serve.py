@@ -28,11 +28,16 @@ from strew.cli.inputs.flags import (
     RateFlags,
     ServeFlags,
     StoreFlags,
-    configuration,
 )
 from strew.cli.inputs.second_process import with_free_folder
-from strew.cli.service import TransferReports, hand_over, keep_writing, stop_or_failure
-from strew.cli.signals import EXIT_BY_SIGNAL, stop_signal
+from strew.cli.service import (
+    SettingsSource,
+    TransferReports,
+    hand_over,
+    keep_writing,
+    stop_or_failure,
+)
+from strew.cli.signals import EXIT_BY_SIGNAL, hangup_signal, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import (
@@ -59,7 +64,7 @@ if TYPE_CHECKING:  # its driver is an extra
 
 app = command_app(
     "serve",
-    "Run a fleet's tracker and origin, until SIGTERM or Ctrl-C.\n\n"
+    "Run a fleet's tracker and origin, until SIGTERM or Ctrl-C. SIGHUP reloads its settings.\n\n"
     "Listens on loopback only, unless --listen gives another address, such as 0.0.0.0:7300. The "
     "first start generates the fleet key and stores it in the data folder.",
 )
@@ -79,13 +84,18 @@ async def serve(
 ) -> int:
     """Run tracker and origin, and print how to join."""
     keep_writing(out)
-    found = with_free_folder(
-        configuration("serve", file, rates, store, fleet, join, process, mirrors)
-    )
+    groups = (file, rates, store, fleet, join, process, mirrors)
+    with hangup_signal() as hangup:
+        return await _serve(SettingsSource("serve", groups, hangup), out)
+
+
+async def _serve(source: SettingsSource, out: Output) -> int:
+    """Open the data folder and the keys, and run until a signal comes. Returns the exit code."""
+    found = with_free_folder(source.first)
     configure_logs(found)
     require_valid_today(found.settings)
     others = await in_detached_thread(others_to_join, found.settings)
-    settings = msgspec.structs.replace(found.settings, follow=(), join=others)
+    settings = msgspec.structs.replace(found.settings, join=others)
     folder = settings.data_folder
     disk = await in_thread(DiskStore, folder, keep_free=settings.keep_free)
     try:
@@ -93,7 +103,9 @@ async def serve(
             key = await in_thread(_shared_key, settings, database)
             reports = TransferReports(out)
             with open_trusting(settings, key, folder, publishes=True) as trusting:
-                number, address = await _run(settings, disk, key, database, trusting, reports, out)
+                number, address = await _run(
+                    source, settings, disk, key, database, trusting, reports, out
+                )
     finally:
         await in_thread(disk.close)
     if is_restarting():
@@ -104,6 +116,7 @@ async def serve(
 
 
 async def _run(
+    source: SettingsSource,
     settings: Settings,
     disk: DiskStore,
     key: FleetKey,
@@ -143,6 +156,7 @@ async def _run(
             },
         ) as agent,
         served.running(agent),
+        source.reloading(agent),
     ):
         address = Address(*agent.address)
         if database is not None and not tracker.state.last_version():

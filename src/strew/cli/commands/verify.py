@@ -92,7 +92,7 @@ async def verify(
     out: Output = Output(),
 ) -> int:
     """Check a path, or the local copy of a reference."""
-    found = configuration("client", file, client, rates, store)
+    found = configuration("client", file, client, rates, store, transfers=True)
     configure_logs(found, quiet=True)
     async with interruptible(), deadline(deadline_in(within)):
         subject = await _subject(found, what, expected, out)

@@ -13,6 +13,7 @@ from typing import Annotated, TypeVar
 from cyclopts import Group as Heading
 from cyclopts import Parameter
 
+from strew.cli.inputs.packaged import with_unit
 from strew.cli.inputs.process_list import hide_arguments
 from strew.errors import UsageError, without_credentials
 from strew.settings.config import Configuration, FlagValue, Role, load
@@ -383,7 +384,13 @@ FlagGroup = (
 )
 
 
-def configuration(role: Role, *groups: FlagGroup) -> Configuration:
+def configuration(role: Role, *groups: FlagGroup, transfers: bool = False) -> Configuration:
+    """The settings of a command. On a packaged machine it takes those of the service; see
+    strew.cli.inputs.packaged, also for `transfers`."""
+    return with_unit(own_configuration(role, *groups), role, transfers=transfers)
+
+
+def own_configuration(role: Role, *groups: FlagGroup) -> Configuration:
     """Load all settings, with the flags of these groups; see strew.settings.config.load."""
     given: dict[str, FlagValue] = {}
     config_path: str | None = None

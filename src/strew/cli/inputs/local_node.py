@@ -14,7 +14,7 @@ import msgspec
 from strew.agent.trust.securing import Security
 from strew.api.mirror_values import IMAGE_MIRROR_PATH, ImageMirror
 from strew.api.problem import Problem
-from strew.cli.inputs.flags import ConfigFlags, FlagGroup, configuration
+from strew.cli.inputs.flags import ConfigFlags, FlagGroup, own_configuration
 from strew.client import units
 from strew.client.datafolders import from_this_machine, listening_processes
 from strew.content.image import (
@@ -153,10 +153,10 @@ def _report_in(body: bytes) -> ImageMirror:
 
 def node_configuration(root: Path, file: ConfigFlags, *groups: FlagGroup) -> Configuration:
     """The settings of a node. Without a file of this user, that of the systemd unit counts."""
-    found = configuration("node", file, *groups)
+    found = own_configuration("node", file, *groups)
     of_unit = Files(root).real(units.UNITS["node"].settings)
     if found.file is None and os.access(of_unit, os.R_OK):
-        return configuration("node", ConfigFlags(config=str(of_unit)), *groups)
+        return own_configuration("node", ConfigFlags(config=str(of_unit)), *groups)
     return found
 
 

@@ -8,16 +8,19 @@ from typing import NamedTuple
 import msgspec
 
 from strew.agent.fleet.saved_names import NAMES_FILE
+from strew.cli.inputs.packaged import unreadable_unit
+from strew.client import units
+from strew.client.datafolders import default_folders, own_folders, sudo_hint
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import decoded
 from strew.discovery.gossip.protocol import Named
-from strew.errors import ProtocolError
+from strew.errors import ConfigurationError, NotFoundError, ProtocolError
 from strew.protocol.publication import Signature, is_withdrawn
 from strew.security.signed_records import SIGNED_FILE, SignedRecords
-from strew.settings.config import Configuration, Precedence, default_data_folder
+from strew.settings.config import Configuration, Precedence
 from strew.store.index.database import IndexRow
-from strew.store.inspection import StoreInspection
+from strew.store.inspection import StoreInspection, has_store
 
 _NAMES = msgspec.json.Decoder(list[Named])
 
@@ -34,12 +37,33 @@ class Placed(NamedTuple):
 
 
 def data_folders(found: Configuration) -> list[Path]:
-    """The folder given by --data; otherwise the default ones of 'strew node' and 'strew serve'."""
+    """The folder given by --data; otherwise the default ones of 'strew node' and 'strew serve',
+    and those of the systemd units that this user can read."""
     settings = found.settings
     if found.origins["data"].source is not Precedence.DEFAULT and settings.data is not None:
         return [settings.data]
-    folders = (default_data_folder(os.environ, "node"), default_data_folder(os.environ, "serve"))
-    return [folder for folder in folders if folder is not None]
+    of_units = (unit.data for unit in units.UNITS.values() if os.access(unit.data, os.R_OK))
+    return [*reversed(own_folders()), *of_units]
+
+
+def folders_meant(found: Configuration) -> list[Path]:
+    """The data folders that a command is to change: that of the settings, or on a packaged machine
+    those of all services that have run. Raises NotFoundError if no process has ever used them."""
+    folder = found.settings.data_folder
+    is_default = found.origins["data"].source is Precedence.DEFAULT
+    folders = [folder]
+    if is_default and not found.is_file_named and units.unit_of(folder) is not None:
+        folders += [unit.data for unit in units.UNITS.values() if unit.data != folder]
+    if problem := unreadable_unit(found):
+        raise ConfigurationError(problem, hint="or name a folder with --data")
+    if used := list(filter(has_store, folders)):
+        return used
+    other = next(filter(has_store, default_folders()), None)
+    raise NotFoundError(
+        f"{str(folder)!r} is not a data folder: no process has used it"
+        + (f"; did you mean {str(other)!r}?" if other is not None else ""),
+        hint=sudo_hint() or "start the process first, or name its folder with --data",
+    )
 
 
 def placed_at(found: Configuration, path: Path) -> Placed | None:

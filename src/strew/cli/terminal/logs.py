@@ -8,6 +8,7 @@ import io
 import logging
 import sys
 from collections.abc import MutableMapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, TextIO
 
 from strew.cli.terminal.output import write
@@ -100,4 +101,4 @@ def configure_logs(configuration: Configuration, *, quiet: bool = False) -> None
         logger_factory=lambda *_: _Stderr(),
         cache_logger_on_first_use=True,
     )
-    write_with(structlog.get_logger)
+    write_with(partial(structlog.get_logger))  # a new function, so that no logger stays cached

@@ -1,0 +1,176 @@
+"""Gives a command on a packaged machine the settings and folders of that machine's service.
+
+The service is the systemd unit that is set up here (strew.client.units). Its settings fill in what
+flags, variables and the user's file leave open:
+
+- A command about the node itself, such as `config show`, `doctor`, `gc` or `key`, takes all of
+  them. If both units are set up, it means the node.
+- A command that talks to the fleet takes those of CLIENT_KEYS, and the address at which the service
+  finds its tracker. If both units are set up, it talks to `serve`.
+
+A command that names another process takes nothing: by a file of settings, a data folder, an address
+or the key of another fleet. Neither does one of a user whose own node or `serve` is running.
+"""
+
+import os
+import secrets
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from msgspec import structs
+
+from strew.client import units
+from strew.client.datafolders import from_this_machine, own_folders
+from strew.client.fleetkey import key_of_process
+from strew.errors import ConfigurationError
+from strew.security.trust.keys import SigningKey
+from strew.security.trust.policy import Anchor
+from strew.security.trust_file import TrustFile
+from strew.settings.config import Configuration, Origin, Precedence, Role
+from strew.settings.keys import SETTINGS
+from strew.settings.settings import Settings
+
+CLIENT_KEYS = frozenset(
+    {
+        *("at", "profile", "signed-requests", "tls-ca", "trust", "keep-free"),
+        *("zone", "rate-up", "rate-down", "site-rate", "background"),
+    }
+)
+"""Settings that describe the fleet or the machine. Others, such as `listen`, `data` and `follow`,
+belong to one process."""
+
+CERTIFICATE_KEYS = frozenset({"tls-cert", "tls-key"})
+"""A command that transfers chunks is a peer, and with these it would take the service's place."""
+
+
+def with_unit(own: Configuration, role: Role, *, transfers: bool = False) -> Configuration:
+    """Complete the settings of a command with those of the service that it means, if there is one.
+    `transfers`: the command sends or receives chunks itself. Raises ConfigurationError if the
+    service's settings are wrong."""
+    unit = _unit_meant(own, role)
+    if unit is None or _is_unreadable(unit):
+        return own
+    try:
+        service = units.configuration_of(unit)
+    except ConfigurationError:
+        if _is_given(
+            own, "data"
+        ):  # a mistake in the file must not prevent a revocation
+            return own
+        raise
+    keys = {setting.key for setting in SETTINGS.values()}
+    if role == "client":
+        keys = set(CLIENT_KEYS if transfers else CLIENT_KEYS | CERTIFICATE_KEYS)
+        service = replace(service, settings=_for_clients(service, unit))
+    values: dict[str, Any] = {}
+    origins = dict(own.origins)
+    for field, setting in SETTINGS.items():
+        value = getattr(service.settings, field)
+        is_open = own.origins[field].source is Precedence.DEFAULT
+        if setting.key in keys and is_open and value != getattr(own.settings, field):
+            values[field] = value
+            origins[field] = service.origins[field]
+            if origins[field].source is Precedence.DEFAULT:
+                origins[field] = Origin(Precedence.DEFAULT, f"strew-{unit}.service")
+    return Configuration(
+        structs.replace(own.settings, **values),
+        origins,
+        own.file or service.file,
+        own.is_file_named,
+    )
+
+
+def unreadable_unit(found: Configuration) -> str:
+    """A sentence for a user who cannot read the settings of the service that a command about the
+    node means; empty if there is no such problem."""
+    unit = _unit_meant(found, "node")
+    if unit is None or not _is_unreadable(unit):
+        return ""
+    return f"only root can read the settings of strew-{unit}.service: use sudo"
+
+
+def _is_unreadable(unit: Role) -> bool:
+    file = units.UNITS[unit].settings
+    return os.path.lexists(file) and not os.access(file, os.R_OK)
+
+
+def unit_file() -> Path | None:
+    """The settings file of this machine's service, that of the node first; None without one."""
+    unit = _first_set_up("node")
+    return units.UNITS[unit].settings if unit is not None else None
+
+
+def _first_set_up(role: Role) -> Role | None:
+    """The unit that a command means if it names nothing."""
+    order: tuple[Role, ...] = ("serve", "node") if role == "client" else ("node", "serve")
+    unit = next(filter(units.is_set_up, order), None)
+    return None if unit is None or _runs_own_process() else unit
+
+
+def _unit_meant(own: Configuration, role: Role) -> Role | None:
+    """The unit whose settings a command is to take."""
+    of_file = next(
+        (unit for unit, paths in units.UNITS.items() if paths.settings == own.file), None
+    )
+    if of_file is not None:
+        return of_file
+    if own.is_file_named:
+        return None
+    if role == "client" and _is_given(own, "at"):
+        return None
+    if _is_given(own, "data"):
+        of_folder = units.unit_of(own.settings.data_folder)
+        if of_folder is not None or role != "client":
+            return of_folder
+    unit = _first_set_up(role)
+    if unit is not None and role == "client" and _has_other_key(own.settings, unit):
+        return None
+    return unit
+
+
+def _is_given(found: Configuration, field: str) -> bool:
+    return found.origins[field].source is not Precedence.DEFAULT
+
+
+def _runs_own_process() -> bool:
+    """Whether a process uses one of this user's default data folders."""
+    from strew.store.inspection import is_in_use  # takes long to import
+
+    return any(map(is_in_use, own_folders()))
+
+
+def _has_other_key(settings: Settings, unit: Role) -> bool:
+    """Whether a command was given a fleet key that is not known to be the service's."""
+    if settings.fleet_key is None:
+        return False
+    key = key_of_process(units.UNITS[unit].data)
+    return key is None or key.text != settings.fleet_key
+
+
+def _for_clients(service: Configuration, unit: Role) -> Settings:
+    """The service's settings, with the address of its tracker and all keys that it trusts."""
+    settings = service.settings
+    at = settings.at
+    if not _is_given(service, "at"):
+        joins = unit == "node" and settings.join
+        at = settings.join if joins else (from_this_machine(settings.listen),)
+    return structs.replace(settings, at=at, trust=_trusted_by(settings))
+
+
+def _trusted_by(settings: Settings) -> tuple[Anchor, ...]:
+    """The keys that a process trusts by its settings and its data folder."""
+    from strew.security.key_files import own_public_key  # takes long to import
+
+    folder = settings.data_folder
+    if not os.access(folder, os.R_OK):
+        return settings.trust
+    policy = TrustFile(folder).read()
+    anchors = [*settings.trust, *policy.anchors]
+    if not anchors and settings.profile == "lab":
+        return ()  # all members may sign
+    if (own := own_public_key(folder, settings.sign_with)) is not None:
+        anchors.append(Anchor(own))
+    valid = tuple(anchor for anchor in anchors if anchor.key.id not in policy.revoked)
+    # no key at all would mean that all members may sign, so it is one that has signed nothing
+    return valid or (Anchor(SigningKey(secrets.token_bytes(32)).public),)
