@@ -33,8 +33,8 @@ async def member(
     **settings: Any,
 ) -> AsyncIterator[Process]:
     """One life of a node, with its data in `folder`; it follows app:* into `into`."""
-    follow = ("app:*",) if into is not None else ()
-    own: Settings = msgspec.structs.replace(settings_in(folder), follow=follow, **settings)
+    settings.setdefault("follow", ("app:*",) if into is not None else ())
+    own: Settings = msgspec.structs.replace(settings_in(folder), **settings)
     disk = store(folder)
     try:
         with open_trusting(own, KEY, folder, publishes=into is None) as trusting:

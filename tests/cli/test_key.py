@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from strew.store.disk import DiskStore
 from tests.cli.processes import Done, call, environment
 from tests.security.trust.makers import ALICE, BOB
 
@@ -27,6 +28,10 @@ class Desk:
         done = self.call(*words)
         assert done.code == 0, done.out
         return done.final
+
+    def has_run(self, folder: str = "home/.local/share/strew/node") -> None:
+        """Make a data folder, as the first start of a process does."""
+        DiskStore(self.folder / folder).close()
 
     def error(self, *words: str) -> tuple[int, str]:
         done = self.call(*words)
@@ -50,6 +55,7 @@ def test_a_new_key_is_a_file_for_its_owner_and_a_text_for_others(desk: Desk) -> 
 
 def test_trust_and_revocation_are_written_into_a_data_folder(desk: Desk) -> None:
     node = ("--data", "node")
+    desk.has_run("node")
     desk.result("new", "mine.key")
     mine = desk.result("show", "mine.key")
     assert desk.result("trust", f"{TEXT}=app:*", *node)["pattern"] == "app:*"
@@ -75,6 +81,7 @@ def test_trust_and_revocation_are_written_into_a_data_folder(desk: Desk) -> None
 
 
 def test_without_a_folder_it_is_that_of_this_machines_node(desk: Desk) -> None:
+    desk.has_run()
     desk.result("trust", TEXT)
     assert (desk.folder / "home/.local/share/strew/node/trust.json").is_file()
 
@@ -91,7 +98,7 @@ def test_mistakes_are_one_line(desk: Desk) -> None:
         assert code == 2 and "\n" not in message
     assert desk.error("trust", f"{TEXT}=")[0] == 2
     assert desk.error("trust", f"{TEXT}=a:b:c")[0] == 2
-    (desk.folder / "bad").mkdir()
+    desk.has_run("bad")
     (desk.folder / "bad/trust.json").write_text("{")
     assert desk.error("trust", TEXT, "--data", "bad")[0] == 9
 
@@ -99,19 +106,23 @@ def test_mistakes_are_one_line(desk: Desk) -> None:
 def test_a_mistyped_folder_is_reported(desk: Desk) -> None:
     code, message = desk.error("show", "--data", "typo")
     assert code == 3 and "no folder 'typo'" in message
-    warning, _ = desk.call("trust", TEXT, "--data", "typo").events
-    assert warning["type"] == "warning" and "'typo' is not a data folder" in warning["message"]
+    (desk.folder / "empty").mkdir()
+    for what, folder in (("trust", "typo"), ("revoke", "typo"), ("revoke", "empty")):
+        code, message = desk.error(what, TEXT, "--data", folder)
+        assert code == 3 and f"'{folder}' is not a data folder" in message
+    assert not (desk.folder / "typo").exists()
 
 
 def test_without_a_folder_it_is_not_said_where_no_process_reads_it(desk: Desk) -> None:
     """Only `strew serve` has run here."""
-    (desk.folder / "home/.local/share/strew/serve").mkdir(parents=True)
+    desk.has_run("home/.local/share/strew/serve")
     for what in ("trust", "revoke"):
         code, message = desk.error(what, TEXT)
         assert code == 3 and "strew/serve" in message
 
 
 def test_people_see_a_table_and_a_warning_when_nobody_is_left(desk: Desk) -> None:
+    desk.has_run()
     for words in (("trust", TEXT), ("revoke", TEXT), ("show",)):
         done = call("key", *words, env=desk.env, cwd=desk.folder)
         assert done.code == 0

@@ -1,0 +1,143 @@
+"""A running process takes new settings over."""
+
+import os
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+from msgspec import structs
+
+from strew.agent import rates
+from strew.agent.process import Process
+from strew.agent.trust.trusting import trusting_of
+from strew.errors import ConfigurationError
+from strew.security.trust.policy import Anchor
+from strew.settings.command import parse_command
+from strew.settings.timetable import parse_rate_or_timetable
+from tests.agent.gossiping_fleet import KEY, content, member, publish, until, write
+from tests.agent.test_fetches import settings_in
+from tests.security.trust.makers import ALICE
+
+SLOW = 20_000
+"""Bytes/s at which a file of LARGE bytes takes longer than any test waits."""
+
+LARGE = 8 << 20
+
+
+def change(process: Process, **settings: Any) -> None:
+    process.apply(structs.replace(process.settings, **settings))
+
+
+def follows_seen_by(observer: Process, node: Process) -> tuple[str, ...] | None:
+    assert observer.node is not None and observer.node.gossip is not None
+    known = observer.node.gossip.member(node.identity.node)
+    return known.follows if known is not None else None
+
+
+def releases_of(node: Process) -> list[tuple[str, str]]:
+    """What a node reports to be installed: the tag, and the state of its command."""
+    assert node.node is not None
+    deployment = node.node.snapshot(node.now())["deployment"]
+    return [(release.tag, release.state) for release in deployment.releases]
+
+
+async def test_follow_goes_from_no_names_to_some_and_back(tmp_path: Path) -> None:
+    into = tmp_path / "files"
+    into.mkdir()
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into, follow=()) as node,
+    ):
+        publish(origin, write(tmp_path / "1/app", b"one"), "app:1")
+        await until(lambda: node.names.index().get("app:1"))
+        assert not node.artifacts.transfers
+
+        change(node, follow=("app:*",), rate_down_bytes_per_s=SLOW)
+        await until(lambda: releases_of(node) == [("1", "done")])
+        await until(lambda: follows_seen_by(origin, node) == ("app:*",))
+        large = publish(origin, write(tmp_path / "2/big", os.urandom(LARGE)), "app:2").artifact
+        await until(lambda: large in node.artifacts.running)
+
+        change(node, follow=())
+        await until(lambda: large not in node.artifacts.running)
+        await until(lambda: follows_seen_by(origin, node) == ())
+        assert content(into / "app") == b"one" and not (into / "big").exists()
+
+        change(node, follow=("app:*",), rate_down_bytes_per_s=None)
+        await until(lambda: sorted(releases_of(node)) == [("1", "done"), ("2", "done")])
+
+
+async def test_a_download_goes_on_when_its_timetable_lifts_the_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    into, data, hour = tmp_path / "files", os.urandom(LARGE), 17
+    into.mkdir()
+    monkeypatch.setattr(rates, "LOOK_EVERY_S", 0.02)
+    monkeypatch.setattr(
+        time, "localtime", lambda *_: time.struct_time((2025, 1, 6, hour, 0, 0, 0, 6, 0))
+    )
+    timetable = parse_rate_or_timetable(f"08:00,{SLOW} 18:00,unlimited")
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into) as node,
+    ):
+        change(origin, rate_up_bytes_per_s=timetable)
+        change(node, rate_down_bytes_per_s=timetable, site_rate_bytes_per_s=timetable)
+        assert origin.buckets.up.rate_bytes_per_s == node.buckets.down.rate_bytes_per_s == SLOW
+        artifact = publish(origin, write(tmp_path / "app", data), "app:1").artifact
+        await until(lambda: origin.buckets.up.waited_s)
+        transfer = node.artifacts.running[artifact]
+        hour = 18
+        await until(lambda: content(into / "app") == data)
+        assert node.artifacts.transfers[artifact] is transfer
+
+
+async def test_keep_goes_from_all_versions_to_some_and_back(tmp_path: Path) -> None:
+    into = tmp_path / "files"
+    into.mkdir()
+
+    def installed() -> list[str]:
+        return sorted(path.parent.name for path in into.glob("app/releases/*/app"))
+
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into, layout="releases") as node,
+    ):
+        for tag in "123":
+            publish(origin, write(tmp_path / tag / "app", tag.encode()), f"app:{tag}")
+        await until(lambda: installed() == ["1", "2", "3"])
+        change(node, keep=2)
+        await until(lambda: installed() == ["2", "3"])
+        change(node, keep=None)
+        await until(lambda: installed() == ["1", "2", "3"])
+
+
+async def test_trust_labels_and_commands_change(tmp_path: Path) -> None:
+    into, mark = tmp_path / "files", tmp_path / "mark"
+    into.mkdir()
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into, trust=(Anchor(ALICE.public),)) as node,
+    ):
+        name = publish(origin, write(tmp_path / "app", b"one"), "app:1")
+        assert not node.trusting.admits(name)
+        change(node, trust=(Anchor(origin.trusting.trust.own[0]),))
+        await until(lambda: releases_of(node) == [("1", "done")])
+
+        change(node, run=(parse_command(f"touch {mark}; false"),), label=("wave=canary",))
+        await until(lambda: releases_of(node) == [("1", "failed")])
+        assert mark.exists() and node.node is not None
+        assert node.node.snapshot(node.now())["deployment"].wave == "canary"
+
+        change(node, run=())
+        assert releases_of(node) == [("1", "done")]
+
+
+def test_profile_strict_keeps_its_last_trusted_key(tmp_path: Path) -> None:
+    anchors = (Anchor(ALICE.public),)
+    settings = structs.replace(settings_in(tmp_path), profile="strict", trust=anchors)
+    trusting = trusting_of(settings, KEY)
+    with pytest.raises(ConfigurationError, match="needs a trusted key"):
+        trusting.apply(structs.replace(settings, trust=()))
+    assert trusting.trust.anchors == anchors

@@ -1,0 +1,63 @@
+"""SIGHUP and `strew config reload`, with real processes."""
+
+import os
+import pty
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.cli.processes import PATIENCE_S, Running, call, environment, until
+
+
+@pytest.mark.parametrize("role", ["node", "serve"])
+def test_a_reload_says_what_it_has_applied_and_what_not(role: str, tmp_path: Path) -> None:
+    env, file = environment(tmp_path), tmp_path / "settings.toml"
+    assert call("config", "reload", env=env, cwd=tmp_path).code == 3
+
+    def reload(text: str) -> tuple[int, dict]:
+        file.write_text(text)
+        done = call("config", "reload", "--json", env=env, cwd=tmp_path)
+        return done.code, done.final if done.code else done.final["processes"][0]
+
+    file.write_text('log-level = "error"\n')
+    process = Running(role, "--config", str(file), "--listen", "127.0.0.1:0", env=env, cwd=tmp_path)
+    try:
+        process.event("listening")
+        code, error = reload('keep = 2\nrate = "fast"\n')
+        assert code == 9 and "rate: 'fast'" in error["message"]
+        until(lambda: "cannot reload" in process.errors, "the log to say why")
+
+        code, result = reload('keep = 2\nzone = "a"\n')
+        assert (code, result["applied"], result["needs_restart"]) == (
+            0,
+            ["keep", "log-level"],
+            ["zone"],
+        )
+        code, result = reload('keep = 2\nzone = "a"\n')
+        assert (result["applied"], result["needs_restart"]) == ([], ["zone"])
+
+        file.write_text('rate-up = "1M"\n')
+        process.process.send_signal(signal.SIGHUP)
+        until(lambda: "changed=rate-up,keep" in process.errors, "a line of the new log level")
+    finally:
+        assert process.stop() == 0
+
+
+@pytest.mark.long
+def test_a_node_ends_with_its_terminal(tmp_path: Path) -> None:
+    terminal, own_end = pty.openpty()
+    words = ["setsid", "--ctty", sys.executable, "-m", "strew", "node", "--listen", "127.0.0.1:0"]
+    streams = dict.fromkeys(("stdin", "stdout", "stderr"), own_end)
+    with subprocess.Popen(words, env=environment(tmp_path), cwd=tmp_path, **streams) as process:
+        try:
+            os.close(own_end)
+            printed = b""
+            while b"dashboard" not in printed:
+                printed += os.read(terminal, 4096)
+            os.close(terminal)
+            assert process.wait(PATIENCE_S) == 0
+        finally:
+            process.kill()
