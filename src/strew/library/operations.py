@@ -105,10 +105,10 @@ def push(
     """Publish a file, a folder, an address or a stored artifact as NAME:TAG. The keywords are the
     flags of `strew push`.
 
-    `wait` returns once all nodes that follow the name have it, `expect` once so many have;
-    PartialError otherwise. With `stage` they keep it for `activate`. An image (oci://) is fetched
-    by the mirrors of `zone` and `wave`, by default by all. With `background` the transfer yields to
-    other traffic."""
+    `wait` returns once all nodes that follow the name have it, `expect` once so many have. Both
+    raise PartialError otherwise. With `stage` they keep it for `activate`. An image (oci://) is
+    fetched by the mirrors of `zone` and `wave`, by default by all. With `background` the transfer
+    yields to other traffic."""
     settings = settings_of(options)
     source = os.fspath(path)
     request = Push(

@@ -21,7 +21,14 @@ from strew.api.bodies import body_of
 from strew.api.mirror_values import SourceRecord
 from strew.api.problem import HttpRefusal, refusal_of_error
 from strew.api.responses import json_response
-from strew.errors import DeniedError, NotFoundError, PeerError, StrewError, UsageError
+from strew.errors import (
+    DeniedError,
+    NotFoundError,
+    PeerError,
+    ProtocolError,
+    StrewError,
+    UsageError,
+)
 from strew.fleet import bearer_of
 from strew.mirrors.serving.sending import refusal_of, response_to
 from strew.mirrors.sources.repositories import (
@@ -125,7 +132,10 @@ class Hub:
         async with aclosing(self._repositories.pages(repository, parts, query, token)) as pages:
             async for page in pages:
                 value = page.decoded(object)
-                value = _without_xet(value) if b'"xet' in page.body else value
+                try:
+                    value = _without_xet(value) if b'"xet' in page.body else value
+                except RecursionError:
+                    raise ProtocolError("the hub's answer is nested too deeply") from None
                 if not isinstance(value, list):
                     return json_response(value)
                 joined += value
