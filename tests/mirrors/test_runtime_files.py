@@ -303,6 +303,15 @@ def test_a_registry_that_stands_for_another_server_is_left_out(tmp_path: Path) -
     assert read(tmp_path, HUB) == {"server": "https://vetted.corp"}
 
 
+def test_settings_for_the_registry_itself_are_no_mirror(tmp_path: Path) -> None:
+    text = '[host."http://a.corp:80"]\n[host."https://push.corp"]\ncapabilities = ["push"]\n'
+    write(tmp_path, {f"{CERTS}/a.corp:80/hosts.toml": text, HUB: 'capabilities = ["push"]'})
+    mirror = MIRROR._replace(registries=REGISTRIES | {"a.corp:80": "http://a.corp:80"})
+    coverage = install(Containerd, tmp_path, mirror)
+    assert coverage.registries == ["a.corp:5000", "a.corp:80"]
+    assert coverage.warnings[0].endswith("allows no pulls")
+
+
 def test_a_mirror_for_all_registries_must_be_the_source_of_each(tmp_path: Path) -> None:
     write(tmp_path, {f"{CERTS}/_default/hosts.toml": '[host."https://cache.corp"]\n'})
     mirror = MIRROR._replace(sources={"docker.io": "https://cache.corp/v2"})

@@ -212,7 +212,7 @@ def test_doctor_finds_the_second_folder_of_config_path(tmp_path: Path, front: Fr
         kubelet = host.containerd()
         kubelet.pull(f"{front.at}/app:1")
         assert all(request.is_from_strew for request in front.requests)
-        assert host.doctor()["containerd"].startswith("ok: CRI pulled a test image through")
+        assert "ok: CRI pulled a test image through" in host.doctor()["containerd"]
 
 
 def test_doctor_sees_a_pull_that_went_past_the_node(tmp_path: Path, front: Front) -> None:

@@ -60,10 +60,10 @@ class Mirror(NamedTuple):
 
 
 def _place(url: str) -> str:
-    """The URL of a registry's API in one spelling, without its scheme."""
+    """The URL of a registry's API in one spelling, without its scheme or default port."""
     try:
         host, _, path = parse_source(url).partition("://")[2].partition("/")
-        return f"{parse_registry(host)}/{path}"
+        return f"{parse_registry(host).removesuffix(':80')}/{path}"
     except UsageError:
         return url
 
