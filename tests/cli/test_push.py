@@ -1,5 +1,6 @@
 """`push` as release scripts use it: what it waits for, what it says, and what it leaves."""
 
+import hashlib
 import random
 import subprocess
 import sys
@@ -10,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from strew.client import waiting
-from tests.cli.processes import until
+from tests.cli.processes import call, until
 from tests.cli.test_commands_end_to_end import Fleet
 
 
@@ -65,6 +66,25 @@ def test_standard_input_is_published_under_the_last_part_of_its_name(fleet: Flee
     assert done.stderr == b""
     assert fleet.json("show", "app/tool:1")["name"] == "tool"
     assert fleet.run("push", "-").code == 2
+
+
+def test_standard_input_that_is_cut_is_not_published(
+    fleet: Fleet, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    content = b"the whole model"
+
+    def push(given: bytes, *words: str) -> int:
+        (tmp_path / "input").write_bytes(given)
+        with (tmp_path / "input").open() as stream:
+            monkeypatch.setattr(sys, "stdin", stream)
+            return call("push", "-", *words, env=fleet.env, cwd=fleet.folder).code
+
+    digest = hashlib.sha256(content).hexdigest()
+    for words in (("cut:1", "--size", str(len(content))), ("cut:2", "--digest", digest)):
+        assert push(content[:-1], *words) == 4
+        assert fleet.run("show", words[0]).code == 3
+        assert push(content, *words) == 0
+        assert fleet.run("push", str(tmp_path / "input"), *words).code == 2
 
 
 def test_what_may_not_be_pushed_is_not_read(fleet: Fleet) -> None:

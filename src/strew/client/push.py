@@ -1,5 +1,6 @@
 """Publishes a file, a folder, what is at an address, or a stored artifact."""
 
+import hashlib
 import os
 import secrets
 import shlex
@@ -20,7 +21,7 @@ from strew.client.notice import UploadNotice
 from strew.client.pushing import HandedOver, Pushing
 from strew.client.remote_sources import Import, digest_in, file_name_in, is_address, name_in
 from strew.client.rollout import require_staging
-from strew.client.temp_folder import size_of_input, spool, temporary_folder
+from strew.client.temp_folder import BLOCK_BYTES, size_of_input, spool, temporary_folder
 from strew.client.text import counted, one_line
 from strew.client.upload import LocalInput, check, ingested, size_of, upload
 from strew.client.waves import WaveRule
@@ -28,7 +29,7 @@ from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.image import Image, parse_image
 from strew.content.manifest import NEWEST_FORMAT
 from strew.content.reference import LATEST, Name, parse_name, parse_reference
-from strew.errors import UsageError, quoted
+from strew.errors import IntegrityError, UsageError, quoted
 from strew.protocol.prefetches import is_image_address, is_image_name
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
@@ -38,7 +39,7 @@ from strew.settings.setting import parse_zone
 from strew.settings.settings import Settings
 from strew.store.ingest.scanning import PLAIN, KeptAttributes
 from strew.store.system.textfile import expanded
-from strew.tasks import in_detached_thread, stoppable
+from strew.tasks import Step, in_detached_thread, stoppable
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -55,6 +56,7 @@ class Push:
     stage: bool = False
     background: bool = False
     digest: str | None = None
+    size_bytes: int | None = None
     hf_cache: bool = False
     file_name: str | None = None
     kept: KeptAttributes = PLAIN
@@ -65,10 +67,13 @@ class Push:
         if self.expect is not None and self.expect < 1:
             raise UsageError(f"--expect {self.expect}: must be 1 or more")
         text = self.source if isinstance(self.source, str) else ""
-        if (self.sha256 and not text.lower().startswith("http")) or (
-            self.hf_cache and not text.lower().startswith("hf://")
-        ):
-            raise UsageError("--digest is for https:// addresses, --hf-cache for hf:// addresses")
+        is_stream = not isinstance(self.source, str)
+        if self.sha256 and not (is_stream or text.lower().startswith("http")):
+            raise UsageError("--digest is for https:// addresses and standard input")
+        if self.size_bytes is not None and not is_stream:
+            raise UsageError("--size is for standard input")
+        if self.hf_cache and not text.lower().startswith("hf://"):
+            raise UsageError("--hf-cache is for hf:// addresses")
         file_name_in(self.file_name, text)
         if is_image_address(text):
             if self.stage or self.kept != PLAIN:
@@ -109,7 +114,7 @@ async def run_push(request: Push, settings: Settings, out: Listener, limit: Dead
             hand_over = partial(_imported, source, request, signatory, out)
         else:
             ingest = await stack.enter_async_context(
-                _ingested(settings, tracker, source, name, signatory, out, request.kept)
+                _ingested(settings, tracker, request, name, signatory, out)
             )
             hand_over = partial(_uploaded, settings, ingest, out)
         pushing = Pushing(tracker, settings, name, signatory, hand_over, out)
@@ -223,14 +228,14 @@ async def _uploaded(
 async def _ingested(
     settings: Settings,
     tracker: NodeClient,
-    source: str | BinaryIO,
+    request: Push,
     name: Name,
     signatory: Signatory | None,
     out: Listener,
-    kept: KeptAttributes,
 ) -> AsyncIterator[LocalInput]:
     """A path or standard input, to be uploaded while the context is open."""
-    need_bytes = 0 if isinstance(source, str) else size_of_input(source)
+    source, kept = request.source, request.kept
+    need_bytes = 0 if isinstance(source, str) else request.size_bytes or size_of_input(source)
     with temporary_folder(settings.data, need_bytes, settings.keep_free) as folder:
         if isinstance(source, str):
             path = expanded(source)
@@ -238,6 +243,7 @@ async def _ingested(
             path = folder / "input" / name.name.rpartition("/")[2]
             await check(tracker, name, path, 0, signatory)
             await stoppable(lambda step: spool(source, path, step, settings.keep_free))
+            await stoppable(partial(_require_complete, path, request))
         size_bytes = await in_detached_thread(size_of, path)
         if size_bytes is not None:
             checked = await check(tracker, name, path.absolute(), size_bytes, signatory)
@@ -245,6 +251,27 @@ async def _ingested(
             kept = replace(kept, format=NEWEST_FORMAT if reads_newest else 1)
         async with ingested(path, folder / "store", out, kept) as ingest:
             yield ingest
+
+
+def _require_complete(path: Path, request: Push, step: Step) -> None:
+    """Raises IntegrityError if standard input, which is in `path`, lacks the given size or digest.
+    Nothing else tells its end from the death of the program that wrote it."""
+    size_bytes = path.stat().st_size
+    hint = "nothing was published; check whether the program that wrote it was interrupted"
+    if request.size_bytes not in (None, size_bytes):
+        raise IntegrityError(
+            f"standard input has {size_bytes} bytes, but --size is {request.size_bytes}", hint=hint
+        )
+    if request.sha256:
+        digest = hashlib.sha256()
+        with path.open("rb") as file:
+            while block := file.read(BLOCK_BYTES):
+                step()
+                digest.update(block)
+        if digest.hexdigest() != request.sha256:
+            raise IntegrityError(
+                f"the {size_bytes} bytes of standard input do not match --digest", hint=hint
+            )
 
 
 def times_of(text: str) -> bool | int:

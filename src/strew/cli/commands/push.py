@@ -18,6 +18,7 @@ from strew.cli.inputs.flags import (
     configuration,
     deadline_in,
     flag,
+    read_flag,
 )
 from strew.cli.signals import interruptible
 from strew.cli.terminal.logs import configure_logs
@@ -25,11 +26,13 @@ from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
 from strew.client.push import Push, run_push, times_of
 from strew.errors import UsageError, quoted
+from strew.settings.quantity import parse_size
 from strew.store.ingest.scanning import KeptAttributes
 
 STDIN = "-"
 
-_DIGEST = flag("--digest", "Expected digest of the file at an https:// address: sha256:HEX.")
+_DIGEST = flag("--digest", "Expected digest of an https:// file or of standard input: sha256:HEX.")
+_SIZE = flag("--size", "Expected size of standard input; exit code 4 if it ends early.")
 _HF_CACHE = flag("--hf-cache", "Publish a model (hf://) in the layout of Hugging Face's cache.")
 _FILE_NAME = flag("--file-name", "Name on the machines for the file or folder at an address.")
 _ZONE = Parameter(  # not by `flag`: STREW_ZONE is the zone of this machine
@@ -142,6 +145,7 @@ async def push(
     ] = False,
     background: Annotated[bool, _BACKGROUND] = False,
     digest: Annotated[Text, _DIGEST] = None,
+    size: Annotated[Text, _SIZE] = None,
     hf_cache: Annotated[bool, _HF_CACHE] = False,
     file_name: Annotated[Text, _FILE_NAME] = None,
     zone: Annotated[Text, _ZONE] = None,
@@ -169,6 +173,7 @@ async def push(
         stage=stage,
         background=background,
         digest=digest,
+        size_bytes=read_flag("--size", size, parse_size, None),
         hf_cache=hf_cache,
         file_name=file_name,
         kept=files.kept(),
