@@ -263,7 +263,8 @@ def test_a_tag_keeps_its_digest_while_the_registry_limits_the_rate(own: Site) ->
 
 @pytest.mark.long
 def test_an_image_starts_while_the_registry_hangs(own: Site, tmp_path: Path) -> None:
-    """After one timeout a node asks that registry nothing for a while."""
+    """When `/v2/` is silent too, a node asks that registry nothing for a while."""
+    own.front.auth = ""  # else the front would answer that itself
     first, other = (own.node(name, "--oci-tag-ttl", "0") for name in ("first", "other"))
     own.fleet.all_know()
     app, unknown, skopeo = own.app(), own.app(), Skopeo(tmp_path / "skopeo")
