@@ -31,20 +31,17 @@ Pod Security `restricted` admits the container. Example: deploy/helm/example.
       test "$(cat "$done" 2> /dev/null)" = "$POD" && exit
       trap 'exit 143' TERM
       case $MACHINE in *:*) MACHINE="[$MACHINE]" ;; esac
-      node="$MACHINE:{{ .port | default 7301 }}"
-      {{- if .tokenSecret }}
-      first="--from=$node" second=
-      {{- else }}
-      first="--at=$node" second=$first
-      {{- end }}
+      own="{{ empty .tokenSecret | ternary "--at" "--from" }}=$MACHINE:{{ .port | default 7301 }}"
+      source=$own
       while :; do
-        strew get "$REFERENCE" -o /fetched/ ${first:+"$first"} &
+        strew get "$REFERENCE" -o /fetched/ ${source:+"$source"} &
         wait $!
         code=$?
         case $code in
           0) mkdir -p "$STREW_DATA" && echo "$POD" > "$done"; exit ;;
-          3) ;; # not published yet
-          5) failed=$first first=$second second=$failed ;; # try this machine and all others in turn
+          3) source=$own ;; # not published yet
+          # Nobody sends it. With a token, this machine's node and all others are asked in turn.
+          5) if test "$source" && test "$STREW_TOKEN"; then source=; else source=$own; fi ;;
           *) exit $code ;;
         esac
         sleep 5
