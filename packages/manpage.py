@@ -30,7 +30,7 @@ FILES = {
     "~/.config/strew/config.toml": "Settings of commands, and of processes, unless --config or "
     "STREW_CONFIG names another file.",
     "/etc/strew/serve.toml, /etc/strew/node.toml": "Settings of the systemd units strew-serve and "
-    "strew-node.",
+    "strew-node, and of commands that root runs beside them.",
     "/etc/strew/fleet.key": "The fleet key of strew-node.",
     "/etc/strew/registries.json": "Logins of the systemd units for container registries.",
     "/var/lib/strew-serve, /var/lib/strew-node": "Data of the systemd units.",
@@ -139,10 +139,11 @@ def _settings() -> Iterator[str]:
     )
     for setting in KEYS.values():
         default = f" Default: {setting.default}." if setting.default else ""
+        reloads = " A reload applies it." if setting.reloads else ""
         about = setting.about.rstrip(".")
         if not re.match(r"\w+:", about):  # a value such as "lab:" stays as it is typed
             about = about[0].upper() + about[1:]
-        yield from (".TP", f".B {escaped(setting.key)}", escaped(f"{about}.{default}"))
+        yield from (".TP", f".B {escaped(setting.key)}", escaped(f"{about}.{default}{reloads}"))
 
 
 def page(date: datetime) -> str:

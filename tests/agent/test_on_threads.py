@@ -6,7 +6,7 @@ import pytest
 
 from strew.agent import process
 from strew.transfer.payload_loops import PayloadLoops, ThreadLoop, Threads
-from tests.agent import test_early, test_feeding
+from tests.agent import test_early, test_feeding, test_reloading
 
 
 @pytest.fixture(autouse=True)
@@ -18,12 +18,13 @@ def on_threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         receiving.append(receives)
         return choose(loops, receives=receives)
 
-    monkeypatch.setattr(process, "threads_for", lambda wanted, buckets: Threads(2))
+    monkeypatch.setattr(process, "threads_for", lambda wanted: Threads(2))
     monkeypatch.setattr(PayloadLoops, "choose", record)
     yield
     assert any(receiving), "no chunk was received on a thread"
 
 
+test_a_new_limit = test_reloading.test_a_new_limit_holds_for_a_connection_that_is_in_use
 test_sealed_chunks = test_feeding.test_programs_get_bytes_in_order_while_they_are_read
 test_seals_of_two_readers = test_feeding.test_another_reader_goes_on_where_the_first_one_died
 test_a_folder = test_feeding.test_a_command_downloads_a_folder_while_it_is_read

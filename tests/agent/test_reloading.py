@@ -22,7 +22,7 @@ from tests.security.trust.makers import ALICE
 SLOW = 20_000
 """Bytes/s at which a file of LARGE bytes takes longer than any test waits."""
 
-LARGE = 8 << 20
+LARGE = 4 << 20
 
 
 def change(process: Process, **settings: Any) -> None:
@@ -91,6 +91,22 @@ async def test_a_download_goes_on_when_its_timetable_lifts_the_limit(
         hour = 18
         await until(lambda: content(into / "app") == data)
         assert node.artifacts.transfers[artifact] is transfer
+
+
+async def test_a_new_limit_holds_for_a_connection_that_is_in_use(tmp_path: Path) -> None:
+    into, rate, data = tmp_path / "files", 2 << 20, os.urandom(1 << 20)
+    into.mkdir()
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into) as node,
+    ):
+        publish(origin, write(tmp_path / "first", os.urandom(1 << 20)), "app:1")
+        await until((into / "first").exists)
+        change(node, rate_down_bytes_per_s=rate)
+        began_s = time.monotonic()
+        publish(origin, write(tmp_path / "second", data), "app:2")
+        await until(lambda: content(into / "second") == data)
+        assert node.buckets.down.waited_s and time.monotonic() - began_s > 0.9 * len(data) / rate
 
 
 async def test_keep_goes_from_all_versions_to_some_and_back(tmp_path: Path) -> None:

@@ -86,3 +86,13 @@ def test_claims_are_limited_in_number_and_in_time() -> None:
     assert len(rate.update(ALL, ALL, 0.0)) == CLAIMS_MAX
     rate.update(ALL, ALL, LIFE_S)
     assert rate.shares() == (ALL, ALL)
+
+
+def test_a_changed_limit_holds_in_the_whole_site_at_once() -> None:
+    site = Site(None, 5000, None)
+    site.demands[0] = (0.0, ALL)
+    for limit, share in ((1200, 1200), (9000, 5000), (None, 5000)):
+        site.machines[2].set_limit(limit)
+        assert site.run()[0] == (share, share)
+    site.machines[1].set_limit(None)
+    assert site.run() == [(ALL, ALL)] * 3

@@ -78,3 +78,14 @@ def test_a_late_check_finds_nothing() -> None:
     progress.too_slow(0.0)
     quick.arrived_bytes = QUICK
     assert progress.too_slow(2 * LATE_S) == []
+
+
+def test_the_interval_in_which_a_limit_ends_is_judged_by_that_limit() -> None:
+    progress, end = StallCheck(), End()
+    progress._seen[end] = 0
+    progress.set_share(1.0)
+    progress.set_share(None)
+    for slow in ([], [end]):
+        end.arrived_bytes += PROGRESS_BYTES_MIN // 2
+        progress.buffers_wanted = True
+        assert progress.too_slow(0.0) == slow

@@ -197,3 +197,17 @@ async def test_a_download_limit_fixes_the_buffer_only_on_a_short_path(
         window.is_far = not is_fixed
         window.fit()
         assert bool(two.getsockopt(socket.SOL_SOCKET, SO_BUF_LOCK)) == is_fixed
+
+
+async def test_a_buffer_is_released_when_the_download_limit_ends() -> None:
+    one, two = socket_pair(segment_bytes=8000)
+    with one, two:
+        fits_buffers(two)
+        buckets = Buckets.limited(None, 100e3, lambda: 0.0)
+        window = Window(two, buckets, BufferPool())
+        window.is_far = True
+        window.fix_buffer(0.06)
+        for rate in (None, 100e3, None):
+            buckets.down.set_rate(rate)
+            window.fit()
+            assert bool(two.getsockopt(socket.SOL_SOCKET, SO_BUF_LOCK)) == (rate is not None)

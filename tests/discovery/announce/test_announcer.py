@@ -100,6 +100,14 @@ def test_other_patterns_reset_the_seen_value() -> None:
     assert sent.seen == 0
 
 
+def test_an_answer_for_earlier_patterns_does_not_count_as_seen() -> None:
+    play = Play()
+    play.start()
+    assert play.do(HoldingsChanged(announce(1, follows=("all",)), urgent=True)) == []
+    ((_, sent),) = play.answered(seen=41)
+    assert sent.seen == 0
+
+
 def test_a_nudge_announces_at_once_or_spread() -> None:
     play = Play()
     play.start()

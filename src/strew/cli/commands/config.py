@@ -81,9 +81,11 @@ app.command(show, name="show")
 
 @app.command
 def path(*, out: Output = Output()) -> None:
-    """Print the path of the default configuration file: on a packaged machine, the service's."""
+    """Print the path of the default configuration file: the user's, or else the service's."""
     folder = config_folder(os.environ)
-    file = unit_file() or (folder / "config.toml" if folder is not None else None)
+    file = folder / "config.toml" if folder is not None else None
+    if file is None or not file.exists():
+        file = unit_file() or file
     if file is None:
         raise NotFoundError(
             "no home folder, so there is no default configuration file",

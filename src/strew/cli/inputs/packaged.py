@@ -54,9 +54,7 @@ def with_unit(own: Configuration, role: Role, *, transfers: bool = False) -> Con
     try:
         service = units.configuration_of(unit)
     except ConfigurationError:
-        if _is_given(
-            own, "data"
-        ):  # a mistake in the file must not prevent a revocation
+        if _is_given(own, "data"):  # a mistake in the file must not prevent a revocation
             return own
         raise
     keys = {setting.key for setting in SETTINGS.values()}
@@ -96,9 +94,10 @@ def _is_unreadable(unit: Role) -> bool:
 
 
 def unit_file() -> Path | None:
-    """The settings file of this machine's service, that of the node first; None without one."""
+    """The settings file of this machine's service, that of the node first; None if there is none
+    that this user can read."""
     unit = _first_set_up("node")
-    return units.UNITS[unit].settings if unit is not None else None
+    return None if unit is None or _is_unreadable(unit) else units.UNITS[unit].settings
 
 
 def _first_set_up(role: Role) -> Role | None:
