@@ -51,7 +51,9 @@ def _arguments() -> argparse.Namespace:
         parser.error(f"no packages for {args.machine}: choose one with --machine")
     if args.sign_with is not None and not repository.can_sign_with(args.sign_with):
         parser.error(f"GnuPG has no private key {args.sign_with!r}: see gpg --list-secret-keys")
-    if args.only == "index" and not [file for kind in KINDS for file in args.into.glob(f"*.{kind}")]:
+    if args.only == "index" and not [
+        file for kind in KINDS for file in args.into.glob(f"*.{kind}")
+    ]:
         parser.error(f"there are no packages in {args.into}")
     return args
 

@@ -3,6 +3,8 @@
 import os
 import shutil
 import subprocess
+import zlib
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -20,17 +22,18 @@ APART = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "sh",
 ENTER = 'ip link set lo up && mount -t proc proc "$0/proc" && exec chroot "$0" bash -euo pipefail'
 
 
-def pristine(cache: pytest.Cache) -> Path:
-    """A minimal system with Python and rpm, made once and kept in pytest's cache. Copy it."""
+def pristine(cache: pytest.Cache, packages: Sequence[str] = ("python3", "rpm")) -> Path:
+    """A minimal system with these packages, made once and kept in pytest's cache. Copy it."""
     if os.geteuid() != 0:
         pytest.skip("only root can install a system into a folder")
     if not shutil.which("debootstrap"):
         pytest.skip("debootstrap is not installed")
-    root = cache.mkdir("debian") / RELEASE
+    included = ",".join(packages)
+    root = cache.mkdir("debian") / f"{RELEASE}-{zlib.crc32(included.encode()):08x}"
     if not root.exists():
         unfinished = root.with_suffix(".part")
         shutil.rmtree(unfinished, ignore_errors=True)
-        command = ["debootstrap", "--variant=minbase", "--include=python3,rpm", RELEASE, unfinished]
+        command = ["debootstrap", "--variant=minbase", f"--include={included}", RELEASE, unfinished]
         done = subprocess.run(
             [*OWN_MOUNTS, *command, *_mirror()],
             capture_output=True,

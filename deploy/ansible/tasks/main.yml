@@ -3,9 +3,12 @@
 - name: Check the variables
   ansible.builtin.import_tasks: check.yml
 
-- name: Set up serve
-  ansible.builtin.include_tasks: serve.yml
-  when: strew_serve_group in group_names
+- name: Leave the nodes alone if serve fails
+  any_errors_fatal: true
+  block:
+    - name: Set up serve
+      ansible.builtin.include_tasks: serve.yml
+      when: strew_serve_group in group_names
 
 # Also if the run is limited to some nodes.
 - name: Find the address of serve

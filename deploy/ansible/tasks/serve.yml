@@ -19,32 +19,15 @@
           name: strew-serve
           hosts: ["{{ strew_address }}", 127.0.0.1]
 
-    - name: Create the folder of root's settings
-      ansible.builtin.file:
-        path: /root/.config/strew
-        state: directory
-        mode: "0700"
-
-    - name: Give root's commands a certificate
+    # With the certificate of serve, `strew push` would take the place of serve.
+    - name: Give root a certificate for transfers
       ansible.builtin.include_tasks: certificate.yml
       vars:
         strew_certificate:
-          file: /root/.config/strew/root
+          file: /etc/strew/root
           owner: root
           name: root-at-{{ inventory_hostname }}
           hosts: []
-
-    - name: Let root's commands use that certificate, unless root has settings of its own
-      ansible.builtin.copy:
-        dest: /root/.config/strew/config.toml
-        mode: "0600"
-        force: false
-        content: |
-          at = "127.0.0.1:{{ strew_serve_port }}"
-          profile = "strict"
-          tls-ca = "{{ strew_tls }}/ca.pem"
-          tls-cert = "/root/.config/strew/root.pem"
-          tls-key = "/root/.config/strew/root.key"
 
 - name: Run serve
   ansible.builtin.include_tasks: process.yml

@@ -41,12 +41,16 @@ strew_trusted:
 strew_reloadable:
   - follow
   - keep
+  - keep-for
   - label
+  - log-format
   - log-level
   - rate
   - rate-down
   - rate-up
   - run
+  - run-timeout
+  - site-rate
   - trust
 
 # A settings file with one of these is not shown by --diff.
