@@ -26,7 +26,7 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import PEERS_MAX, Peer
-from strew.errors import DiskError, NotFoundError, StrewError
+from strew.errors import DiskError, NotFoundError, StrewError, UnavailableError
 from strew.lifecycle.holds import Hold, HoldKind, HostPort, Inside, Plan
 from strew.lifecycle.life import Life
 from strew.lifecycle.messages import (
@@ -206,7 +206,10 @@ class Artifacts:
 
         `holder` is asked for the manifest before any tracker. `converts` is a wish for a
         provisional artifact of the same content: its download ends, and this one takes its data.
+        Raises UnavailableError if the process is stopping.
         """
+        if self._is_closed:
+            raise UnavailableError("this process is stopping", hint="try again")
         owned = self._own(artifact)
         for known in owned.wishes if kind in _UNOWNED else ():
             if (known.kind, known.sources, known.only_sources) == (kind, sources, only_sources):
@@ -226,8 +229,6 @@ class Artifacts:
             wish.conversion = self.hold(converts.artifact, HoldKind.CONVERSION)
         if artifact in self.running:
             self._attach(wish, self.running[artifact])
-        if self._is_closed:
-            raise NotFoundError(f"transfer of {artifact} was stopped")
         self.tell(artifact, HoldTaken(hold))
         return wish
 
@@ -302,16 +303,16 @@ class Artifacts:
         """Begin to delete an artifact, unless it is held or has changed since it was listed.
         `standing` are the holds of its names and peers."""
         owned = self._own(deletion.stored.artifact)
-        if owned.life.state is not LifeState.DELETING:
+        if not _is_deleting(owned):
             owned.deletion = deletion
             self.tell(owned.artifact, DeletionWanted(deletion.seen_s, frozenset(standing)))
-            if owned.life.state.name != "DELETING":
+            if not _is_deleting(owned):
                 owned.deletion = None
 
     async def until_deleted(self, artifact: ArtifactId) -> None:
         """Wait for the end of an artifact's deletion, if one is under way."""
         owned = self._owned.get(artifact)
-        while owned is not None and owned.life.state is LifeState.DELETING and owned.work:
+        while owned is not None and _is_deleting(owned) and owned.work is not None:
             await asyncio.wait({owned.work})
 
     def is_leaving(self, rank: int = 0) -> bool:
@@ -475,7 +476,11 @@ class Artifacts:
         count = owned.manifest.chunk_count
         if terms.chunks is not Chunks.STORED:
             return Bitfield.full(count) if terms.chunks is Chunks.ALL else Bitfield(count)
-        have = self._store.bitfield(owned.artifact)
+        try:
+            have = self._store.bitfield(owned.artifact)
+        except StrewError as error:  # the next attempt opens the copy anew
+            self.tell(owned.artifact, WriteFailed(error))
+            return Bitfield(count)
         if have.complete:  # a swarm that is opened with all chunks never says that it is filled
             self.on_filled(owned.artifact)
         return have
@@ -563,6 +568,10 @@ class Artifacts:
         set_result(wish.finished, wish.transfer.path, _error_of(owned, ended.outcome, ended.error))
         wish.transfer.wake()
         wish.end_conversion()
+
+
+def _is_deleting(owned: Owned) -> bool:
+    return owned.life.state is LifeState.DELETING
 
 
 def _key_of(place: Place) -> Inside | Path:
