@@ -126,6 +126,14 @@ class Service:
         self.process.kill()
         self.process.wait()
 
+    def reload(self, line: str) -> int:
+        """Add a line to the settings, and run what `systemctl reload` runs. Returns its code."""
+        with (self.root / f"etc/strew/{self._role}.toml").open("a") as file:
+            file.write(f"{line}\n")
+        address = self.root.with_name(f"{self.root.name}.notify")
+        env = {"PATH": os.environ["PATH"], "NOTIFY_SOCKET": str(address)}
+        return subprocess.call([*self.process.args, "ExecReload"], env=env, timeout=90)
+
     def stop(self) -> int:
         self.process.send_signal(signal.SIGTERM)
         return self.process.wait(20)
@@ -201,6 +209,18 @@ def test_a_node_with_a_key_file_gets_what_others_may_read(machines: Path, tmp_pa
         assert "result=done" in node.log.read_text(), "the journal has the log"
         for log in (serve.log, node.log):
             assert key.text not in log.read_text()
+
+
+@pytest.mark.faults
+@pytest.mark.long
+@pytest.mark.parametrize("role", ROLES)
+def test_a_reload_fails_only_if_the_settings_are_wrong(role: str, machines: Path) -> None:
+    with Service(machines / "a", role) as service:
+        assert service.reload("keep = 3") == 0
+        until(lambda: "changed=keep" in service.log.read_text(), "the journal to say so")
+        assert service.reload("kep = 4") == ConfigurationError.exit_code
+        assert "unknown key 'kep'" in service.log.read_text()
+        assert service.stop() == 0
 
 
 @pytest.mark.faults

@@ -1,6 +1,6 @@
 """Starts the service of a systemd unit without systemd, under the restrictions of the unit.
 
-    unshare --mount python unit.py UNIT ROOT LOG
+    unshare --mount python unit.py UNIT ROOT LOG [ExecReload]
 
 ROOT becomes the root folder, as of a machine of its own; LOG is its journal. What each directive
 does is in systemd.exec(5). One that is not known here is an error, so that no new line of a unit
@@ -25,7 +25,7 @@ CREDENTIALS = "/run/credentials"
 
 FOR_SYSTEMD = {
     *("Type", "NotifyAccess", "WatchdogSec", "Restart", "RestartSec", "RestartPreventExitStatus"),
-    *("TimeoutStopSec", "OOMPolicy", "RemoveIPC", "ExecReload"),
+    *("TimeoutStopSec", "OOMPolicy", "RemoveIPC"),
 }
 """Directives for systemd itself, not for the process."""
 
@@ -75,10 +75,10 @@ class Unit:
         return self._values.keys() - self._read
 
 
-def main(unit_path: Path, root: Path, log: Path) -> None:
+def main(unit_path: Path, root: Path, log: Path, directive: str = "ExecStart") -> None:
     unit = Unit(unit_path)
     filters = list(seccomp_filters(unit))
-    command = unit.value("ExecStart").split()
+    command = {key: unit.value(key) for key in ("ExecStart", "ExecReload")}[directive].split()
     journal = {"null": os.open("/dev/null", os.O_WRONLY)}
     journal["journal"] = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
     out = journal[unit.value("StandardOutput", "journal")]
@@ -304,4 +304,4 @@ def expanded(names: Iterable[str]) -> Iterator[str]:
 
 if __name__ == "__main__":
     assert platform.system() == "Linux"
-    main(*map(Path, sys.argv[1:]))
+    main(*map(Path, sys.argv[1:4]), *sys.argv[4:])
