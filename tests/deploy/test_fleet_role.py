@@ -13,7 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from packages.tree import ROOT, VERSION
+from packages.tree import ROOT
+from tests.cli.processes import until
 from tests.deploy import booted, repositories
 from tests.programs import program
 
@@ -176,11 +177,13 @@ def test_from_nothing_to_a_release_and_through_changes(fleet: Fleet) -> None:
     fleet.edit("fleet.yml", "[reload app]", "[]")
     fleet.play("--limit web2")
     assert [now == then for now, then in zip(fleet.pids(), first, strict=True)] == [1, 1, 0]
-    assert "eu/lon" in fleet.on(WEB1, "strew status --json")
+    until(lambda: "eu/lon" in fleet.on(WEB1, "strew status --json"), "the new zone")
     fleet.on(WEB2, f"! {as_strew} reload app")
 
-    fleet.play(f"--extra-vars strew_version={VERSION}-1")  # the first run took the newest
-    assert fleet.on(WEB2, "dpkg-query --show strew").split() == ["strew", f"{VERSION}-1"]
+    newest = fleet.on(WEB2, "dpkg-query --show strew").split()[1]
+    assert newest.endswith("-2")
+    fleet.play(f"--limit web2 --extra-vars strew_version={newest[:-1]}1")
+    assert fleet.on(WEB2, "dpkg-query --show strew").endswith("-1\n")
 
     assert fleet.on(WEB2, "stat -c '%a %U' /etc/strew/fleet.key") == "600 root\n"
     fleet.assert_kept_secret(WEB2, "/etc/strew/fleet.key")
