@@ -95,3 +95,33 @@ async def test_a_node_that_stops_during_a_timeout_ends_a_program_that_ignores_si
         shell, program = (Path(f"/proc/{int(pid)}") for pid in content(pids).split())
         await until(lambda: not shell.exists())
     await until(lambda: not content(program / "cmdline"))
+
+
+async def test_a_command_that_is_cut_short_again_and_again_has_failed(tmp_path: Path) -> None:
+    """As one that restarts its own node. A new push gives it new starts."""
+    log, data = tmp_path / "log", tmp_path / "node"
+    settings = running(tmp_path / "into", f'printf x >> "{log}"; sleep 100')
+    path = write(tmp_path / "1/app", b"1")
+    async with member(tmp_path / "origin") as origin:
+        publish(origin, path, "app:1")
+        for starts in range(1, hooks.STARTS_MAX + 1):
+            async with member(data, origin, **settings):
+                await until(lambda starts=starts: len(content(log)) == starts)
+        async with member(data, origin, **settings):
+            await until(lambda: "was cut short" in ended_text(data))
+            assert len(content(log)) == hooks.STARTS_MAX
+            publish(origin, path, "app:1")
+            await until(lambda: len(content(log)) > hooks.STARTS_MAX)
+
+
+async def test_a_failure_is_reported_by_its_cause_and_not_by_the_advice_after_it(
+    tmp_path: Path,
+) -> None:
+    line = "echo 'Failed to reload app: Access denied'; echo 'See system logs for details.'; exit 1"
+    data = tmp_path / "node"
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(data, origin, **running(tmp_path / "into", line)),
+    ):
+        publish(origin, write(tmp_path / "1/app", b"1"), "app:1")
+        await until(lambda: "Access denied" in ended_text(data))

@@ -160,3 +160,28 @@ def test_a_clock_is_believed_after_as_long_as_it_was_stopped() -> None:
     assert clock.read(1090.0, 30.0) == 1030.0
     assert clock.read(1130.0, 70.0) == 1130.0
     assert clock.read(900.0, 80.0) == 900.0, "it was set back"
+
+
+async def test_staged_versions_do_not_push_out_the_one_to_roll_back_to(tmp_path: Path) -> None:
+    tags = (("0", 0), ("1", 1), ("2", 2), ("previous", 1), ("current", 2), ("3", 3), ("4", 4))
+    names = [published(f"app:{tag}", n, NOW_S + at_s) for at_s, (tag, n) in enumerate(tags)]
+    versions = Versions(tmp_path, 3, None)
+    assert await deleted(versions, *names) == [0]
+    assert [(known.name, known.up_to) for known in versions.deleted()] == [
+        ("app", names[0].version)
+    ]
+
+
+async def test_names_that_arrive_during_an_update_are_judged_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a start they come in parts. An old one that is not judged would be downloaded."""
+    names, versions = NameIndex(), Versions(tmp_path, 1, None)
+    names.put(published("app:2", 2, NOW_S))
+
+    async def arrive(_: object) -> None:
+        names.put(published("app:1", 1, NOW_S - 1.0))
+
+    monkeypatch.setattr("strew.api.turns.LoopTurns.step", arrive)
+    await versions.update(names)
+    assert versions.surplus() == {artifact(1)}

@@ -84,7 +84,7 @@ class Machine:
         return SwarmNode(**values | {"state": "fetching", "have_chunks": 4} | self.stuck)
 
 
-class _SkippingSelector(selectors.DefaultSelector):
+class SkippingSelector(selectors.DefaultSelector):
     now_s = 0.0
 
     def select(self, timeout: float | None = None) -> Any:
@@ -93,8 +93,8 @@ class _SkippingSelector(selectors.DefaultSelector):
         return super().select(0)
 
 
-class _VirtualLoop(asyncio.SelectorEventLoop):
-    def __init__(self, selector: _SkippingSelector) -> None:
+class VirtualLoop(asyncio.SelectorEventLoop):
+    def __init__(self, selector: SkippingSelector) -> None:
         super().__init__(selector)
         self._clock = selector
 
@@ -108,7 +108,7 @@ class Tracker(NodeClient):
 
     def __init__(self, *machines: Machine, away: tuple[Machine, ...] = ()) -> None:
         self._address = Address("127.0.0.1", 7300)
-        self._clock = _SkippingSelector()
+        self._clock = SkippingSelector()
         self._away = away
         self._version = 0
         self.machines = machines
@@ -133,7 +133,7 @@ class Tracker(NodeClient):
 
         with (
             mock.patch(f"strew.client.{words[0]}.connected", connected),
-            mock.patch("asyncio.events.new_event_loop", lambda: _VirtualLoop(self._clock)),
+            mock.patch("asyncio.events.new_event_loop", lambda: VirtualLoop(self._clock)),
         ):
             return call(*words, env={}, cwd=Path("/"))
 
@@ -163,7 +163,7 @@ class Tracker(NodeClient):
         has_heard = self.now_s >= max(machine.activates_s, machine.done_s)
         records = (self.records if has_heard else self._before).values()
         active = active_versions(records, machine.wave, number_of(machine.id))["app"]
-        error = machine.command_error if active not in self._before.values() else ""
+        error = machine.command_error if active.artifact != OLD else ""
         release = Release(
             name="app",
             tag="",

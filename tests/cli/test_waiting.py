@@ -169,3 +169,83 @@ def test_a_deleted_version_is_downloaded_again_before_it_is_activated(
     done = tracker.run("activate", "app:2")
     assert done.code == code and "1 of 1 machines download app:2 again" in done.err
     assert (tracker.records["app:current"].artifact == NEW) is (code == 0)
+
+
+# --- waves and quorum ----------------------------------------------------------------------------
+
+CANARY_FIRST = ("activate", "app:2", "--waves", "canary,100%")
+
+
+@pytest.mark.parametrize(
+    ("canary", "flags"),
+    [
+        ({"done_s": NEVER}, ("--quorum", "50%")),
+        ({"activates_s": NEVER, "vanishes_s": 1.0}, ("--quorum", "50%")),
+        ({"command_error": "no such unit"}, ("--max-failed", "1")),
+    ],
+    ids=["slow", "dead", "failed"],
+)
+def test_no_flag_skips_a_wave(canary: dict[str, Any], flags: tuple[str, ...]) -> None:
+    tracker = with_releases({"wave": "canary", **canary}, {})
+    assert tracker.run(*CANARY_FIRST, *flags).code == 8
+    assert tracker.records["app:current"].artifact == OLD
+
+
+def test_a_wave_of_no_machines_is_refused() -> None:
+    done = with_releases({}, {}).run("activate", "app:2", "--waves", "0%,100%")
+    assert done.code == 2 and "wave 0% has no machine" in done.err
+
+
+def test_a_single_wave_is_refused_if_a_machine_would_install_at_once() -> None:
+    tracker = Tracker(Machine(1, layout="releases", wave="canary"), Machine(2))
+    assert tracker.run("activate", "app:2", "--waves", "canary").code == 9
+
+
+@pytest.mark.parametrize("slow", [0, 1])
+@pytest.mark.parametrize("waves", ["100%", "1,100%"])
+def test_a_quorum_does_not_wait_for_the_slow_however_old_the_version_is(
+    slow: int, waves: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tests.cli.scripted.time", SimpleNamespace(time=lambda: time.time() - 600))
+    tracker = with_releases(*({"done_s": NEVER if n == slow else 0.0} for n in range(2)))
+    done = tracker.run("activate", "app:2", "--quorum", "50%", "--waves", waves)
+    assert done.code == 0 and tracker.now_s < 1.0 and "again" not in done.err
+
+
+def test_a_slow_machine_counts_once_its_command_has_failed() -> None:
+    late = {"wave": "canary", "done_s": 30.0, "command_error": "no such unit"}
+    tracker = with_releases({"wave": "canary"}, late, {})
+    assert tracker.run(*CANARY_FIRST, "--quorum", "50%", "--pause", "1m").code == 8
+    assert tracker.records["app:current"].artifact == OLD
+
+
+def test_a_rollback_during_the_pause_ends_the_rollout() -> None:
+    tracker = with_releases({"wave": "canary"}, {})
+    tracker.changes.append((30.0, lambda: tracker.records.pop("app:current.canary")))
+    done = tracker.run(*CANARY_FIRST, "--pause", "1m", "--max-failed", "100%")
+    assert done.code == 8 and "activated meanwhile" in done.err
+    assert tracker.records["app:current"].artifact == OLD
+
+
+@pytest.mark.parametrize("failing", [0, 1], ids=["first wave", "last wave"])
+def test_a_failed_rollout_is_taken_back_on_request(failing: int) -> None:
+    scripts: list[dict[str, Any]] = [{"wave": "canary"}, {}]
+    scripts[failing]["command_error"] = "no such unit"
+    tracker = with_releases(*scripts)
+    done = tracker.run(*CANARY_FIRST, "--rollback-on-failure")
+    assert done.code == 8 and "rolled back: app:1 is active on 2 of 2 machines" in done.err
+    assert tracker.records["app:current"].artifact == OLD
+    assert "app:current.canary" not in tracker.records
+
+
+def test_the_activation_of_somebody_else_is_not_taken_back() -> None:
+    tracker = with_releases({"activates_s": 5.0})
+    tracker.changes.append((2.0, lambda: tracker.give("app:current", OTHER)))
+    assert tracker.run("activate", "app:2", "--rollback-on-failure").code == 8
+    assert tracker.records["app:current"].artifact == OTHER
+
+
+def test_a_push_does_not_count_machines_whose_command_failed() -> None:
+    tracker = with_releases({}, {"command_error": "no such unit", "activates_s": 3.0})
+    done = tracker.run(*PUSH, "--wait")
+    assert done.code == 8 and "1 of 2 nodes have it" in done.err.splitlines()[-2]

@@ -400,3 +400,17 @@ def test_an_image_has_its_time_without_traffic_and_keeps_it_over_a_restart() -> 
         now = PUBLISHED_S + after_s
         transfer.add_announce(machine(1, "seeding", done_unix_s=now), now)
         assert transfer.rows[0].done_s(PUBLISHED_S) == 600.0
+
+
+def test_a_machine_whose_command_failed_does_not_have_it_after_it_has_left() -> None:
+    transfer = board()
+    transfer.add_announce(replace(machine(1, "failed"), have_chunks=CHUNKS), PUBLISHED_S)
+    transfer.mark_left(peer(1), PUBLISHED_S + 1.0)
+    assert [state for _, state in transfer.counted(PUBLISHED_S + 60.0)] == ["failed"]
+
+
+def test_a_member_that_has_deleted_a_version_is_not_missed() -> None:
+    transfer = board()
+    at_once(transfer.set_members([machine(1, "waiting"), machine(2, "waiting")], PUBLISHED_S))
+    at_once(transfer.set_members([], PUBLISHED_S + 1.0, lambda gone: gone == peer(1)))
+    assert [row.id for row, _ in transfer.counted(PUBLISHED_S + 2.0)] == [peer(2)]

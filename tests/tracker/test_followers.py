@@ -6,8 +6,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member, MemberState
+from strew.protocol.forgotten import reference_for, stand_in
+from strew.protocol.name_index import NameIndex
 from strew.tracker.followers import COMES_BACK_S, Followers
 from tests.discovery.announce.makers import record
 
@@ -254,6 +257,28 @@ def test_an_evicted_machine_is_forgotten() -> None:
     peer = record(2).peer
     followers.forget(f"{peer.host}:{peer.port}")
     assert [node.id for node in followers.away()] == [record(3).peer.id]
+
+
+async def test_a_forgotten_machine_is_not_away_until_it_has_come_again(tmp_path: Path) -> None:
+    """Neither a restart brings it back, nor gossip that still knows of its death."""
+    clock, names, peer = Clock(), NameIndex(), record(1).peer.id
+    followers = Followers(tmp_path, clock)
+    followers.on_announce(record(1, **APP))
+    followers.on_leave(peer, clock.now)
+    await followers.keep(last=True)
+    names.put(withdrawal_of(stand_in(reference_for(peer)), 0, clock.now + 1.0))
+    clock.now += 2.0
+    dead = Member(peer, "10.0.0.1", 7301, follows=("app:*",), state=MemberState.DEAD)
+    for _ in range(2):
+        followers = Followers(tmp_path, clock)
+        followers.set_gone([dead])
+        followers.drop_forgotten(names)
+        assert followers.away() == []
+        await followers.keep(last=True)
+    followers.on_announce(record(1, **APP))
+    followers.on_leave(peer, clock.now)
+    followers.drop_forgotten(names)
+    assert followers.away_count() == 1
 
 
 def test_followers_that_an_older_version_saved(tmp_path: Path) -> None:

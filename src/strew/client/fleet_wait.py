@@ -19,7 +19,7 @@ from strew.client.expected_nodes import SILENT, ExpectedNodes
 from strew.client.listener import TransferListener, TransferState
 from strew.client.naming import PublishedName
 from strew.client.pushing import Pushing
-from strew.client.rollout import returning_note, warn_of_failures
+from strew.client.rollout import returning_note
 from strew.client.text import counted, one_line
 from strew.client.waiting import NAMED_MAX, MachineFailure
 from strew.content.digest import ArtifactId
@@ -69,13 +69,15 @@ class FleetWait:
         if activation is not None and not self._replaced:
             # before the counts: a machine whose command fails does not have it
             self._is_activating = True
-            activated = await activation.wait({one.node.id for one in nodes.nodes if one.done})
+            holders = {expected.node.id for expected in nodes.nodes if expected.done}
+            activated = await activation.wait(holders)
             facts = facts | {"activation": activated.facts()}
-            warn_of_failures(activated, out)
-            for node, why, _ in activated.failures:
+            failed = [machine for machine in activated.failures if machine.node.id in holders]
+            waiting.warn_of(failed, out, more="failed")
+            for node, why, _ in failed:
                 nodes.fail(node.id, why)
             missing = nodes.missing(self._updated_s)
-            if activated.failures:
+            if failed:
                 failure = self._failure(missing) if failure else activated.error(name)
         noted = [
             expected.node for expected in nodes.nodes if expected.done and expected.node.reason

@@ -194,7 +194,7 @@ class Board:
                 yield
         for count, row in enumerate(set(self._members).difference(members), 1):
             if row.by_gossip is not None:
-                is_excused = row.is_under_way and has_deleted(row.id)
+                is_excused = row.state != "seeding" and has_deleted(row.id)
                 (self.mark_replaced if is_excused else self.mark_left)(row.id, now)
                 has_changed = True
             if count % ROWS == 0:

@@ -188,9 +188,11 @@ class Observer:
                 if board.facts.is_image and (row is None or row.state != machine.state):
                     self._on_change(artifact)
                 board.add_announce(machine, now)
+            elif row is not None and row.follows and lacks_on_purpose(board.facts, record):
+                if not is_done:  # whether it had failed, was slow or was away
+                    board.mark_replaced(row.id, now)
             elif row is not None and row.is_under_way:
-                is_excused = lacks_on_purpose(board.facts, record)
-                (board.mark_replaced if is_excused else board.mark_left)(row.id, now)
+                board.mark_left(row.id, now)
 
     def on_leave(self, peer: PeerId, heard_s: float | None = None) -> None:
         """A node has left, or its lease has expired. `heard_s`: when it showed that it lives for

@@ -13,6 +13,7 @@ from strew.discovery.announce.protocol import (
     PUBLICATIONS_MAX,
     Handout,
     Holding,
+    MachineFacts,
     Peer,
     decode_announce,
     decode_handout,
@@ -154,3 +155,7 @@ def test_complete_means_every_chunk_and_seeding() -> None:
     assert holding("empty", 0, chunk_count=0).complete
     failed = msgspec.structs.replace(holding("app", 4), state="failed")
     assert not failed.complete
+
+
+def test_a_full_disk_has_its_zero_in_json() -> None:
+    assert msgspec.to_builtins(MachineFacts(disk_bytes=100))["free_bytes"] == 0
