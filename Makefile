@@ -8,7 +8,7 @@
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
 #   make fuzz         every reader of bytes from outside under a fuzzer, FUZZ_SECONDS=60 each
 #   make bench        what strew costs on this machine (docs/performance.md)
-#   make packages     the .deb and the .rpm in dist, for this machine's architecture
+#   make packages     an apt and a dnf repository in dist, for this machine's architecture
 #   make compiled     the cores as extension modules in build/compiled, for large simulations
 #   make fmt          formats and fixes what can be fixed
 #   make clean        removes .venv and every cache
@@ -68,6 +68,12 @@ BUILD_PACKAGES := dpkg rpm
 BUILD_TOOLS := dpkg-deb rpmbuild
 INSTALL_PACKAGES := debootstrap mandoc
 INSTALL_TOOLS := debootstrap mandoc
+# What writes and signs the index of a repository.
+INDEX_PACKAGES := apt-utils createrepo-c gpg gpg-agent
+INDEX_TOOLS := apt-ftparchive createrepo_c gpg gpg-agent
+# What sets up machines from that repository, in the long tests.
+FLEET_PACKAGES := ansible-core dnf openssh-client systemd-container
+FLEET_TOOLS := ansible-playbook dnf ssh systemd-nspawn
 # What looks at the dashboard, and what scrapes the metrics.
 SIGHT_PACKAGES := chromium fonts-dejavu-core prometheus
 SIGHT_TOOLS := chromium prometheus promtool
@@ -83,7 +89,7 @@ UNPACKED := docker-registry:docker-registry containerd:containerd podman:podman
 SUDO := $(shell [ "$$(id -u)" -eq 0 ] || echo sudo)
 
 .PHONY: help demo lab lab-tools checks quick test test-minimum test-tools test-faults fuzz bench \
-	test-free-threaded packages package-tools compiled fmt clean
+	test-free-threaded packages package-tools fleet-tools compiled fmt clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -131,11 +137,13 @@ test-tools: PACKAGES := $(LAB_PACKAGES) $(FAULT_PACKAGES) $(SIGHT_PACKAGES) $(BU
 	$(INSTALL_PACKAGES) $(DATABASE_PACKAGES) $(CONTAINER_PACKAGES)
 test-tools: TO_UNPACK = $(UNPACKED)
 test-faults: UNPACKED += dockerd:docker.io runc:runc
-package-tools: TOOLS := $(BUILD_TOOLS)
-package-tools: PACKAGES := $(BUILD_PACKAGES)
+package-tools: TOOLS := $(BUILD_TOOLS) $(INDEX_TOOLS)
+package-tools: PACKAGES := $(BUILD_PACKAGES) $(INDEX_PACKAGES)
+fleet-tools: TOOLS := $(INDEX_TOOLS) $(FLEET_TOOLS)
+fleet-tools: PACKAGES := $(INDEX_PACKAGES) $(FLEET_PACKAGES)
 
 # /usr/sbin is where Debian has ip and nginx, and not on everybody's PATH.
-lab-tools test-tools package-tools:
+lab-tools test-tools package-tools fleet-tools:
 	@set -e; PATH="$$PATH:/usr/sbin:/sbin"; missing=; \
 	for tool in $(TOOLS); do command -v $$tool >/dev/null 2>&1 || missing="$$missing $$tool"; done; \
 	if [ -z "$$missing" ]; then exit 0; fi; \
@@ -201,7 +209,7 @@ test-free-threaded: build/pythons/.stamp
 	build/pythons/free-threaded/bin/python -m pytest -q -m 'not long and not faults' $(THREAD_TESTS)
 
 # Of each promise it prints what was measured beside it, last of all.
-test-faults: $(VENV)/.dev-stamp test-tools
+test-faults: $(VENV)/.dev-stamp test-tools fleet-tools
 	$(PYTEST) -m 'faults or long' $(TEST_ARGS)
 
 # The fuzzer has ready-made packages for x86_64 only.
@@ -211,7 +219,8 @@ fuzz: $(VENV)/.tools-stamp
 bench: $(VENV)/.tools-stamp
 	@$(BIN)/python -m bench $(BENCH_ARGS)
 
-# PACKAGES_ARGS='--machine aarch64' makes those for another architecture.
+# PACKAGES_ARGS='--machine aarch64' makes those for another architecture, and
+# PACKAGES_ARGS='--sign-with KEY' signs the repository with a key of GnuPG.
 packages: $(VENV)/.run-stamp package-tools
 	@$(BIN)/python -m packages $(PACKAGES_ARGS)
 
