@@ -6,6 +6,7 @@ import asyncio
 import math
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -248,7 +249,7 @@ async def test_whatever_answers_in_place_of_the_registry_is_an_outage(site: Site
     ):
         fields: dict[str, Any] = {"status": status, "text": text, "content_type": kind}
         if text is not None:
-            site.instead = lambda _, fields=fields: web.Response(**fields)
+            site.instead = partial(lambda fields, _: web.Response(**fields), fields)
         assert await site.pull() == site.index.digest, fields
         tags = await lists.get(session, session.url("tags/list"), outlasts_outage=True)
         assert tags.body == b"{}", fields

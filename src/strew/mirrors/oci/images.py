@@ -262,7 +262,7 @@ class Images:
                 return await self._first(image, kind, rights, ANY_MANIFEST, ADMITTED_S, errors)
         except TimeoutError:
             if ANONYMOUS in errors and not is_outage(errors[ANONYMOUS]):
-                raise
+                raise UnavailableError(f"{repository.registry} has not answered in time") from None
         except UnavailableError:
             if not is_outage(errors[ANONYMOUS]):
                 raise
