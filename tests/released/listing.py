@@ -330,6 +330,7 @@ token ls
 token read
 config
 config path
+config reload
 config explain
 config explain at
 completion bash

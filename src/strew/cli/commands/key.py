@@ -136,12 +136,15 @@ def revoke(
 ) -> None:
     """Stop trusting a key. Downloads signed only by it are cancelled; installed files stay."""
     revoked = KeyId(key) if is_key_id(key) else read_public_key(key).id
-    folders = folders_meant(configuration("node", file, data))
+    found = configuration("node", file, data)
+    folders = folders_meant(found)
     for folder in folders:
         policy = TrustFile(folder).change(lambda policy: policy.revoking(revoked))
         out.line(f"{folder}: {revoked} is revoked")
         _note_if_stopped(folder, out)
-        if policy.anchors and all(anchor.key.id in policy.revoked for anchor in policy.anchors):
+        configured = found.settings.trust if folder == found.settings.data else ()
+        trusted = {anchor.key.id for anchor in (*configured, *policy.anchors)}
+        if trusted and trusted <= set(policy.revoked):
             out.warn("all keys that this folder trusted are revoked: trust the new one")
     out.result(data=str(folders[0]), id=revoked)
 
