@@ -301,7 +301,7 @@ def test_only_listed_registries_are_read(site: Site, client: Runtime) -> None:
         assert not [one for one in unlisted.requests if one.is_from_strew]
 
 
-def test_nothing_is_read_without_the_setting_or_from_a_private_host_that_is_not_listed(
+def test_nothing_is_read_without_the_setting_and_a_registrys_storage_need_not_be_listed(
     tmp_path: Path,
 ) -> None:
     with site_in(tmp_path) as site:
@@ -312,8 +312,8 @@ def test_nothing_is_read_without_the_setting_or_from_a_private_host_that_is_not_
         node = site.fleet.member("node", "--mirror", "oci", *upstream)
         site.front.is_redirecting = True
         assert request(node, app.paths[0]).status == 200
-        assert request(node, app.paths[-1]).status in (404, 503)
-        assert not site.front.sent
+        assert request(node, app.paths[-1]).status == 200
+        assert site.front.sent
 
 
 def test_the_certificate_of_a_registry_is_verified(tmp_path: Path, skopeo: Skopeo) -> None:
