@@ -6,6 +6,7 @@
 #   make test-minimum the core of the tests with the oldest libraries that strew takes
 #   make test-free-threaded  the tests of what threads share, in a Python without its lock
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
+#   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root, micromamba)
 #   make fuzz         every reader of bytes from outside under a fuzzer, FUZZ_SECONDS=60 each
 #   make bench        what strew costs on this machine (docs/performance.md)
 #   make packages     an apt and a dnf repository in dist, for this machine's architecture
@@ -89,7 +90,7 @@ UNPACKED := docker-registry:docker-registry containerd:containerd podman:podman
 SUDO := $(shell [ "$$(id -u)" -eq 0 ] || echo sudo)
 
 .PHONY: help demo lab lab-tools checks quick test test-minimum test-tools test-faults fuzz bench \
-	test-free-threaded packages package-tools fleet-tools compiled fmt clean
+	test-cluster test-free-threaded packages package-tools fleet-tools compiled fmt clean
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -211,6 +212,10 @@ test-free-threaded: build/pythons/.stamp
 # Of each promise it prints what was measured beside it, last of all.
 test-faults: $(VENV)/.dev-stamp test-tools fleet-tools
 	$(PYTEST) -m 'faults or long' $(TEST_ARGS)
+
+# test-faults runs these too.
+test-cluster: $(VENV)/.tools-stamp test-tools
+	$(PYTEST) tests/cluster $(TEST_ARGS)
 
 # The fuzzer has ready-made packages for x86_64 only.
 fuzz: $(VENV)/.tools-stamp
