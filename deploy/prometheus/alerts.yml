@@ -20,7 +20,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} misses machines that follow names: {{ $value }}"
+          summary: "{{ $labels.instance }} misses machines that follow names: {{ $value }}; start them, or run 'strew forget HOST'"
           remedy: /usr/share/doc/strew/docs/monitoring.md#strewmachinesaway
 
       - alert: StrewCommandFailed

@@ -99,7 +99,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: strew, instance: serve}
             exp_annotations:
-              summary: "serve misses machines that follow names: 2"
+              summary: "serve misses machines that follow names: 2; start them, or run 'strew forget HOST'"
               remedy: /usr/share/doc/strew/docs/monitoring.md#strewmachinesaway
 
   - name: a release whose command fails on one of two machines
