@@ -45,7 +45,9 @@ def environment(home: Path, **more: str) -> dict[str, str]:
     return kept | paths | more
 
 
-def until(true: Callable[[], Any], what: str, within_s: float = PATIENCE_S) -> Any:
+def until(
+    true: Callable[[], Any], what: str, within_s: float = PATIENCE_S, every_s: float = 0.02
+) -> Any:
     """Poll until `true` gives something; fails with `what` after a while."""
     end_s = time.monotonic() + within_s
     while True:
@@ -55,7 +57,7 @@ def until(true: Callable[[], Any], what: str, within_s: float = PATIENCE_S) -> A
             return value
         if is_last:
             raise AssertionError(f"waited {within_s:.0f} s for {what}")
-        time.sleep(0.02)
+        time.sleep(every_s)
 
 
 def _started(

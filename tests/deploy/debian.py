@@ -35,7 +35,7 @@ def pristine(cache: pytest.Cache, packages: Sequence[str] = ("python3", "rpm")) 
         shutil.rmtree(unfinished, ignore_errors=True)
         command = ["debootstrap", "--variant=minbase", f"--include={included}", RELEASE, unfinished]
         done = subprocess.run(
-            [*OWN_MOUNTS, *command, *_mirror()],
+            [*OWN_MOUNTS, *command, *own_archive()],
             capture_output=True,
             text=True,
             timeout=MAKE_WITHIN_S,
@@ -45,7 +45,7 @@ def pristine(cache: pytest.Cache, packages: Sequence[str] = ("python3", "rpm")) 
     return root
 
 
-def _mirror() -> list[str]:
+def own_archive() -> list[str]:
     """Where this machine has its own packages from, if it runs Debian."""
     fields = ["--format", "$(ORIGIN) $(REPO_URI)", "Created-By: Packages"]
     try:

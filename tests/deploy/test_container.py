@@ -6,14 +6,11 @@ from __future__ import annotations
 import shlex
 import shutil
 import subprocess
-import sys
-import tomllib
 from pathlib import Path
 
 import pytest
 
-from packages.tree import EXTRAS
-from tests.deploy import debian, dockerfile
+from tests.deploy.image import build_image
 
 ROOT = Path(__file__).parents[2]
 
@@ -59,33 +56,9 @@ echo all is well
 """A tracker, a node and a push, as three containers on one machine."""
 
 
-WHEELS = "/var/tmp/wheels"
-
-
-def download_wheels(folder: Path) -> None:
-    """Fetch the libraries as this machine's pip is set up: the folder has no such settings."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
-    needed = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
-    for extra in EXTRAS.split(","):
-        needed += project["project"]["optional-dependencies"][extra]
-    fitting = ("--only-binary", ":all:", "--python-version", "3.11", "-c", ROOT / "constraints.txt")
-    words = [sys.executable, "-m", "pip", "download", "-q", "-d", folder, *fitting, *needed]
-    subprocess.run(words, check=True, timeout=600)
-
-
 def test_the_image_is_built_and_does_its_job(tmp_path: Path, cache: pytest.Cache) -> None:
-    system = debian.pristine(cache)
-
-    def stage(base: str, name: str) -> Path:
-        assert base == f"debian:{debian.RELEASE}-slim"
-        root = debian.copy_of(system, tmp_path / name)
-        if name == "build":
-            download_wheels(root / WHEELS.lstrip("/"))
-        return root
-
-    offline = {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": WHEELS, "DEBIAN_FRONTEND": "noninteractive"}
     try:
-        image = dockerfile.build(ROOT / "Dockerfile", stage, offline)
+        image = build_image(ROOT, tmp_path, cache)
         job = JOB.replace("ENTRYPOINT", shlex.join(image.entrypoint))
         job = job.replace("HEALTHCHECK", shlex.join(image.healthcheck))
         done = subprocess.run(

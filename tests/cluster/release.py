@@ -1,0 +1,175 @@
+"""The chart in a cluster, and what its users do with it."""
+
+import base64
+import hashlib
+import json
+import re
+import shutil
+import sys
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from strew.fleet import FleetKey
+from tests.cluster.cluster import IDLE_IMAGE, REGISTRY, WITHIN_S, Cluster, eventually
+from tests.cluster.hosts import Host
+from tests.cluster.images import ROOT
+
+CHARTS = ROOT / "deploy/helm"
+REPOSITORY = f"{REGISTRY}/strew"
+IMAGE_TAG = yaml.safe_load((CHARTS / "strew/Chart.yaml").read_text())["appVersion"]
+SERVE = "strew-serve-0"
+SERVICE = "strew-serve.strew.svc.cluster.local"
+TIMEOUT = f"--timeout={WITHIN_S:.0f}s"
+
+APPLICATIONS = "applications"
+"""A namespace in which Pod Security `restricted` is enforced."""
+
+
+class Release:
+    """The release `strew` in the namespace `strew`. The volume of serve is on the first machine."""
+
+    def __init__(self, cluster: Cluster, folder: Path) -> None:
+        self.cluster = cluster
+        self._folder = folder
+
+    def prepare(self) -> None:
+        """Create the namespaces, and a volume for serve."""
+        cluster = self.cluster
+        cluster.kubectl("create", "namespace", APPLICATIONS)
+        enforced = "pod-security.kubernetes.io/enforce=restricted"
+        cluster.kubectl("label", "namespace", APPLICATIONS, enforced)
+        cluster.wait_for("get", "serviceaccount", "default", "-n", APPLICATIONS)
+        cluster.machines[0].mount("tmpfs", "/run/volume", "size=2G,mode=755")
+        first = {"key": "kubernetes.io/hostname", "operator": "In", "values": ["m1"]}
+        volume = {
+            "capacity": {"storage": "100Gi"},
+            "accessModes": ["ReadWriteOnce"],
+            "local": {"path": "/run/volume"},  # the kubelet applies fsGroup to it, as to a disk
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [first]}]}},
+        }
+        cluster.create("PersistentVolume", "serve", spec=volume)
+
+    def remove(self) -> None:
+        """Leave the cluster as it was before `prepare`."""
+        cluster = self.cluster
+        cluster.control.attempt("helm", "uninstall", "strew", "-n", "strew")
+        cluster.kubectl("delete", "namespace", "strew", APPLICATIONS, "--ignore-not-found", TIMEOUT)
+        cluster.kubectl("delete", "persistentvolume", "serve", TIMEOUT)
+        cluster.machines[0].run("umount", "--lazy", "/run/volume")
+        for machine in cluster.machines:
+            shutil.rmtree(machine.path("/var/lib/strew"), ignore_errors=True)
+
+    # --- the chart -------------------------------------------------------------------------------
+
+    def install(self, values: dict[str, Any] | None = None, chart: Path = CHARTS / "strew") -> None:
+        image = {"repository": REPOSITORY, "tag": IMAGE_TAG}
+        self._helm("install", chart, (values or {}) | {"image": image}, "--create-namespace")
+
+    def upgrade(self, values: dict[str, Any]) -> None:
+        """Upgrade to today's chart, with the values of the release and these."""
+        self._helm("upgrade", CHARTS / "strew", values, "--reuse-values")
+
+    def _helm(self, command: str, chart: Path, values: dict[str, Any], flag: str) -> None:
+        words = ("helm", command, "strew", chart, "-n", "strew", flag, "--values=-")
+        self.cluster.control.run(*words, given=json.dumps(values))
+        self.wait_until_ready()
+
+    def uninstall(self) -> None:
+        self.cluster.control.run("helm", "uninstall", "strew", "-n", "strew")
+        eventually(lambda: not self.pods(), "the end of all pods")
+
+    def wait_until_ready(self) -> None:
+        """Wait until all pods are current, and serve knows all nodes by gossip."""
+        for workload in ("statefulset/strew-serve", "daemonset/strew-node"):
+            self.kubectl("rollout", "status", workload, TIMEOUT)
+        self.kubectl("wait", "--for=condition=Ready", "pods", "--all", TIMEOUT)
+        machines = len(self.cluster.machines)
+        eventually(lambda: self.api("node")["gossip"]["living"] == machines, "gossip with serve")
+
+    # --- its pods --------------------------------------------------------------------------------
+
+    def kubectl(self, *words: object, given: str | bytes = b"") -> str:
+        return self.cluster.kubectl("-n", "strew", *words, given=given)
+
+    def pods(self) -> dict[str, Any]:
+        """The pods of the release, by name."""
+        listed = self.cluster.get("pods", "-n", "strew")["items"]
+        return {pod["metadata"]["name"]: pod for pod in listed}
+
+    def strew(self, *words: object, given: bytes = b"") -> str:
+        """Run a command of strew in the pod of serve."""
+        return self.kubectl("exec", "-i", SERVE, "--", "strew", *words, given=given)
+
+    def key(self) -> str:
+        secret = self.cluster.get("secret", "strew", "-n", "strew")
+        return base64.b64decode(secret["data"]["fleet.key"]).decode()
+
+    def api(self, path: str, host: str = "strew-serve.strew.svc") -> Any:
+        """What serve answers at /api/v1/`path`, when it is asked by the name `host`."""
+        token = FleetKey.parse(self.key()).viewer_token()
+        answer = self.cluster.control.run(
+            *("curl", "--silent", "--show-error", "--fail", "--header", f"Host: {host}"),
+            *("--retry", 60, "--retry-delay", 1, "--retry-all-errors"),  # DNS may lag
+            *("--oauth2-bearer", token, f"http://{SERVICE}:7300/api/v1/{path}"),
+        )
+        return json.loads(answer)
+
+    def push(self, reference: str, content: bytes, *flags: str) -> None:
+        """Publish through the standard input of `kubectl exec`."""
+        digest = hashlib.sha256(content).hexdigest()
+        self.strew("push", "-", reference, f"--digest={digest}", *flags, given=content)
+
+    def push_from_outside(self, path: Path, reference: str, *flags: str) -> None:
+        """Publish through `kubectl port-forward`, as the manual shows."""
+        control = self.cluster.control
+        forward = ("kubectl", "port-forward", "-n", "strew", "service/strew-serve", ":7300")
+        log = control.start("port-forward", *forward)
+        found = eventually(lambda: re.search(r"127\.0\.0\.1:\d+", log.read_text()), "port-forward")
+        control.run(
+            *("env", f"STREW_FLEET_KEY={self.key()}", f"PYTHONPATH={ROOT}/src", sys.executable),
+            *("-m", "strew", "push", path, reference, f"--at={found[0]}", *flags),
+        )
+
+    # --- applications ----------------------------------------------------------------------------
+
+    def give_secret(self, name: str, key: str, value: str) -> None:
+        words = ("create", "secret", "generic", name, f"--from-file={key}=/dev/stdin")
+        self.cluster.kubectl("-n", APPLICATIONS, *words, given=value)
+
+    def give_token(self, scope: str) -> None:
+        """Make the Secret that the example needs, as the manual shows."""
+        token = self.strew("token", "new", "--role=read", f"--scope={scope}")
+        self.give_secret("strew-models", "token", token)
+
+    def start_example(self, name: str, machine: Host, reference: str, **values: Any) -> None:
+        """Install the example chart: a pod that waits for `reference`."""
+        chart = self._folder / name
+        shutil.copytree(CHARTS / "example", chart)
+        shutil.copytree(CHARTS / "strew-fetch", chart / "charts/strew-fetch")
+        values |= {
+            "strewRepository": REPOSITORY,
+            "image": IDLE_IMAGE,
+            "reference": reference,
+            "nodeSelector": {"kubernetes.io/hostname": machine.name},
+        }
+        words = ("helm", "install", name, chart, "-n", APPLICATIONS, "--values=-")
+        self.cluster.control.run(*words, given=json.dumps(values))
+
+    def fetch_log(self, pod: str) -> str:
+        """What the init container of an example has printed."""
+        words = ("kubectl", "logs", "-n", APPLICATIONS, pod, "-c", "strew-fetch")
+        return self.cluster.control.attempt(*words).stdout.decode()
+
+    def pod_has(self, pod: str, path: str, content: bytes, namespace: str = APPLICATIONS) -> bool:
+        """Wait until a pod runs, and compare one of its files."""
+        self.cluster.kubectl("wait", "-n", namespace, "--for=condition=Ready", "pod", pod, TIMEOUT)
+        printed = self.cluster.kubectl("exec", "-n", namespace, pod, "--", "sha256sum", path)
+        return printed.split()[0] == hashlib.sha256(content).hexdigest()
+
+
+def installed(machine: Host, name: str) -> bytes | None:
+    """The content of a published file on a machine."""
+    file = machine.path(f"/var/lib/strew/files/{name}")
+    return file.read_bytes() if file.exists() else None

@@ -1,0 +1,192 @@
+"""The chart in a real cluster. The charts are those of the working tree, and strew's image is that
+of the last commit."""
+
+import hashlib
+import os
+import random
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.cluster import IDLE_IMAGE, IPV4, REGISTRY, Cluster, eventually
+from tests.cluster.hosts import Host
+from tests.cluster.release import APPLICATIONS, SERVE, SERVICE, TIMEOUT, Release, installed
+from tests.members import make_file
+from tests.upgrade.released import LAST, unpack
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
+
+NETWORK = IPV4
+
+V7, V8 = (random.Random(seed).randbytes(5_000_000) for seed in (7, 8))
+EVERYWHERE = "--expect=2"
+
+
+def all_have(cluster: Cluster, name: str, content: bytes) -> bool:
+    return all(installed(machine, name) == content for machine in cluster.machines)
+
+
+def test_a_push_reaches_all_machines(cluster: Cluster, release: Release, tmp_path: Path) -> None:
+    release.install()
+    nodes = cluster.get("nodes")["items"]
+    runtimes = [node["status"]["nodeInfo"]["containerRuntimeVersion"] for node in nodes]
+    assert re.fullmatch(r"containerd://1\.6\S+ containerd://2\.\S+", " ".join(runtimes))
+    file = make_file(tmp_path / "site/pages/index", 3_000_000)
+    release.push_from_outside(tmp_path / "site", "site:1", EVERYWHERE)
+    assert all_have(cluster, "site/pages/index", file.read_bytes())
+    for name in ("strew-serve", "strew-serve.strew", SERVICE):
+        assert [node["zone"] for node in release.api("nodes", name)] == ["eu/fra"] * 3
+    # The node beside serve is known by the address of the pods' bridge: others must reach that.
+    for host in (node["host"] for node in release.api("nodes") if node["port"] == 7301):
+        cluster.machines[1].run("curl", "--fail", f"http://{host}:7301/healthz")
+
+    release.push("model:v7", V7, EVERYWHERE)
+    for promise in (f"--size={len(V8)}", f"--digest={hashlib.sha256(V8).hexdigest()}"):
+        with pytest.raises(AssertionError, match="exit code 4"):
+            release.strew("push", "-", "model:v8", promise, given=V8[:1_000_000])
+    assert {name["reference"] for name in release.api("names")} == {"site:1", "model:v7"}
+
+
+def test_deleted_pods_come_back_with_their_data(cluster: Cluster, release: Release) -> None:
+    release.install({"node": {"follow": ["model:*"]}})
+    release.push("model:v7", V7, EVERYWHERE)
+    release.push("tool:1", V8)
+    address = release.pods()[SERVE]["status"]["podIP"]
+    cluster.kubectl("drain", "m1", "--ignore-daemonsets", TIMEOUT)
+    cluster.kubectl("uncordon", "m1")
+    release.wait_until_ready()
+    assert release.pods()[SERVE]["status"]["podIP"] != address
+
+    # Only serve has this name, and the pod asks its node, which has found serve's new address.
+    release.give_secret("fleet", "fleet.key", release.key())
+    with_key = {"tokenSecret": None, "keySecret": "fleet"}
+    release.start_example("tool", cluster.machines[1], "tool:1", access=with_key)
+    assert release.pod_has("tool", "/models/tool", V8)
+
+    release.kubectl("delete", "pods", "--all", TIMEOUT)
+    release.wait_until_ready()
+    assert all_have(cluster, "model", V7)
+    release.push("model:v8", V8, EVERYWHERE)
+    assert all_have(cluster, "model", V8)
+
+
+def restart_sandbox(cluster: Cluster, machine: Host, pod: str) -> None:
+    """End all containers of a pod, as a reboot does. The kubelet then runs all of them again."""
+    ctr = ("ctr", "--namespace=k8s.io")
+    of_pod = f'labels."io.kubernetes.pod.name"=={pod}'
+    for container in machine.run(*ctr, "containers", "list", "--quiet", of_pod).split():
+        machine.attempt(*ctr, "tasks", "kill", "--signal=KILL", container)
+
+    def runs_again() -> bool:
+        (status,) = cluster.get("pod", pod, "-n", APPLICATIONS)["status"]["containerStatuses"]
+        return bool(status["restartCount"] and status["ready"])
+
+    eventually(runs_again, f"the restart of {pod}")
+
+
+def test_a_pod_waits_for_its_version_and_keeps_it(cluster: Cluster, release: Release) -> None:
+    release.install({"node": {"follow": ["model:v*"]}})
+    release.give_token("model:*")
+    for machine in cluster.machines:
+        release.start_example(machine.name, machine, "model:v7")
+    eventually(lambda: "model:v7" in release.fetch_log("m2"), "a first attempt")
+    assert cluster.get("pod", "m2", "-n", APPLICATIONS)["status"]["phase"] == "Pending"
+
+    release.push("model:v7", V7, EVERYWHERE)
+    for machine in cluster.machines:
+        assert release.pod_has(machine.name, "/models/model", V7)
+        assert " 0 % from the origin" in release.fetch_log(machine.name)
+
+    release.push("model:v7", V8, EVERYWHERE)
+    restart_sandbox(cluster, cluster.machines[1], "m2")
+    assert release.pod_has("m2", "/models/model", V7)
+
+    release.push("model:unfollowed", V7[::-1])
+    release.start_example("other", cluster.machines[1], "model:unfollowed")
+    release.start_example("denied", cluster.machines[1], "secret:1")
+    assert release.pod_has("other", "/models/model", V7[::-1])
+    eventually(lambda: "does not include secret:1" in release.fetch_log("denied"), "the refusal")
+
+
+def files_below(folder: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def test_images_come_through_the_mirror_until_it_is_uninstalled(
+    cluster: Cluster, release: Release
+) -> None:
+    for machine in cluster.machines:
+        machine.write("/etc/containerd/certs.d/quay.io/hosts.toml", '[host."https://cache.test"]\n')
+    folders = [machine.path("/etc/containerd") for machine in cluster.machines]
+    before = list(map(files_below, folders))
+    release.install(
+        {
+            "caBundle": cluster.ca.read_text(),
+            "mirror": {"enabled": True, "registries": [REGISTRY]},
+            "node": {"settings": {"mirror-upstream": [NETWORK.hosts]}},
+        }
+    )
+    cluster.upload_idle(f"{REGISTRY}/app:1", V7)
+    for machine, folder in zip(cluster.machines, folders, strict=True):
+        eventually((folder / "certs.d" / REGISTRY / "hosts.toml").exists, "the mirror")
+        pod, placed = f"app-{machine.name}", f'{{"spec": {{"nodeName": "{machine.name}"}}}}'
+        release.kubectl("run", pod, f"--image={REGISTRY}/app:1", f"--overrides={placed}")
+        assert release.pod_has(pod, "/content", V7, namespace="strew")
+        release.kubectl("delete", "pod", pod)
+    reads = re.findall(r'"GET /v2/app/blobs/.*" 20\d (\d+) (.*)', cluster.registry_log.read_text())
+    assert not [agent for _, agent in reads if "containerd" in agent]
+    assert len(V7) < sum(int(size) for size, _ in reads) < 2 * len(V7), "once for both machines"
+
+    release.uninstall()
+    assert list(map(files_below, folders)) == before
+    left = release.kubectl("get", "all,secrets,pvc,configmaps,quota", "--output=name").split()
+    kept = ["secret/strew", "persistentvolumeclaim/data-strew-serve-0"]
+    assert left == [*kept, "configmap/kube-root-ca.crt"]
+
+
+def test_the_last_chart_is_upgraded(cluster: Cluster, release: Release, tmp_path: Path) -> None:
+    unpack(f"chart-{LAST}.tar.xz", tmp_path)
+    release.install(chart=tmp_path / "strew")
+    release.push("model:v7", V7, EVERYWHERE)
+    key = release.key()
+
+    release.upgrade({"mirror": {"enabled": True}})
+    assert release.key() == key
+    assert [name["reference"] for name in release.api("names")] == ["model:v7"]
+    release.push("model:v8", V8, EVERYWHERE)
+    assert all_have(cluster, "model", V8)
+
+    serve = release.pods()[SERVE]["metadata"]["uid"]
+    release.upgrade({"node": {"settings": {"rate-up": "400M"}}})
+    assert release.pods()[SERVE]["metadata"]["uid"] == serve
+
+    release.upgrade({"fleetKey": {"value": "ab" * 32}})
+    release.push("model:v9", V7, EVERYWHERE)
+    assert all_have(cluster, "model", V7)
+
+
+def test_a_push_does_not_make_the_kubelet_evict_pods(cluster: Cluster, release: Release) -> None:
+    """The file fits on the disk of one machine, but would leave less than the kubelet wants."""
+    release.install()
+    full, other = cluster.machines[::-1]
+    release.kubectl(
+        "run", "shop", f"--image={IDLE_IMAGE}", '--overrides={"spec": {"nodeName": "m2"}}'
+    )
+    assert release.pod_has("shop", "/content", b"", namespace="strew")
+    filler = full.path("/var/lib/filler")
+    disk = shutil.disk_usage(filler.parent)
+    content = random.Random(1).randbytes(disk.total * 8 // 100)
+    try:
+        with filler.open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, disk.free - disk.total * 21 // 100)
+        with pytest.raises(AssertionError, match="exit code 8"):
+            release.push("large:1", content, "--wait")
+        assert shutil.disk_usage(filler.parent).free > disk.total * 0.19
+        assert installed(full, "large") is None
+    finally:
+        filler.unlink()
+    eventually(lambda: installed(full, "large") and installed(other, "large"), "the file")
+    assert all_have(cluster, "large", content)
+    assert not cluster.get("events", "-A", "--field-selector=reason=Evicted")["items"]
