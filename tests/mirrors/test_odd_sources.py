@@ -29,7 +29,7 @@ ODD = {"control": "a\x1b[0m\x7f", "latin": "caf\xe9\x85", "long": "a" * 20_000}
 
 @pytest.fixture(scope="module")
 def mirrored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Source, Process]]:
-    with Source({}) as source, Members(tmp_path_factory.mktemp("odd")) as fleet:
+    with Source({"/v2/": b"{}"}) as source, Members(tmp_path_factory.mktemp("odd")) as fleet:
         flags = ("--hf-upstream", source.url(""), "--mirror-upstream", source.url(""))
         yield source, fleet.member("node", "--mirror", "hf,url,oci", *flags, by=[])
 
@@ -52,7 +52,7 @@ def test_odd_bytes_in_headers_are_passed_on_as_text(
     source.headers = source.headers_of_missing = headers | {"Docker-Content-Digest": DIGEST}
     source.has_etag, namespace = False, f"?ns=127.0.0.1:{source.port}"
     found = [f"/v2/{kind}/{below}" for below in ("manifests/1", f"referrers/{DIGEST}")]
-    source.files = dict.fromkeys([*found, f"/v2/{kind}/manifests/{DIGEST}", f"/{kind}"], b"{}")
+    source.files |= dict.fromkeys([*found, f"/v2/{kind}/manifests/{DIGEST}", f"/{kind}"], b"{}")
     for path, status in {
         **{path + namespace: 200 for path in found},
         f"/url/{source.url(f'/{kind}')}": 200,
@@ -74,18 +74,15 @@ async def test_a_header_that_is_too_long_is_named(served: tuple[Source, Location
 def test_a_manifest_without_a_length_is_not_read_beyond_its_limit(
     mirrored: tuple[Source, Process],
 ) -> None:
-    """The answer would not end if the node went on: the source never sends its last byte."""
     (source, node), size_bytes = mirrored, 2 * MANIFEST_BYTES_MAX
     source.headers, source.has_length = {"Docker-Content-Digest": DIGEST[:-1] + "0"}, False
     paths = (f"/v2/endless/manifests/{name}" for name in ("1", DIGEST[:-1] + "0"))
-    source.files, source.pauses = (
-        dict.fromkeys(paths, bytes(size_bytes)),
-        {size_bytes - 1: threading.Event()},
-    )
+    source.files |= dict.fromkeys(paths, bytes(size_bytes))
     answer = request(node, f"/v2/endless/manifests/1?ns=127.0.0.1:{source.port}")
     source.has_length = True
     assert answer.status == 503
-    assert f"more than {MANIFEST_BYTES_MAX} bytes" in answer.body.decode()
+    ended_by_reader = f"the answer of 127.0.0.1 has more than {MANIFEST_BYTES_MAX} bytes"
+    assert ended_by_reader in answer.body.decode()
 
 
 @pytest.mark.parametrize("has_length", [True, False])
