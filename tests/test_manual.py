@@ -160,7 +160,7 @@ run_on 7 on 7 "strew node --config ../node.toml --trust $other_key"
 until [ "$(strew status | grep -c ' app:')" = 2 ]; do sleep 0.1; done
 echo content > app.bin
 strew push app.bin app:1.0 --wait && exit 1
-sudo() { (on 7 "$*"); }
+sudo() { (on 7 "STREW_CONFIG=../node.toml $*"); }
 journalctl() { cat log.7; }
 """
 """The node of machine 7 trusts another key than that of `serve`, and listens on loopback."""
@@ -170,8 +170,6 @@ until strew status app:1.0 | grep -q '2 of 2 nodes have it'; do sleep 0.1; done
 """
 
 IN_THAT_FLEET = {
-    "/etc/strew/node.toml": "../node.toml",
-    "/var/lib/strew-node/data": "data",
     "ed25519:...": "$key_of_serve",
 }
 
@@ -192,7 +190,7 @@ def test_the_steps_of_troubleshooting_print_what_the_page_shows_and_help(tmp_pat
 
 
 def test_the_settings_file_in_the_manual_is_valid(tmp_path: Path) -> None:
-    lines = PAGES["docs/install.md"].partition("    # /etc/strew/config.toml\n")[2].splitlines()
+    lines = PAGES["docs/install.md"].partition("    # ~/.config/strew/config.toml\n")[2].splitlines()
     block = itertools.takewhile(lambda line: line[:4] in ("    ", ""), lines)
     file = tmp_path / "config.toml"
     file.write_text("\n".join(block).replace("/etc/strew/fleet.key", "ab" * 32))

@@ -91,16 +91,8 @@ async def get(
 ) -> int:
     """Download what the reference names."""
     disks = DiskFlags(data=store.data, keep_free=keep_free)
-    found = configuration(
-        "client",
-        file,
-        client,
-        access,
-        rates,
-        disks,
-        SiteFlags(background=background),
-        transfers=True,
-    )
+    site = SiteFlags(background=background)
+    found = configuration("client", file, client, access, rates, disks, site, transfers=True)
     configure_logs(found, quiet=True)
     named = _addresses(sources or [])
     output = STANDARD_OUTPUT if output in _ITS_FILES else output
