@@ -347,10 +347,11 @@ def test_settings_exist() -> None:
 
 
 @in_every_page
-def test_metrics_exist(page: str) -> None:
+def test_metrics_and_variables_of_the_role_exist(page: str) -> None:
+    role = (ROOT / "deploy/ansible/defaults/main.yml").read_text()
     for span in spans_of(page):
         for name in re.findall(r"^strew_\w+", span):
-            assert name.removesuffix("_total") in TABLE, span
+            assert name.removesuffix("_total") in TABLE or f"\n{name}:" in role, span
 
 
 def test_causes_of_slow_transfers_are_all_explained() -> None:

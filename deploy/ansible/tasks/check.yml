@@ -1,3 +1,8 @@
+# Defaults and variables of the play are not in hostvars, but facts are.
+- name: Note the profile of each machine
+  ansible.builtin.set_fact:
+    strew_profile_here: "{{ strew_profile }}"
+
 - name: Check the inventory and the variables
   ansible.builtin.assert:
     that: item.holds
@@ -13,7 +18,7 @@
       holds: >-
         {{ strew_profile in ['lab', 'strict'] and strew_profile ==
            hostvars[groups[strew_serve_group] | default([]) | first | default(inventory_hostname)]
-           .strew_profile | default(strew_profile) }}
+           .strew_profile_here | default(strew_profile) }}
       otherwise: strew_profile must be lab or strict, and the same on all machines.
     - variable: strew_repository_key
       holds: >-
