@@ -107,10 +107,18 @@ def test_a_mistyped_folder_is_reported(desk: Desk) -> None:
     code, message = desk.error("show", "--data", "typo")
     assert code == 3 and "no folder 'typo'" in message
     (desk.folder / "empty").mkdir()
+    desk.has_run()
     for what, folder in (("trust", "typo"), ("revoke", "typo"), ("revoke", "empty")):
         code, message = desk.error(what, TEXT, "--data", folder)
         assert code == 3 and f"'{folder}' is not a data folder" in message
     assert not (desk.folder / "typo").exists()
+
+
+def test_a_folder_can_be_prepared_for_the_first_process_of_a_machine(desk: Desk) -> None:
+    for what in ("trust", "revoke"):
+        done = call("key", what, TEXT, "--data", "new", env=desk.env, cwd=desk.folder)
+        assert done.code == 0 and "no effect until a process" in done.err
+    assert desk.result("show", "--data", "new")["revoked"]
 
 
 def test_without_a_folder_it_is_not_said_where_no_process_reads_it(desk: Desk) -> None:

@@ -38,7 +38,7 @@ from strew.security.trust.keys import KeyId, PublicKey, is_key_id
 from strew.security.trust.policy import EVERY_NAME, Anchor
 from strew.security.trust_file import Policy, TrustFile, parse_anchor
 from strew.settings.quantity import parse_duration
-from strew.store.inspection import is_in_use
+from strew.store.inspection import has_store, is_in_use
 from strew.store.system.textfile import expanded
 
 app = command_app(
@@ -243,7 +243,12 @@ def _anchor(text: str) -> Anchor:
 
 
 def _note_if_stopped(folder: Path, out: Output) -> None:
-    if not is_in_use(folder):
+    if not has_store(folder):
+        out.warn(
+            f"{str(folder)!r} is not a data folder yet: this has no effect until a process is "
+            "started there (check --data)"
+        )
+    elif not is_in_use(folder):
         out.warn(f"no process runs in {str(folder)!r} now: this applies from its next start")
 
 

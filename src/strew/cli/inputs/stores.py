@@ -48,7 +48,10 @@ def data_folders(found: Configuration) -> list[Path]:
 
 def folders_meant(found: Configuration) -> list[Path]:
     """The data folders that a command is to change: that of the settings, or on a packaged machine
-    those of all services that have run. Raises NotFoundError if no process has ever used them."""
+    those of all services that have run.
+
+    A folder that no process has used can be prepared for a first start. Raises NotFoundError
+    instead if this machine's process has another folder, because that one is probably meant."""
     folder = found.settings.data_folder
     is_default = found.origins["data"].source is Precedence.DEFAULT
     folders = [folder]
@@ -59,6 +62,8 @@ def folders_meant(found: Configuration) -> list[Path]:
     if used := list(filter(has_store, folders)):
         return used
     other = next(filter(has_store, default_folders()), None)
+    if other is None and not sudo_hint():
+        return [folder]
     raise NotFoundError(
         f"{str(folder)!r} is not a data folder: no process has used it"
         + (f"; did you mean {str(other)!r}?" if other is not None else ""),
