@@ -90,6 +90,12 @@ def starts_without_owner(tree: ast.Module) -> Iterator[str]:
         if isinstance(node, ast.withitem) and node.optional_vars is not None
         if ast.unparse(node.context_expr) == "asyncio.TaskGroup()"
     }
+    groups |= {  # one that a constructor is given
+        f"self._{node.arg}"
+        for node in ast.walk(tree)
+        if isinstance(node, ast.arg) and node.annotation is not None
+        if ast.unparse(node.annotation) == "asyncio.TaskGroup"
+    }
     for node in ast.walk(tree):
         match node:
             case ast.Attribute(value=owner, attr=name) if name in WITHOUT_OWNER:

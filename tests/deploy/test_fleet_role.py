@@ -193,7 +193,7 @@ def test_profile_strict_and_a_machine_with_dnf(fleet: Fleet, tmp_path: Path) -> 
     """web2 installs with Debian's dnf, which is told what the system already has."""
     provided = "python3 = 3.11.2, libstdc++.so.6()(64bit), /usr/sbin/useradd, /bin/sh, findutils"
     system = repositories.empty_rpm(tmp_path, "system", provides=f"{provided}, polkit, openssl")
-    shutil.copy(system, tmp_path / "web2/root/system.rpm")
+    shutil.copy(system, tmp_path / "web2" / "root" / "system.rpm")
     fleet.on(
         WEB2, "dnf --assumeyes install ./system.rpm; mkdir -p /etc/pki/rpm-gpg /etc/yum.repos.d"
     )
