@@ -190,7 +190,9 @@ def test_the_steps_of_troubleshooting_print_what_the_page_shows_and_help(tmp_pat
 
 
 def test_the_settings_file_in_the_manual_is_valid(tmp_path: Path) -> None:
-    lines = PAGES["docs/install.md"].partition("    # ~/.config/strew/config.toml\n")[2].splitlines()
+    lines = (
+        PAGES["docs/install.md"].partition("    # ~/.config/strew/config.toml\n")[2].splitlines()
+    )
     block = itertools.takewhile(lambda line: line[:4] in ("    ", ""), lines)
     file = tmp_path / "config.toml"
     file.write_text("\n".join(block).replace("/etc/strew/fleet.key", "ab" * 32))
