@@ -224,7 +224,8 @@ class Run:
         if record.reference == "app:current":
             assert len(command.waves) == len(request.waves) - 1
         if not command.waves:
-            listed = [m for m in self.machines if m.is_running or self.world.state.node(m.id)]
+            away = {node.id for node in self.world.fleet.away()}  # some may run again, unheard
+            listed = [machine for machine in self.machines if machine.id not in away]
             holders = [machine for machine in listed if artifact in machine.chunks]
             assert len(holders) >= request.quorum.least(sum(m.is_running for m in listed))
         for wave in command.waves:

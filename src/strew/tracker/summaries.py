@@ -29,7 +29,7 @@ from strew.protocol.prefetches import (
     layers_key,
 )
 from strew.protocol.publication import Publication, named_s
-from strew.protocol.releases import Deployment
+from strew.protocol.releases import Deployment, is_pointer
 from strew.telemetry.board import Board
 from strew.telemetry.progress import Facts, superseded_in
 from strew.telemetry.rows import CountedState, MachineAnnounce, Row, rounded
@@ -215,13 +215,14 @@ def board_facts(
 
 def is_deleted_at(facts: Facts, patterns: Sequence[str], deployment: Deployment | None) -> bool:
     """Whether a machine that follows these patterns lacks an artifact on purpose, if it lacks it:
-    its settings `keep` and `keep_for` do not keep it under any of its names."""
+    its settings `keep` and `keep_for` do not keep it under any of its names. Pointers do not count,
+    because a board may still list a withdrawn one that the machine never saw."""
     if deployment is None or not deployment.deleted:
         return False
     followed = [
         deployment.has_deleted(reference, version)
         for reference, version in zip(facts.references, facts.versions, strict=False)
-        if follows(patterns, reference)
+        if follows(patterns, reference) and not is_pointer(reference)
     ]
     return bool(followed) and all(followed)
 
