@@ -17,9 +17,9 @@ from strew.errors import DiskError, NotFoundError, UsageError
 from strew.store.chunks.copy import wrong_bytes
 from strew.store.ingest.ingest import SourceStream, read_manifest
 from strew.store.ingest.scanning import scan
-from strew.store.store import ChunkWriter, Kind, ProgressCallback, StoredArtifact
 from strew.store.system.linux import memfd_create
 from strew.store.system.posix import disk_error
+from strew.store.values import ChunkWriter, Kind, ProgressCallback, StoredArtifact
 
 
 class MemoryStore:

@@ -22,7 +22,7 @@ from strew import __version__
 from strew.agent.observe import metrics
 from strew.content.reference import Address
 from strew.security.access.routes import ROUTES
-from strew.store.store import StoredArtifact
+from strew.store.values import StoredArtifact
 from strew.telemetry import rows
 from strew.transfer.sealing import DatagramFault
 from tests.agent.gossiping_fleet import push, serving, write

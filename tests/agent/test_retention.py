@@ -17,7 +17,7 @@ from strew.errors import DiskError, NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind
 from strew.protocol.publication import Publication
 from strew.store.disk import DiskStore
-from strew.store.store import StoredArtifact
+from strew.store.values import StoredArtifact
 from tests.agent.gossiping_fleet import content, member, publish, push, serving, until, write
 
 

@@ -22,7 +22,7 @@ from strew.errors import DeniedError
 from strew.security.audit import AUDIT_FILE
 from strew.security.trust.policy import Anchor
 from strew.security.trust_file import TrustFile
-from strew.store.store import StoredArtifact
+from strew.store.values import StoredArtifact
 from tests.agent.gossiping_fleet import KEY, content, member, publish, until, write
 
 GOOD, EVIL = b"good" * 1000, b"evil" * 1000

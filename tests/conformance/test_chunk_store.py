@@ -1,4 +1,4 @@
-"""What every ChunkStore must do. A backend joins by a line in BACKENDS."""
+"""What every DiskStore must do. A backend joins by a line in BACKENDS."""
 
 import os
 import socket
@@ -12,11 +12,10 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import IntegrityError, NotFoundError, UsageError
 from strew.store.disk import DiskStore
-from strew.store.store import ChunkStore
 from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, copy_chunks, noise, write_file, write_tree
 
-BACKENDS: dict[str, Callable[[Path], ChunkStore]] = {
+BACKENDS: dict[str, Callable[[Path], DiskStore]] = {
     "memory": lambda folder: MemoryStore(),
     "disk": lambda folder: DiskStore(folder / "store"),
 }
@@ -24,7 +23,7 @@ UNKNOWN = ArtifactId("blake3:" + "0" * 64)
 
 
 @pytest.fixture(params=BACKENDS)
-def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ChunkStore]:
+def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[DiskStore]:
     backend = BACKENDS[request.param](tmp_path)
     yield backend
     backend.close()
@@ -42,12 +41,12 @@ def manifest(origin: MemoryStore, tmp_path: Path) -> Manifest:
     return origin.ingest(write_file(tmp_path / "file"))
 
 
-def begun(store: ChunkStore, manifest: Manifest) -> ArtifactId:
+def begun(store: DiskStore, manifest: Manifest) -> ArtifactId:
     store.begin(manifest, None)
     return manifest.id
 
 
-def sent(store: ChunkStore, artifact: ArtifactId, index: int) -> bytes:
+def sent(store: DiskStore, artifact: ArtifactId, index: int) -> bytes:
     """A chunk as a neighbour gets it: sendfile of the reader's spans into a socket."""
     left, right = socket.socketpair()
     with left, right, store.reader(artifact, index) as reader:
@@ -70,7 +69,7 @@ def sent(store: ChunkStore, artifact: ArtifactId, index: int) -> bytes:
 
 class TestPublishing:
     def test_an_ingested_file_is_complete_pinned_and_readable(
-        self, store: ChunkStore, tmp_path: Path
+        self, store: DiskStore, tmp_path: Path
     ) -> None:
         path = write_file(tmp_path / "file")
         manifest = store.ingest(path)
@@ -87,13 +86,13 @@ class TestPublishing:
         assert (stored.artifact, stored.state, stored.pinned) == (manifest.id, "complete", True)
         assert stored.have_chunks == stored.chunk_count == manifest.chunk_count
 
-    def test_the_same_content_is_the_same_artifact(self, store: ChunkStore, tmp_path: Path) -> None:
+    def test_the_same_content_is_the_same_artifact(self, store: DiskStore, tmp_path: Path) -> None:
         path = write_file(tmp_path / "file")
         assert store.ingest(path).id == store.ingest(path).id
         assert len(store.artifacts()) == 1
 
     def test_an_empty_file_is_complete_from_the_start(
-        self, store: ChunkStore, origin: MemoryStore, tmp_path: Path
+        self, store: DiskStore, origin: MemoryStore, tmp_path: Path
     ) -> None:
         (tmp_path / "empty").touch()
         manifest = origin.ingest(tmp_path / "empty")
@@ -101,7 +100,7 @@ class TestPublishing:
         store.finish(manifest.id)
         assert store.artifacts()[0].state == "complete"
 
-    def test_progress_ends_at_the_size(self, store: ChunkStore, tmp_path: Path) -> None:
+    def test_progress_ends_at_the_size(self, store: DiskStore, tmp_path: Path) -> None:
         progress: list[tuple[int, int]] = []
         store.ingest(
             write_file(tmp_path / "file"),
@@ -112,7 +111,7 @@ class TestPublishing:
 
 class TestChunks:
     def test_a_download_from_nothing_to_all(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         assert store.begin(manifest, None).count == 0
         assert copy_chunks(origin, store, manifest) == manifest.chunk_count
@@ -122,7 +121,7 @@ class TestChunks:
             assert store.read(manifest.id, index) == origin.read(manifest.id, index)
 
     def test_a_tree_from_nothing_to_all(
-        self, store: ChunkStore, origin: MemoryStore, tmp_path: Path
+        self, store: DiskStore, origin: MemoryStore, tmp_path: Path
     ) -> None:
         manifest = origin.ingest(write_tree(tmp_path / "tree"))
         store.begin(manifest, None)
@@ -132,7 +131,7 @@ class TestChunks:
             assert sent(store, manifest.id, index) == origin.read(manifest.id, index)
 
     def test_the_time_of_writing_is_counted(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         assert store.write_seconds(artifact) == 0.0
@@ -145,7 +144,7 @@ class TestChunks:
             store.write_seconds(UNKNOWN)
 
     def test_a_chunk_is_new_once(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         data = origin.read(artifact, 0)
@@ -165,7 +164,7 @@ class TestChunks:
     )
     def test_wrong_bytes_are_refused_and_not_had(
         self,
-        store: ChunkStore,
+        store: DiskStore,
         origin: MemoryStore,
         manifest: Manifest,
         spoil: Callable[[bytes], bytes],
@@ -178,13 +177,13 @@ class TestChunks:
             store.read(artifact, 1)
 
     def test_a_chunk_can_be_sent_before_the_download_is_complete(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         store.put(artifact, 2, origin.read(artifact, 2))
         assert sent(store, artifact, 2) == origin.read(artifact, 2)
 
-    def test_what_is_not_had_cannot_be_read(self, store: ChunkStore, manifest: Manifest) -> None:
+    def test_what_is_not_had_cannot_be_read(self, store: DiskStore, manifest: Manifest) -> None:
         artifact = begun(store, manifest)
         with pytest.raises(NotFoundError):
             store.reader(artifact, 0)
@@ -194,7 +193,7 @@ class TestChunks:
 
     @pytest.mark.parametrize("index", [-1, 1 << 20])
     def test_indexes_outside_of_the_artifact(
-        self, store: ChunkStore, manifest: Manifest, index: int
+        self, store: DiskStore, manifest: Manifest, index: int
     ) -> None:
         artifact = begun(store, manifest)
         for call in (store.read, store.reader, store.open_writer):
@@ -204,7 +203,7 @@ class TestChunks:
             store.put(artifact, index, b"x")
 
     def test_bitfields_are_copies(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         first = store.begin(manifest, None)
         first.add(0)
@@ -212,7 +211,7 @@ class TestChunks:
         assert not store.bitfield(manifest.id)
 
     def test_threads_put_all_chunks_at_once(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         new: list[bool] = []
@@ -232,7 +231,7 @@ class TestChunks:
 
 class TestWriters:
     def test_slices_become_a_chunk(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         data = origin.read(artifact, 1)
@@ -246,7 +245,7 @@ class TestWriters:
     @pytest.mark.parametrize("spoil", [lambda d: d[:-1], lambda d: b"\0" * len(d)])
     def test_wrong_bytes_do_not_commit(
         self,
-        store: ChunkStore,
+        store: DiskStore,
         origin: MemoryStore,
         manifest: Manifest,
         spoil: Callable[[bytes], bytes],
@@ -263,7 +262,7 @@ class TestWriters:
         assert again.commit() is True
 
     def test_more_than_the_chunk_is_refused_at_once(
-        self, store: ChunkStore, manifest: Manifest
+        self, store: DiskStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         writer = store.open_writer(artifact, 0)
@@ -273,7 +272,7 @@ class TestWriters:
         writer.abort()
 
     def test_an_aborted_writer_leaves_the_place_free(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         writer = store.open_writer(artifact, 0)
@@ -286,7 +285,7 @@ class TestWriters:
 
     @pytest.mark.parametrize("first_to_end", [0, 1])
     def test_two_writers_of_one_chunk_do_not_disturb_each_other(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest, first_to_end: int
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest, first_to_end: int
     ) -> None:
         artifact = begun(store, manifest)
         data = origin.read(artifact, 0)
@@ -305,7 +304,7 @@ class TestWriters:
         assert store.recheck(artifact, 0) is True
 
     def test_a_whole_chunk_overtakes_one_in_slices_for_good(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         data = origin.read(artifact, 0)
@@ -318,7 +317,7 @@ class TestWriters:
         assert store.read(artifact, 0) == data
 
     def test_a_writer_of_what_is_had_changes_nothing(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         data = origin.read(artifact, 0)
@@ -331,7 +330,7 @@ class TestWriters:
 
 class TestReuse:
     def test_the_next_version_takes_what_it_shares(
-        self, store: ChunkStore, origin: MemoryStore, tmp_path: Path
+        self, store: DiskStore, origin: MemoryStore, tmp_path: Path
     ) -> None:
         old = noise(1500 * KIB, 5)
         (tmp_path / "v1").write_bytes(old)
@@ -349,14 +348,14 @@ class TestReuse:
         assert store.verify(manifest.id) == []
 
     def test_nothing_to_take(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         assert store.reuse(begun(store, manifest), lambda index: None) == 0
 
 
 class TestEnding:
     def test_finish_needs_all_chunks(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         copy_chunks(origin, store, manifest, at_most=2)
@@ -364,7 +363,7 @@ class TestEnding:
             store.finish(artifact)
 
     def test_finish_twice_is_finish(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         copy_chunks(origin, store, manifest)
@@ -372,7 +371,7 @@ class TestEnding:
         assert store.begin(manifest, None).complete
 
     def test_begin_twice_goes_on(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         begun(store, manifest)
         copy_chunks(origin, store, manifest, at_most=3)
@@ -380,7 +379,7 @@ class TestEnding:
         assert store.artifacts()[0].have_chunks == 3
 
     def test_abandoned_is_unknown_but_complete_stays(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest, tmp_path: Path
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest, tmp_path: Path
     ) -> None:
         artifact = begun(store, manifest)
         store.abandon(artifact)
@@ -390,7 +389,7 @@ class TestEnding:
         store.abandon(kept)
         assert store.bitfield(kept).complete
 
-    def test_every_method_refuses_an_unknown_artifact(self, store: ChunkStore) -> None:
+    def test_every_method_refuses_an_unknown_artifact(self, store: DiskStore) -> None:
         for call in (
             store.manifest,
             store.bitfield,
@@ -413,7 +412,7 @@ class TestEnding:
 
 
 class TestEviction:
-    def fill(self, store: ChunkStore, origin: MemoryStore, tmp_path: Path) -> list[ArtifactId]:
+    def fill(self, store: DiskStore, origin: MemoryStore, tmp_path: Path) -> list[ArtifactId]:
         artifacts = []
         for seed in range(3):
             manifest = origin.ingest(write_file(tmp_path / f"f{seed}", 100 * KIB, seed))
@@ -424,7 +423,7 @@ class TestEviction:
         return artifacts
 
     def test_the_oldest_unpinned_go_first(
-        self, store: ChunkStore, origin: MemoryStore, tmp_path: Path
+        self, store: DiskStore, origin: MemoryStore, tmp_path: Path
     ) -> None:
         oldest, middle, newest = self.fill(store, origin, tmp_path)
         store.pin(oldest)
@@ -436,13 +435,13 @@ class TestEviction:
         assert store.bitfield(oldest).complete
 
     def test_without_a_limit_nothing_held_goes(
-        self, store: ChunkStore, origin: MemoryStore, tmp_path: Path
+        self, store: DiskStore, origin: MemoryStore, tmp_path: Path
     ) -> None:
         self.fill(store, origin, tmp_path)
         assert store.gc(limit_bytes=None, dry_run=False) == []
 
     def test_unpinned_goes_when_there_is_no_room_at_all(
-        self, store: ChunkStore, origin: MemoryStore, tmp_path: Path
+        self, store: DiskStore, origin: MemoryStore, tmp_path: Path
     ) -> None:
         first, second, third = self.fill(store, origin, tmp_path)
         store.pin(first)
@@ -452,13 +451,13 @@ class TestEviction:
         assert store.artifacts() == []
 
     def test_what_is_being_fetched_stays(
-        self, store: ChunkStore, origin: MemoryStore, manifest: Manifest
+        self, store: DiskStore, origin: MemoryStore, manifest: Manifest
     ) -> None:
         artifact = begun(store, manifest)
         assert store.gc(limit_bytes=0, dry_run=False) == []
         assert store.bitfield(artifact).count == 0
 
-    def test_dropped_is_unknown(self, store: ChunkStore, tmp_path: Path) -> None:
+    def test_dropped_is_unknown(self, store: DiskStore, tmp_path: Path) -> None:
         artifact = store.ingest(write_file(tmp_path / "file")).id
         store.drop(artifact)
         with pytest.raises(NotFoundError):

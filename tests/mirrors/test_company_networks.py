@@ -32,8 +32,10 @@ DIGEST = f"sha256:{hashlib.sha256(BODY).hexdigest()}"
 
 ADDRESSES = {
     **dict.fromkeys(("proxy.test", "near.test", "also-near.test"), "127.0.0.1"),
-    "registry.corp.test": "10.0.0.1", "storage.corp.test": "10.0.0.2",
-    "registry.public.test": "192.0.0.9", "cdn.public.test": "192.0.0.10",
+    "registry.corp.test": "10.0.0.1",
+    "storage.corp.test": "10.0.0.2",
+    "registry.public.test": "192.0.0.9",
+    "cdn.public.test": "192.0.0.10",
 }
 NAMES = (*ADDRESSES, "unknown.test", "unknown")
 

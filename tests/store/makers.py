@@ -12,7 +12,6 @@ from strew.content.manifest import Manifest
 from strew.store.disk import DiskStore
 from strew.store.ingest.scanning import KeptAttributes
 from strew.store.install import installing, keeping
-from strew.store.store import ChunkStore
 from strew.store.target import repair
 
 KIB = 1024
@@ -67,7 +66,7 @@ def portrait(root: Path) -> dict[str, tuple[int, bytes]]:
 
 
 def copy_chunks(
-    source: ChunkStore, sink: ChunkStore, manifest: Manifest, at_most: int = 1 << 20
+    source: DiskStore, sink: DiskStore, manifest: Manifest, at_most: int = 1 << 20
 ) -> int:
     """Put missing chunks of one store into another; how many."""
     copied = 0
@@ -79,7 +78,7 @@ def copy_chunks(
     return copied
 
 
-def fetch(store: ChunkStore, origin: ChunkStore, manifest: Manifest, target: Path | None) -> Path:
+def fetch(store: DiskStore, origin: DiskStore, manifest: Manifest, target: Path | None) -> Path:
     store.begin(manifest, target)
     copy_chunks(origin, store, manifest)
     return store.finish(manifest.id)

@@ -14,7 +14,7 @@ from strew.store.disk import DiskStore
 from strew.store.index import catalogue
 from strew.store.index.database import CACHED_BYTES_MIN
 from strew.store.inspection import StoreInspection
-from strew.store.store import CacheEntry, CacheUsage
+from strew.store.values import CacheEntry, CacheUsage
 from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, copy_chunks, fetch, noise, overwrite, write_bytes
 

@@ -93,7 +93,7 @@ from strew.security.audit import AuditLog
 from strew.security.vault import Vault
 from strew.settings.changes import reloaded
 from strew.settings.settings import Settings
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.tasks import in_thread, uninterrupted
 from strew.tracker.clock import SteadyClock
 from strew.tracker.fleet import FleetView
@@ -128,7 +128,7 @@ class Process:
     def __init__(
         self,
         settings: Settings,
-        store: ChunkStore,
+        store: DiskStore,
         key: FleetKey,
         *,
         peer: PeerId | None,
@@ -665,7 +665,7 @@ class Process:
 @asynccontextmanager
 async def open_process(
     settings: Settings,
-    store: ChunkStore,
+    store: DiskStore,
     key: FleetKey,
     *,
     peer: PeerId | None = None,

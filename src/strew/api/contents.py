@@ -26,7 +26,7 @@ from strew.content.paths import printable
 from strew.discovery.announce.patterns import name_of
 from strew.errors import NotFoundError, PeerError
 from strew.protocol.publication import Publication, ReferenceText
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
 FILES_MAX: Final = 2000
@@ -43,7 +43,7 @@ class ContentHandlers:
 
     def __init__(
         self,
-        store: ChunkStore,
+        store: DiskStore,
         fleet: Fleet,
         catalogue: Callable[[ArtifactId], bytes | None] | None = None,
     ) -> None:

@@ -29,7 +29,7 @@ from strew.content.manifest import Manifest
 from strew.errors import NotFoundError, StrewError, UnavailableError
 from strew.fleet import FleetKey
 from strew.protocol.addresses import is_same_machine
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 from strew.transfer.limits import ByteRate
 from strew.transfer.secured import SecuredTransport
@@ -59,7 +59,7 @@ class FileHandlers:
 
     def __init__(
         self,
-        store: ChunkStore,
+        store: DiskStore,
         uplink: ByteRate,
         key: FleetKey,
         arrival: Callable[[ArtifactId, int], Awaitable[None]],

@@ -34,7 +34,8 @@ from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
 from strew.errors import NotFoundError, UnavailableError
 from strew.protocol.publication import Publication
-from strew.store.store import ChunkStore, StoredArtifact
+from strew.store.disk import DiskStore
+from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 from strew.telemetry.recording import Recording, encode_recording
 from strew.telemetry.report import report_of
@@ -102,7 +103,7 @@ class FleetHandlers:
         fleet: Fleet,
         swarm: Callable[[ArtifactId], Awaitable[SwarmReport]],
         *,
-        store: ChunkStore | None = None,
+        store: DiskStore | None = None,
         clients: Clients | None = None,
     ) -> None:
         self._fleet = fleet

@@ -31,7 +31,7 @@ from strew.errors import DeniedError, IntegrityError, NotFoundError, PeerError, 
 from strew.fleet import SECRET_BYTES, FleetKey
 from strew.settings.settings import Settings
 from strew.settings.timetable import rate_now
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.tasks import in_thread, stoppable, together
 from strew.transfer.limits import ByteRate
 
@@ -58,7 +58,7 @@ async def locate(settings: Settings, wanted: Reference) -> tuple[Found, Manifest
         return found, await in_thread(Manifest.parse, await client.manifest(found.artifact))
 
 
-async def download_by_token(job: Job, store: ChunkStore, out: Listener) -> Downloaded:
+async def download_by_token(job: Job, store: DiskStore, out: Listener) -> Downloaded:
     """Download and install an artifact. Raises DeniedError if the token does not open its files,
     UnavailableError if no node sends them, and IntegrityError if they send only wrong chunks."""
     manifest, artifact, began_s = job.manifest, job.manifest.id, time.monotonic()
@@ -108,7 +108,7 @@ class _Copying:
     def __init__(
         self,
         job: Job,
-        store: ChunkStore,
+        store: DiskStore,
         token: str,
         sources: list[NodeClient],
         progress: TransferListener,

@@ -17,7 +17,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import StrewError
 from strew.protocol.messages import Declined, Invited
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
 CLOSE_EVERY_S = 5.0
@@ -32,7 +32,7 @@ class CachedSwarms:
     """Serves a cached artifact when a peer asks for it; `run` stops that when it is idle."""
 
     def __init__(
-        self, driver: Driver, store: ChunkStore, swarms: Swarms, artifacts: Artifacts
+        self, driver: Driver, store: DiskStore, swarms: Swarms, artifacts: Artifacts
     ) -> None:
         self._driver = driver
         self._store = store

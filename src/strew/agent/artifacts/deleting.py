@@ -27,7 +27,8 @@ from strew.errors import StrewError
 from strew.lifecycle.holds import HoldKind
 from strew.lifecycle.messages import Serving, WorkDone
 from strew.logs import Logger
-from strew.store.store import ChunkStore, StoredArtifact
+from strew.store.disk import DiskStore
+from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 
 AT_ONCE = 4
@@ -67,7 +68,7 @@ class Deleter:
 
     def __init__(
         self,
-        store: ChunkStore,
+        store: DiskStore,
         swarms: Swarms,
         artifacts: Artifacts,
         named: NameHolds,
@@ -195,7 +196,7 @@ class Deleter:
             remove_empty_folder(path)
 
 
-def abandon_elsewhere(store: ChunkStore, artifact: ArtifactId, target: Path | None) -> None:
+def abandon_elsewhere(store: DiskStore, artifact: ArtifactId, target: Path | None) -> None:
     """Delete an interrupted download to another place than `target`, which the store would
     otherwise finish. None is the store's own folder. Only the step that opens a copy calls this."""
     stored = store.find(artifact)

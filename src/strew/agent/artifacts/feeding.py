@@ -23,7 +23,7 @@ from strew.lifecycle.holds import HoldKind, Inside
 from strew.protocol.messages import ChunksFound, swarm_key_of
 from strew.store.chunks.intake import ProvisionalWriter
 from strew.store.chunks.seals import Sealer
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.swarm.layout import STAR_MAX
 from strew.tasks import Tasks, in_thread
 
@@ -56,7 +56,7 @@ class Feeds:
     deleted unless it has other wishes, and programs that read it get an error."""
 
     def __init__(
-        self, driver: Driver, store: ChunkStore, swarms: Swarms, artifacts: Artifacts
+        self, driver: Driver, store: DiskStore, swarms: Swarms, artifacts: Artifacts
     ) -> None:
         self._driver = driver
         self._store = store
@@ -116,7 +116,7 @@ class Feed:
     def __init__(
         self,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         swarms: Swarms,
         artifacts: Artifacts,
         wish: Wish,

@@ -15,7 +15,8 @@ from strew.errors import StrewError
 from strew.lifecycle.holds import HoldKind
 from strew.logs import Logger
 from strew.protocol.messages import ChunkRotten, StateChanged, swarm_key_of
-from strew.store.store import ChunkStore, StoredArtifact
+from strew.store.disk import DiskStore
+from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 
 EDITED_NAMED_MAX = 5
@@ -30,7 +31,7 @@ class Repairs:
     def __init__(
         self,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         artifacts: Artifacts,
         deleter: Deleter,
         folder: FollowedFolder,

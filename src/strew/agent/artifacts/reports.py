@@ -22,7 +22,8 @@ from strew.errors import StrewError
 from strew.lifecycle.holds import FILLING_KINDS
 from strew.logs import Logger
 from strew.protocol.messages import Declined, StateChanged
-from strew.store.store import ChunkStore, StoredArtifact
+from strew.store.disk import DiskStore
+from strew.store.values import StoredArtifact
 
 _log = Logger(__name__)
 
@@ -37,7 +38,7 @@ class Reports:
     def __init__(
         self,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         swarms: Swarms,
         *,
         folder: FollowedFolder,
@@ -173,7 +174,7 @@ def _pauses(transfer: Transfer) -> int:
     return sum(stage == "paused" for stage, _ in transfer.stages)
 
 
-def report_notes(driver: Driver, store: ChunkStore, artifact: ArtifactId) -> None:
+def report_notes(driver: Driver, store: DiskStore, artifact: ArtifactId) -> None:
     """Log and report the store's warnings about files that were put in place."""
     notes = store.notes(artifact)
     for note in notes:

@@ -40,9 +40,10 @@ from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_pointer
 from strew.settings.settings import Settings
-from strew.store.store import ChunkStore, StoredArtifact
+from strew.store.disk import DiskStore
 from strew.store.system import reserve
 from strew.store.system.usage import Uses, common_folder
+from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 from strew.tracker.service import Tracker
 
@@ -90,7 +91,7 @@ class Retention:
         self,
         settings: Settings,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         artifacts: Artifacts,
         *,
         names: KnownNames,

@@ -66,7 +66,8 @@ from strew.lifecycle.states import IN_SWARM, LifeState
 from strew.logs import Logger
 from strew.protocol.publication import Publication
 from strew.security.trust.notice import Notice
-from strew.store.store import ChunkStore, StoredArtifact
+from strew.store.disk import DiskStore
+from strew.store.values import StoredArtifact
 from strew.tasks import Tasks
 
 _UNOWNED = (HoldKind.UPLOAD, HoldKind.REPAIR, HoldKind.REQUEST)
@@ -133,7 +134,7 @@ class Reporter(Protocol):
 class Artifacts:
     """All artifacts that are held, downloaded or served. Call `connect` before any other method."""
 
-    def __init__(self, driver: Driver, store: ChunkStore, swarms: Swarms) -> None:
+    def __init__(self, driver: Driver, store: DiskStore, swarms: Swarms) -> None:
         self._driver = driver
         self._store = store
         self._swarms = swarms

@@ -28,13 +28,14 @@ from strew.errors import NoRoomError, StrewError
 from strew.lifecycle.holds import Hold, HoldKind, Inside
 from strew.logs import Logger
 from strew.settings.settings import Settings
-from strew.store.store import ChunkStore, StoredArtifact
+from strew.store.disk import DiskStore
 from strew.store.system.posix import (
     as_disk_errors,
     free_bytes_at,
     is_folder_in_memory,
     no_room_error,
 )
+from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 
 _log = Logger(__name__)
@@ -47,7 +48,7 @@ class Space:
         self,
         settings: Settings,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         swarms: Swarms,
         artifacts: Artifacts,
         deleter: Deleter,

@@ -47,7 +47,7 @@ from strew.lifecycle.messages import (
     WorkFailed,
     WorkResult,
 )
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.tasks import Step, Tasks, in_thread, stoppable
 
 OFFER_EVERY_S = 0.1
@@ -60,7 +60,7 @@ class Steps:
     def __init__(
         self,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         swarms: Swarms,
         artifacts: Artifacts,
         *,
@@ -241,7 +241,7 @@ class Steps:
 
 
 def _open_copy(
-    store: ChunkStore, manifest: Manifest, wish: Wish, provisional: ArtifactId | None
+    store: DiskStore, manifest: Manifest, wish: Wish, provisional: ArtifactId | None
 ) -> Bitfield:
     """Open the store's copy at the place of a wish, and return the chunks that it has. The copy may
     replace files at that place, but no others that were put in place.
@@ -264,7 +264,7 @@ def _open_copy(
     return store.begin(manifest, target, provisional=provisional, cached=place is Inside.CACHE)
 
 
-def _require_untouched(store: ChunkStore, manifest: Manifest) -> None:
+def _require_untouched(store: DiskStore, manifest: Manifest) -> None:
     """Raise UsageError if the artifact is in place here but damaged or edited: fetching it into the
     store would overwrite these files."""
     stored = store.find(manifest.id)
@@ -278,7 +278,7 @@ def _require_untouched(store: ChunkStore, manifest: Manifest) -> None:
         )
 
 
-def _require_new(store: ChunkStore, manifest: Manifest, target: Path) -> None:
+def _require_new(store: DiskStore, manifest: Manifest, target: Path) -> None:
     """Raise UsageError if the store could repair files in place, or take a user's files at the
     target for the artifact. Only a name permits that."""
     stored = store.find(manifest.id)
@@ -292,7 +292,7 @@ def _require_new(store: ChunkStore, manifest: Manifest, target: Path) -> None:
         raise UsageError(f"{str(target)!r} was not installed by strew")
 
 
-def _open_folder(store: ChunkStore, folder: Path, place: Followed) -> None:
+def _open_folder(store: DiskStore, folder: Path, place: Followed) -> None:
     """Create the folder of followed names, or of one version, if it is missing."""
     problem = store.disk_problem(folder)
     if place.is_release and not problem:  # the folder is new: ask about those of other versions

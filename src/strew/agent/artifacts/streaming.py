@@ -14,7 +14,7 @@ from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError
 from strew.lifecycle.holds import HoldKind
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
 PIECE_BYTES = 1 << 20
@@ -31,7 +31,7 @@ class Streams:
     def __init__(
         self,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         swarms: Swarms,
         artifacts: Artifacts,
         deleter: Deleter,
@@ -47,7 +47,7 @@ class Streams:
     ) -> AsyncGenerator[bytes, None]:
         """A range of what a transfer brings, or of a stored artifact. The caller closes it.
 
-        The stream goes on across a conversion, after which `ChunkStore.confirm` tells whether the
+        The stream goes on across a conversion, after which `DiskStore.confirm` tells whether the
         bytes before it were right. Raises the error of the transfer, or NotFoundError if the
         artifact is gone or damaged.
         """

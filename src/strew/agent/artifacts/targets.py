@@ -10,7 +10,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
-from strew.store.store import StoredArtifact
+from strew.store.values import StoredArtifact
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,7 +26,7 @@ from strew.errors import NotFoundError, StrewError
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.name_index import NameIndex
 from strew.security.trust import dsse
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.telemetry.recording import Recording
@@ -47,7 +47,7 @@ class NodeGossip:
         self,
         driver: Driver,
         names: KnownNames,
-        store: ChunkStore,
+        store: DiskStore,
         manifests: Mapping[int, Manifest],
         find_manifest: Callable[[ArtifactId, float], Awaitable[bytes]],
         clients: Clients,

@@ -12,7 +12,7 @@ from strew.agent.artifacts.retention import Retention
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.lifecycle.holds import HoldKind
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
 CHECK_EVERY_S: Final = 1.0
@@ -29,7 +29,7 @@ class TrackerCopies:
     """Downloads every named artifact to a tracker. The tracker's process starts `run` as a task."""
 
     def __init__(
-        self, names: KnownNames, store: ChunkStore, artifacts: Artifacts, retention: Retention
+        self, names: KnownNames, store: DiskStore, artifacts: Artifacts, retention: Retention
     ) -> None:
         self._names = names
         self._store = store

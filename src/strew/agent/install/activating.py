@@ -31,7 +31,7 @@ from strew.protocol.releases import (
     number_of,
     version_in,
 )
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.store.system.folders import OPEN_FOLDER
 from strew.store.system.posix import disk_error, sync_folder
 from strew.tasks import in_thread
@@ -47,7 +47,7 @@ class Activator:
         into: Path,
         peer: PeerId,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         trusting: Trusting,
         hooks: Hooks,
     ) -> None:

@@ -47,7 +47,8 @@ from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer, version_in
 from strew.settings.settings import Settings
-from strew.store.store import ChunkStore, StoredArtifact
+from strew.store.disk import DiskStore
+from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 
 CHECK_EVERY_S = 3.0
@@ -87,7 +88,7 @@ class Follower:
         activator: Activator | None,
         hooks: Hooks,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         swarms: Swarms,
         artifacts: Artifacts,
         names: KnownNames,

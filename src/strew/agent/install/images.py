@@ -54,8 +54,9 @@ from strew.protocol.prefetches import (
 from strew.protocol.publication import ArtifactText, HoldingState, Publication, is_withdrawn
 from strew.protocol.releases import Deployment, number_of
 from strew.settings.settings import Settings
-from strew.store.store import CacheUsage, ChunkStore
+from strew.store.disk import DiskStore
 from strew.store.system.saved import SavedFile
+from strew.store.values import CacheUsage
 from strew.tasks import Tasks, in_thread
 
 PREFETCHED_FILE = "prefetched.json"
@@ -129,7 +130,7 @@ class Prefetches:
         settings: Settings,
         patterns: tuple[str, ...],
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         swarms: Swarms,
         artifacts: Artifacts,
         deleter: Deleter,

@@ -20,7 +20,8 @@ from strew.errors import NotFoundError
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_pointer, is_previous
-from strew.store.store import ChunkStore, StoredArtifact
+from strew.store.disk import DiskStore
+from strew.store.values import StoredArtifact
 
 RELEASES = "releases"
 CURRENT_LINK = "current"
@@ -90,7 +91,7 @@ class FlatPlaces:
 class VersionPlaces:
     """Versions stay beside each other until retention deletes them. The place is the artifact."""
 
-    def __init__(self, into: Path, store: ChunkStore) -> None:
+    def __init__(self, into: Path, store: DiskStore) -> None:
         self._into = into
         self._store = store
         self._folders: dict[Path, ArtifactId] | None = None

@@ -27,7 +27,8 @@ from strew.protocol.messages import (
     Role,
 )
 from strew.store.chunks.seals import UnknownReaderError
-from strew.store.store import ChunkStore, ChunkWriter
+from strew.store.disk import DiskStore
+from strew.store.values import ChunkWriter
 from strew.telemetry.protocol import ChunkSource
 from strew.transfer.payload_loops import DataLoop
 from strew.transfer.peer import PeerLink
@@ -115,7 +116,7 @@ class Arrivals:
     def __init__(
         self,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         thread: StoreThread,
         manifests: Mapping[int, Manifest],
         sampler: Sampler,

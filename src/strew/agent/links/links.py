@@ -51,7 +51,7 @@ from strew.protocol.messages import (
     Wire,
 )
 from strew.protocol.pacing import PACING_MESSAGES, Priority
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 from strew.transfer.limits import Buckets
 from strew.transfer.pacing import Pacer
@@ -71,7 +71,7 @@ class Links:
         identity: Identity,
         key: FleetKey,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         storing: StoreThread,
         swarms: Swarms,
         artifacts: Artifacts,

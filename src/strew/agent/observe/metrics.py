@@ -34,7 +34,7 @@ from strew.logs import Logger
 from strew.protocol.messages import Ban, Banned
 from strew.security.trust.policy import RefusalKind
 from strew.settings.settings import Settings
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.tasks import in_detached_thread
 from strew.telemetry.protocol import ChunkSource
 from strew.tracker.service import Tracker
@@ -195,7 +195,7 @@ class Readings(Collector):
         self,
         settings: Settings,
         driver: Driver,
-        store: ChunkStore,
+        store: DiskStore,
         transfers: Mapping[ArtifactId, Transfer],
         sampler: Sampler,
         buckets: Buckets,

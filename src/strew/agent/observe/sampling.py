@@ -23,7 +23,7 @@ from strew.logs import Logger
 from strew.node import Node
 from strew.node.participation import Participation
 from strew.protocol.messages import PeerId, swarm_key_of
-from strew.store.store import ChunkStore
+from strew.store.disk import DiskStore
 from strew.telemetry.protocol import (
     BANS_MAX,
     SWARMS_MAX,
@@ -78,7 +78,7 @@ class Sampler:
         driver: Driver,
         port: Port,
         buckets: Buckets,
-        store: ChunkStore,
+        store: DiskStore,
         transfers: Mapping[ArtifactId, Transfer],
     ) -> None:
         self._peer = peer

@@ -20,8 +20,8 @@ from strew.settings.quantity import format_size, parse_size
 from strew.store.disk import DiskStore, in_use
 from strew.store.index.database import IndexRow
 from strew.store.inspection import StoreInspection
-from strew.store.store import CacheUsage
 from strew.store.system.room import KeepFree
+from strew.store.values import CacheUsage
 
 app = command_app(
     "gc",

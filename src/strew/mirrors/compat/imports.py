@@ -15,7 +15,8 @@ from strew.errors import StrewError
 from strew.mirrors.engine.stored import is_undamaged, look_up
 from strew.mirrors.host import Hold, Host
 from strew.mirrors.sources.remote import Remote
-from strew.store.store import CacheEntry, ChunkStore, StoredArtifact
+from strew.store.disk import DiskStore
+from strew.store.values import CacheEntry, StoredArtifact
 
 _JOB_FOLDERS = "[0-9a-f]" * 16 + "/"
 """Other names may be a user's."""
@@ -23,7 +24,7 @@ _JOB_FOLDERS = "[0-9a-f]" * 16 + "/"
 _PREFIX = "released import "
 
 
-def take_over(store: ChunkStore, data_folder: Path) -> None:
+def take_over(store: DiskStore, data_folder: Path) -> None:
     """Move the list of what was read into the store's keys, and delete the folder."""
     folder = data_folder / "imports"
     for path in folder.glob(_JOB_FOLDERS):

@@ -10,7 +10,7 @@ import msgspec
 
 from strew.api.mirror_values import CompleteContent, SourceRecord
 from strew.mirrors.host import Hold, Host
-from strew.store.store import CacheEntry, StoredArtifact
+from strew.store.values import CacheEntry, StoredArtifact
 from strew.tasks import in_thread
 
 _T = TypeVar("_T")

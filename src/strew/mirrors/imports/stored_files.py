@@ -12,7 +12,8 @@ from strew.mirrors.engine.stored import look_up
 from strew.mirrors.host import Host
 from strew.mirrors.sources.remote import Remote
 from strew.mirrors.sources.stored_first import StoredFile
-from strew.store.store import CacheEntry, ChunkStore, StoredArtifact
+from strew.store.disk import DiskStore
+from strew.store.values import CacheEntry, StoredArtifact
 
 _OFFSET_BYTES = 8
 """The record of a file's key is its offset in the artifact."""
@@ -36,7 +37,7 @@ def _offset_of(size_bytes: int, entry: CacheEntry, stored: StoredArtifact) -> in
     return 0 if stored.size_bytes == size_bytes else None
 
 
-def remember_files(store: ChunkStore, artifact: ArtifactId, remote: Remote) -> None:
+def remember_files(store: DiskStore, artifact: ArtifactId, remote: Remote) -> None:
     """Save the keys of the files in an artifact that has the verified content of `remote`. It
     blocks, and raises DiskError if the index cannot be written."""
 
