@@ -513,8 +513,8 @@ class Process:
     # --- life ------------------------------------------------------------------------------------
 
     async def start(self, http: HttpFactory) -> None:
-        """Open the port, serve what the store has, join the fleet. UnavailableError if the address
-        cannot be used now."""
+        """Open the port, serve what the store has, join the fleet. Raises UnavailableError if the
+        address cannot be used now."""
         tracker = self.tracker
         self.clients.open()
         await self._links.priorities.load()

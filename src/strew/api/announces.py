@@ -32,8 +32,8 @@ class Announces(Protocol):
         """The response to an announce; whether the node is new."""
 
     def telemetry(self, telemetry: Telemetry, source: str, reached: str) -> TelemetryWanted:
-        """Take a node's telemetry; the answer says when to send it again. NotFoundError for a node
-        that has not announced itself."""
+        """Take a node's telemetry; the answer says when to send it again. Raises NotFoundError for
+        a node that has not announced itself."""
 
 
 class AnnounceHandlers:

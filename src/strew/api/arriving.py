@@ -55,7 +55,7 @@ class Arriving:
         return self.size_bytes > 0
 
     async def read(self) -> AsyncIterator[bytes]:
-        """All bytes, as they come. UnavailableError if this answer ended early."""
+        """All bytes, as they come. Raises UnavailableError if this answer ended early."""
         pieces, given = self._pieces, 0
         while pieces is self._pieces:
             changed = self._changed

@@ -118,8 +118,8 @@ STREAM_SILENCE_S = 3 * HEARTBEAT_S
 
 
 class NodeClient(Connection):
-    """Speaks to a node, or to the tracker and node of `strew serve`. NotFoundError if the other end
-    does not know what is asked for, or has no such route."""
+    """Speaks to a node, or to the tracker and node of `strew serve`. Raises NotFoundError if the
+    other end does not know what is asked for, or has no such route."""
 
     # --- taking part -----------------------------------------------------------------------------
 
@@ -226,11 +226,11 @@ class NodeClient(Connection):
         return self._decode(body, NodeSnapshot)
 
     async def machine(self, node: PeerId) -> MachineView:
-        """One machine: its transfers, neighbours, bans and events. NotFoundError."""
+        """One machine: its transfers, neighbours, bans and events. Raises NotFoundError."""
         return await self._get_json(f"/api/v1/nodes/{node}", MachineView)
 
     async def swarm(self, artifact: ArtifactId) -> SwarmReport:
-        """The nodes of an artifact's swarm. NotFoundError."""
+        """The nodes of an artifact's swarm. Raises NotFoundError."""
         return await self._get_json(f"/api/v1/swarms/{artifact}", SwarmReport)
 
     async def gossip_swarm(self, artifact: ArtifactId) -> SwarmReport:
@@ -243,13 +243,13 @@ class NodeClient(Connection):
         return await self._get_json(f"/api/v1/swarms/{artifact}/board", BoardView)
 
     async def report(self, artifact: ArtifactId) -> Report:
-        """Where the time of the last transfer of an artifact went. NotFoundError."""
+        """Where the time of the last transfer of an artifact went. Raises NotFoundError."""
         from strew.telemetry.report import Report
 
         return await self._get_json(f"/api/v1/swarms/{artifact}/report", Report)
 
     async def recording(self, artifact: ArtifactId) -> Recording:
-        """What that report is made of. NotFoundError."""
+        """What that report is made of. Raises NotFoundError."""
         from strew.telemetry.recording import decode_recording
 
         path = f"/api/v1/swarms/{artifact}/report?{RECORDING}=1"
@@ -263,11 +263,12 @@ class NodeClient(Connection):
         return await self._get_json("/api/v1/artifacts", list[ArtifactReport])
 
     async def artifact(self, artifact: ArtifactId) -> ArtifactReport:
-        """One artifact. NotFoundError."""
+        """One artifact. Raises NotFoundError."""
         return await self._get_json(f"/api/v1/artifacts/{artifact}", ArtifactReport)
 
     async def manifest(self, artifact: ArtifactId, arriving: Arriving | None = None) -> bytes:
-        """The exact bytes of a manifest, checked against its id. NotFoundError, IntegrityError."""
+        """The exact bytes of a manifest, checked against its id. Raises NotFoundError or
+        IntegrityError."""
         path = f"/api/v1/artifacts/{artifact}/manifest"
         return await self._manifest(artifact, path, arriving=arriving)
 
@@ -288,8 +289,8 @@ class NodeClient(Connection):
         timeout_s: float = MANIFEST_SILENCE_S,
         arriving: Arriving | None = None,
     ) -> bytes:
-        """As `manifest`, but only if the node itself has it: no redirect. UnavailableError if
-        nothing comes for `timeout_s`."""
+        """As `manifest`, but only if the node itself has it: no redirect. Raises UnavailableError
+        if nothing comes for `timeout_s`."""
         path = f"/api/v1/artifacts/{artifact}/manifest?{HELD}=1"
         return await self._manifest(artifact, path, timeout_s, arriving)
 
@@ -318,7 +319,7 @@ class NodeClient(Connection):
 
     async def envelope(self, artifact: ArtifactId, query: str = "") -> dsse.ParsedEnvelope:
         """The signed manifest, with the right bytes in it; whose signatures they are is for the
-        caller to check. NotFoundError, IntegrityError."""
+        caller to check. Raises NotFoundError or IntegrityError."""
         body = await self._exchange(
             "GET",
             f"/api/v1/artifacts/{artifact}/envelope{query}",
@@ -396,7 +397,7 @@ class NodeClient(Connection):
         return self._decode(msgspec.json.encode(conflicts), list[Publication])
 
     async def resolve(self, name: Name) -> Publication:
-        """What NAME:TAG names. NotFoundError."""
+        """What NAME:TAG names. Raises NotFoundError."""
         record = await self._get_json(f"/api/v1/names/{name.name}/{name.tag}", Publication)
         if record.reference != str(name):
             raise ProtocolError(
@@ -441,8 +442,8 @@ class NodeClient(Connection):
     async def hand_in(
         self, name: Name, record: Publication, manifest_signatures: tuple[Signature, ...]
     ) -> Publication:
-        """Give a name as signed here. DeniedError if the process asked trusts none of the keys;
-        UnavailableError as `publish`, and if another name was given since the draft."""
+        """Give a name as signed here. Raises DeniedError if the process asked trusts none of the
+        keys; UnavailableError as `publish`, and if another name was given since the draft."""
         request = PublishRequest(
             record.artifact, record=record, manifest_signatures=manifest_signatures
         )
@@ -450,7 +451,7 @@ class NodeClient(Connection):
 
     async def withdraw(self, name: Name, *, draft: bool = False) -> Publication:
         """Withdraw a name; returns its last record, signed by the process asked. A `draft` is only
-        returned, to be signed by the caller and sent with `hand_in`. NotFoundError."""
+        returned, to be signed by the caller and sent with `hand_in`. Raises NotFoundError."""
         path = f"/api/v1/names/{name.name}/{name.tag}" + (f"?{DRAFT}=1" if draft else "")
         return self._decode(await self._exchange("DELETE", path, self._publisher), Publication)
 
@@ -466,7 +467,8 @@ class NodeClient(Connection):
         return await self._get_json("/api/v1/transfers", list[TransferSummary])
 
     async def transfer(self, artifact: ArtifactId) -> TransferReport:
-        """The progress of a transfer. NotFoundError if the node has none of this artifact."""
+        """The progress of a transfer. Raises NotFoundError if the node has none of this
+        artifact."""
         return await self._get_json(f"/api/v1/transfers/{artifact}", TransferReport)
 
     async def upload(
@@ -519,7 +521,7 @@ class NodeClient(Connection):
     async def make(
         self, role: TokenRole, scope: str = "", seconds: float | None = None
     ) -> TokenReport:
-        """Have a token made; its text is in the answer, and nowhere else. UsageError."""
+        """Have a token made; its text is in the answer, and nowhere else. Raises UsageError."""
         headers = {hdrs.CONTENT_TYPE: "application/json", **self._node}
         body = msgspec.json.encode(TokenRequest(role, scope, seconds))
         timeout = aiohttp.ClientTimeout(total=ANSWER_WITHIN_S)
@@ -535,18 +537,18 @@ class NodeClient(Connection):
 
     async def revoke(self, token_id: str, *, alone: bool = False) -> TokenReport:
         """Make a token good for nothing, and all that was made with it unless `alone`.
-        NotFoundError."""
+        Raises NotFoundError."""
         query = f"?{ALONE}=1" if alone else ""
         body = await self._exchange("DELETE", f"/api/v1/tokens/{token_id}{query}", self._node)
         return self._decode(body, TokenReport)
 
     async def evict(self, request: EvictionRequest) -> EvictionReport:
-        """Put a machine out of the fleet. UsageError, ConfigurationError."""
+        """Put a machine out of the fleet. Raises UsageError or ConfigurationError."""
         return self._decode(await self._post_json("/api/v1/evictions", request), EvictionReport)
 
     async def join(self, token: str) -> Welcome:
-        """Get the fleet key for a join token. DeniedError if the token is refused, or if the other
-        end does not know it."""
+        """Get the fleet key for a join token. Raises DeniedError if the token is refused, or if the
+        other end does not know it."""
         request = ChallengeRequest(id_of(token), secrets.token_bytes(NONCE_BYTES))
         challenge = self._decode(
             await self._post_json("/api/v1/join/challenge", request), ChallengeAnswer

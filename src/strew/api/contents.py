@@ -65,7 +65,7 @@ class ContentHandlers:
         return json_response(await in_thread(self.report, manifest, names))
 
     def manifest(self, artifact: ArtifactId) -> Manifest:
-        """As far as this process keeps it. NotFoundError."""
+        """As far as this process keeps it. Raises NotFoundError."""
         with contextlib.suppress(NotFoundError):
             return self._store.manifest(artifact)
         raw = self._catalogue(artifact) if self._catalogue is not None else None

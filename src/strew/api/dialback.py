@@ -41,7 +41,7 @@ _decoder = msgspec.json.Decoder(ProbeRequest)
 
 
 def decode_probe(body: bytes) -> ProbeRequest:
-    """Read strictly. ProtocolError."""
+    """Read strictly. Raises ProtocolError."""
     return decoded(body, _decoder, "request to be probed")
 
 
@@ -51,14 +51,14 @@ def probe_datagram(nonce: str) -> bytes:
 
 
 class PortProber:
-    """One for each process."""
+    """Tries whether the port of a machine can be reached from this process."""
 
     def __init__(self) -> None:
         self._dials = 0
 
     async def answer(self, request: ProbeRequest, host: str) -> ProbeReport:
-        """Probe `host`, the source address of the request. UnavailableError if there are too many
-        probes."""
+        """Probe `host`, the source address of the request. Raises UnavailableError if there are too
+        many probes."""
         tcp: bool | None = None
         udp: bool | None = None
         reason = ""

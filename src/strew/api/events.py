@@ -430,7 +430,7 @@ async def stream(
 
 
 def kinds_of(request: web.Request) -> frozenset[str]:
-    """The kinds of events that are asked for; all if none is named. UsageError."""
+    """The kinds of events that are asked for; all if none is named. Raises UsageError."""
     text = request.query.get("kinds", "")
     kinds = frozenset(filter(None, text.split(",")))
     if not kinds <= KINDS:

@@ -40,8 +40,8 @@ class TrackerChoice:
         self.present = clients[0]
 
     async def choose(self) -> None:
-        """Ask the first that answers from now on; the present one has a start. UnavailableError if
-        none does."""
+        """Ask the first that answers from now on; the present one has a start. Raises
+        UnavailableError if none does."""
         others = [client for client in self._clients if client is not self.present]
         self.present = await _first_to_answer([self.present, *others])
 

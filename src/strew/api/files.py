@@ -140,7 +140,7 @@ class FileHandlers:
         return response
 
     def _place(self, manifest: Manifest, path: str) -> str:
-        """The value of places.HEADER. NotFoundError."""
+        """The value of places.HEADER. Raises NotFoundError."""
         stored, status = self._store.find(manifest.id), None
         if stored is not None and stored.state == "complete" and stored.path is not None:
             place = stored.path / path if manifest.is_tree else stored.path

@@ -208,8 +208,8 @@ class Gate:
         return self.fleet.index if self.fleet is not None else NameIndex()
 
     def routes(self, handlers: Mapping[str, Handler]) -> list[web.RouteDef]:
-        """The rows of these handlers, for an application's router. KeyError for a handler that has
-        no row: it would be without a rule."""
+        """The rows of these handlers, for an application's router. Raises KeyError for a handler
+        that has no row: it would be without a rule."""
         rows = [(route_of(op), handler) for op, handler in handlers.items()]
         return [web.route(row.method, row.path, self._guarded(row, do)) for row, do in rows]
 
@@ -411,7 +411,7 @@ class Gate:
 
     def _check_limit(self, row: Route, request: web.Request, grant: Grant | None) -> None:
         """Note what the request may read, if its token or certificate is limited to some names.
-        DeniedError if it asks for another one."""
+        Raises DeniedError if it asks for another one."""
         shown = (grant.reads if grant is not None else (), certified_reads(request.transport))
         patterns = tuple(filter(None, shown))
         if patterns:
@@ -503,7 +503,7 @@ def limit_of_caller() -> Limit | None:
 
 
 def check_readable(artifact: str) -> None:
-    """DeniedError if the caller may not read an artifact that it names in a body."""
+    """Raises DeniedError if the caller may not read an artifact that it names in a body."""
     limit = _limit.get()
     if limit is not None:
         limit.check_artifact(artifact, nameless=True)
@@ -596,12 +596,13 @@ def _shown(path: str) -> str:
 
 
 def reference_of(request: web.Request) -> str:
-    """NAME:TAG of a route that ends in both. UsageError."""
+    """NAME:TAG of a route that ends in both. Raises UsageError."""
     return str(parse_name(f"{request.match_info['name']}:{request.match_info['tag']}"))
 
 
 def named_in(request: web.Request) -> str | None:
-    """NAME:TAG that a request is about: in its path, else in its query, if at all. UsageError."""
+    """NAME:TAG that a request is about: in its path, else in its query, if at all. Raises
+    UsageError."""
     if "tag" in request.match_info:
         return reference_of(request)
     given = request.query.get("name")
@@ -609,7 +610,7 @@ def named_in(request: web.Request) -> str | None:
 
 
 def port_of(request: web.Request) -> int:
-    """The port in a query, where the caller listens. UsageError."""
+    """The port in a query, where the caller listens. Raises UsageError."""
     text = request.query.get(PORT, "")
     port = int(text) if _PORT.fullmatch(text) else 0
     if not 0 < port < 65536:

@@ -27,7 +27,7 @@ OnChange = Callable[[Publication], None]
 
 
 def require_final(manifest: Manifest) -> None:
-    """UsageError for a provisional manifest, which can be neither uploaded nor named."""
+    """Raises UsageError for a provisional manifest, which can be neither uploaded nor named."""
     if manifest.is_provisional:
         raise UsageError(
             f"{manifest.id} is provisional: {manifest.name!r} is still being read",
@@ -52,7 +52,7 @@ class Publisher(Protocol):
         self, reference: str, on_change: OnChange | None = None, *, draft: bool = False
     ) -> Publication:
         """Withdraw a name; returns its last record. A draft is only returned, also for a name that
-        is withdrawn already: some machines may need another signature. NotFoundError."""
+        is withdrawn already: some machines may need another signature. Raises NotFoundError."""
 
 
 class NameHandlers:
@@ -92,8 +92,8 @@ class NameHandlers:
         return json_response(await self._publisher.publish(reference, publish, on_change))
 
     def _check_wave(self, reference: str, artifact: str) -> None:
-        """UsageError if a name such as app:current.canary, with which 'strew activate' activates a
-        version on some machines, would name anything else."""
+        """Raises UsageError if a name such as app:current.canary, with which 'strew activate'
+        activates a version on some machines, would name anything else."""
         name, _, tag = reference.rpartition(":")
         if not (is_pointer(reference) and tag.startswith(f"{CURRENT}.")):
             return

@@ -42,10 +42,10 @@ class LocalNode(Protocol):
         self, artifact: ArtifactId, *, only_held: bool
     ) -> tuple[bytes, tuple[Signature, ...]]:
         """A manifest and its signatures, from another member only without `only_held`.
-        NotFoundError."""
+        Raises NotFoundError."""
 
     async def check_push(self, reference: str, check: CheckRequest) -> CheckReport:
-        """Whether a push will be accepted, as far as its key and the disk go. DeniedError,
+        """Whether a push will be accepted, as far as its key and the disk go. Raises DeniedError or
         DiskError."""
 
     async def gossip(self, body: bytes, transport: asyncio.BaseTransport | None) -> bytes:
@@ -54,7 +54,7 @@ class LocalNode(Protocol):
     def renew_certificate(
         self, request: bytes, transport: asyncio.BaseTransport | None
     ) -> RenewedCertificate:
-        """Renew the client certificate of a connection. NotFoundError if this process issues
+        """Renew the client certificate of a connection. Raises NotFoundError if this process issues
         none."""
 
 

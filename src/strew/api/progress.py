@@ -21,13 +21,14 @@ class ProgressReader(Protocol):
     """Implemented by strew.tracker.observer, on trackers and on other nodes."""
 
     async def board_view(self, artifact: ArtifactId) -> BoardView:
-        """Everything that is shown of a transfer; `board` events continue it. NotFoundError."""
+        """Everything that is shown of a transfer; `board` events continue it. Raises
+        NotFoundError."""
 
     async def listed(self) -> list[TransferSummary]:
         """Transfers that run or have ended, newest first."""
 
     def machine(self, peer: PeerId) -> MachineView:
-        """One machine: its transfers, neighbours, bans and events. NotFoundError."""
+        """One machine: its transfers, neighbours, bans and events. Raises NotFoundError."""
 
 
 class ProgressHandlers:

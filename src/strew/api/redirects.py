@@ -40,7 +40,7 @@ class Redirects:
         self, request: web.Request, artifact: ArtifactId, size_bytes: int
     ) -> web.Response | None:
         """The redirect for a request for a manifest; None if this process is to answer it.
-        UsageError."""
+        Raises UsageError."""
         transport = request.transport
         if PORT not in request.query or transport is None:
             return None

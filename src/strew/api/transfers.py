@@ -35,7 +35,7 @@ class Transfers(Protocol):
     """The transfers of this process."""
 
     async def fetch(self, request: FetchRequest) -> Report:
-        """Begin to download an artifact. DeniedError, UsageError."""
+        """Begin to download an artifact. Raises DeniedError or UsageError."""
 
     def receive(self, manifest: Manifest, source: Address) -> Report:
         """Download a published artifact from its publisher at `source`, to be its origin."""
@@ -49,7 +49,7 @@ class Transfers(Protocol):
         """Tell the fleet whether an artifact is sent in the background."""
 
     def transfer(self, artifact: ArtifactId) -> Report:
-        """The progress of a transfer. NotFoundError."""
+        """The progress of a transfer. Raises NotFoundError."""
 
 
 SILENT_S = 60.0

@@ -35,7 +35,7 @@ NODE_PAUSE_S = 0.1
 
 async def arrival(text: str, settings: Settings, out: Listener, limit: Deadline) -> Path:
     """The path at which a node of this machine has installed it, once it is published. If none
-    follows the name, it is downloaded into the data folder. StrewError."""
+    follows the name, it is downloaded into the data folder. Raises StrewError."""
     reference = parse_reference(text)
     key = fleet_key(settings, *trackers_of(settings, reference))
     limit.reached = lambda: Reached(f"{text} is not published")

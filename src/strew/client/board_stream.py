@@ -30,8 +30,8 @@ _change_decoder = msgspec.json.Decoder(BoardChange)
 async def fetch_board(
     client: NodeClient, artifact: ArtifactId, *, trackerless: bool = False
 ) -> BoardCopy:
-    """The current state of the transfer; with `trackerless`, as known from gossip. NotFoundError,
-    UnavailableError."""
+    """The current state of the transfer; with `trackerless`, as known from gossip. Raises
+    NotFoundError or UnavailableError."""
     board, _ = await _fetch(client, artifact, trackerless=trackerless)
     return board
 
@@ -51,7 +51,7 @@ async def _fetch(
 async def follow_board(
     client: NodeClient, artifact: ArtifactId, *, trackerless: bool = False
 ) -> AsyncIterator[BoardCopy]:
-    """Yield the state of the transfer after each change; does not end. NotFoundError if the
+    """Yield the state of the transfer after each change; does not end. Raises NotFoundError if the
     transfer is unknown, UnavailableError if the process does not answer for a minute."""
     fetch, retried = partial(_fetch, client, artifact, trackerless=trackerless), NO_ANSWER
     while True:

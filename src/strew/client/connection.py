@@ -103,7 +103,8 @@ async def connected_to(
     settings: Settings, address: Address, key: FleetKey, token: str = "", *, large: bool = False
 ) -> AsyncIterator[NodeClient]:
     """A client for the process at `address`. `large` keeps the default segment size, to test
-    whether full-size packets pass. ConfigurationError if the profile's certificates are missing."""
+    whether full-size packets pass. Raises ConfigurationError if the profile's certificates are
+    missing."""
     async with _session(large=large) as session:
         yield NodeClient(
             session,

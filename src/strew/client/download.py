@@ -86,7 +86,7 @@ class Job:
 async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
     """Download; the node keeps uploading while the context is open.
 
-    UnavailableError if no peer is found, IntegrityError if peers only send corrupt chunks,
+    Raises UnavailableError if no peer is found, IntegrityError if peers only send corrupt chunks,
     DiskError."""
     from strew.agent.process import open_process
     from strew.agent.trust.trusting import trust_nobody

@@ -116,7 +116,7 @@ class Turn:
         self.is_ours = path is None
 
     def begin(self) -> bool:
-        """False while another process has it. OSError."""
+        """False while another process has it. Raises OSError."""
         self.is_ours = self._path is None or self._lock(self._path)
         return self.is_ours
 

@@ -143,7 +143,7 @@ class FleetWait:
 
     async def _wait(self, client: NodeClient, progress: TransferListener) -> SwarmReport:
         """Apply reports of the swarm until each node is done or has failed, or the name was
-        replaced. Returns the last one. UnavailableError."""
+        replaced. Returns the last one. Raises UnavailableError."""
         nodes, artifact, name = self._nodes, self._artifact, self._name
         seems_over = asyncio.Event()
 

@@ -137,7 +137,7 @@ def serving_key(settings: Settings) -> FleetKey:
     """The configured key, or the one in the data folder. The first start creates that, or takes the
     one of the fleet that it joins: with another key it would be a fleet of its own.
 
-    ConfigurationError if that is not on this machine; DiskError if the key cannot be saved.
+    Raises ConfigurationError if that is not on this machine; DiskError if the key cannot be saved.
     """
     if settings.fleet_key is not None:
         return FleetKey.parse(settings.fleet_key)
@@ -167,7 +167,7 @@ def read_key(path: Path) -> FleetKey | None:
 
 
 def keep_key(path: Path, key: FleetKey) -> FleetKey:
-    """Save a key, atomically and readable by its owner only. Returns the key. DiskError."""
+    """Save a key, atomically and readable by its owner only. Returns the key. Raises DiskError."""
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_whole(path, f"{key.text}\n".encode())

@@ -74,7 +74,7 @@ class Got(NamedTuple):
 
 @asynccontextmanager
 async def getting(request: Get, settings: Settings, out: Listener) -> AsyncIterator[Got]:
-    """Download; other nodes are served while the context is open. StrewError."""
+    """Download; other nodes are served while the context is open. Raises StrewError."""
     is_model = request.reference.lower().startswith("hf://")
     if request.hf_cache and not is_model:
         raise UsageError("--hf-cache is for models: strew get hf://org/model --hf-cache")
@@ -213,7 +213,7 @@ async def _locate(
 
 
 def _target(output: str | None, manifest: Manifest, *, replace: bool) -> Path | None:
-    """The target path; None for standard output. UsageError if it cannot be replaced."""
+    """The target path; None for standard output. Raises UsageError if it cannot be replaced."""
     if output == STANDARD_OUTPUT:
         if manifest.is_tree:
             raise UsageError(

@@ -112,7 +112,7 @@ async def publish(
 
 async def keep_published(client: NodeClient, record: Publication, raw: bytes) -> None:
     """Have a tracker know a name that was published at another one, which died, by the same record.
-    A newer record stays, also one that withdraws the name. UnavailableError."""
+    A newer record stays, also one that withdraws the name. Raises UnavailableError."""
     name, artifact = parse_name(record.reference), ArtifactId(record.artifact)
     with contextlib.suppress(NotFoundError):
         if (await client.resolve(name)).version >= record.version:

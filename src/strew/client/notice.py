@@ -58,7 +58,7 @@ class UploadNotice:
         return is_version and is_worth_it and now - self._sent_s >= RENEW_EVERY_S
 
     async def give_priority(self, artifact: ArtifactId) -> None:
-        """Say once whether an artifact is pushed in the background. MovedError."""
+        """Say once whether an artifact is pushed in the background. Raises MovedError."""
         if artifact in self._prioritised:
             return
         self._prioritised.add(artifact)
@@ -69,13 +69,13 @@ class UploadNotice:
 
     async def before_sending(self, artifact: ArtifactId) -> None:
         """A background artifact must be known as such before its first chunk. Any other need not
-        wait for that request. MovedError."""
+        wait for that request. Raises MovedError."""
         if self._background:
             await self.give_priority(artifact)
 
     async def give(self, manifest: Manifest) -> None:
         """Send it; see NoticeRequest. If the process is an earlier release or refuses it, machines
-        wait for the name. MovedError."""
+        wait for the name. Raises MovedError."""
         await self.before_sending(manifest.id)
         self._sent_s = self._now()
         try:

@@ -97,7 +97,7 @@ class Push:
 
 
 async def run_push(request: Push, settings: Settings, out: Listener, limit: Deadline) -> int:
-    """Publish, wait, and give `out` the result. Returns the exit code. StrewError."""
+    """Publish, wait, and give `out` the result. Returns the exit code. Raises StrewError."""
     source = request.source
     if isinstance(source, str) and is_image_address(source):
         return await _push_image(parse_image(source), request, settings, out, limit)

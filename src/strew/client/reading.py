@@ -155,7 +155,7 @@ class Located:
 
 
 async def locate(settings: Settings, reference: Reference) -> Located:
-    """Resolve a reference as a download does, and get its manifest. StrewError."""
+    """Resolve a reference as a download does, and get its manifest. Raises StrewError."""
     key = fleet_key(settings, *trackers_of(settings, reference))
     async with connected(settings, reference) as client:
         found = await resolve_trusted(client, reference, settings, key)
@@ -224,8 +224,8 @@ class FileReading:
         return None
 
     async def read(self, first: int, end: int, next_bytes: int = 0) -> bytes:
-        """A range of the file, after which the caller will read `next_bytes`. IntegrityError,
-        UnavailableError, DeniedError."""
+        """A range of the file, after which the caller will read `next_bytes`. Raises
+        IntegrityError, UnavailableError or DeniedError."""
         self._run_bytes = self._run_bytes if first == self._end_bytes else 0
         size_bytes = self._manifest.entries[self._entry_index].size_bytes
         far_bytes = min(FAR_AHEAD_RATIO * self._run_bytes, 2 * self._window.path_bytes)

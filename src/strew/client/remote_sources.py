@@ -40,7 +40,7 @@ def name_in(address: str) -> str:
 
 
 def file_name_in(text: str | None, source: str) -> str:
-    """The name of --file-name; empty without it. UsageError."""
+    """The name of --file-name; empty without it. Raises UsageError."""
     if text is None:
         return ""
     if not is_address(source):
@@ -51,7 +51,7 @@ def file_name_in(text: str | None, source: str) -> str:
 
 
 def digest_in(text: str) -> str:
-    """The digest of --digest. UsageError."""
+    """The digest of --digest. Raises UsageError."""
     found = text.strip().lower().removeprefix("sha256:")
     if len(found) != 64 or not set(found) <= set("0123456789abcdef"):
         raise UsageError(f"--digest {quoted(text)}: not sha256: and 64 hexadecimal digits")

@@ -74,7 +74,8 @@ class FleetStatus:
 
 
 async def reference_in(text: str, settings: Settings) -> Reference:
-    """A reference as people write it. The address of an image means its last push. StrewError."""
+    """A reference as people write it. The address of an image means its last push. Raises
+    StrewError."""
     if not is_image_address(text):
         return parse_reference(text)
     image = parse_image(text)
@@ -83,14 +84,14 @@ async def reference_in(text: str, settings: Settings) -> Reference:
 
 
 async def find(client: NodeClient, wanted: Reference, *, trackerless: bool) -> Found:
-    """Resolve a reference, without a check of its signature. NotFoundError."""
+    """Resolve a reference, without a check of its signature. Raises NotFoundError."""
     return await (_found_by_gossip(client, wanted) if trackerless else resolve(client, wanted))
 
 
 async def transfer_status(
     client: NodeClient, wanted: Reference, *, trackerless: bool
 ) -> TransferStatus:
-    """The present state; with `trackerless`, as known from gossip. StrewError."""
+    """The present state; with `trackerless`, as known from gossip. Raises StrewError."""
     found = await find(client, wanted, trackerless=trackerless)
     swarm = client.gossip_swarm if trackerless else client.swarm
     report = await swarm(found.artifact)
@@ -166,7 +167,7 @@ async def _releases(client: NodeClient) -> list[ReleaseReport]:
 
 
 async def _found_by_gossip(client: NodeClient, wanted: Reference) -> Found:
-    """Resolve a reference through gossip. NotFoundError."""
+    """Resolve a reference through gossip. Raises NotFoundError."""
     if not isinstance(wanted, Name | Link):
         return Found(wanted, "", None)
     name = str(wanted.name if isinstance(wanted, Link) else wanted)

@@ -35,7 +35,7 @@ def temporary_folder(
     data: Path | None = None, need_bytes: int | None = 0, keep_free: KeepFree = None
 ) -> Iterator[Path]:
     """A temporary folder with room for so many bytes (None: as many as there are). First deletes
-    those that killed commands left. `data`: the data folder. DiskError."""
+    those that killed commands left. `data`: the data folder. Raises DiskError."""
     try:
         places = _places(data)
         for place in places:

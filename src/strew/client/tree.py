@@ -21,7 +21,8 @@ class Tree:
         self.manifest = manifest
 
     def find(self, path: str) -> int | None:
-        """The index of the regular file or folder at a path; None for the top. NoEntryError."""
+        """The index of the regular file or folder at a path; None for the top. Raises
+        NoEntryError."""
         entries = self.manifest.entries
         above: list[int] = []
         left, links = path.split("/")[::-1], 0

@@ -75,7 +75,7 @@ async def check(
     client: NodeClient, name: Name, path: Path, size_bytes: int, signatory: Signatory | None
 ) -> CheckReport:
     """Ask whether a file or folder of that size may be pushed under that name, before any of it is
-    read. DeniedError, DiskError, UnavailableError."""
+    read. Raises DeniedError, DiskError or UnavailableError."""
     keys = tuple(key.id for key in signatory.keys) if signatory is not None else ()
     request = CheckRequest(size_bytes, display_name(path.name), keys)
     try:
@@ -113,8 +113,8 @@ def _stored_bytes(status: os.stat_result) -> int:
 async def ingested(
     path: Path, folder: Path, out: Listener, kept: KeptAttributes = PLAIN
 ) -> AsyncIterator[LocalInput]:
-    """Cut and hash a file or folder, into a store in `folder`. UsageError, InputChangedError,
-    NotFoundError, DiskError."""
+    """Cut and hash a file or folder, into a store in `folder`. Raises UsageError,
+    InputChangedError, NotFoundError or DiskError."""
     with without_collection():
         from strew.store.disk import DiskStore
 
@@ -143,7 +143,7 @@ async def upload(
     """Let the origin download the chunks it lacks. Returns their size in bytes. `notice` is given
     if it is worth it.
 
-    UnavailableError if it cannot connect to this machine; DiskError if it has no space;
+    Raises UnavailableError if it cannot connect to this machine; DiskError if it has no space;
     InputChangedError.
     """
     manifest = source.manifest
@@ -198,7 +198,7 @@ async def _wait_for_origin(
 ) -> int:
     """Poll until the transfer is done. Returns the number of bytes downloaded by the origin.
 
-    InputChangedError if the file was modified, as the origin can never complete it then.
+    Raises InputChangedError if the file was modified, as the origin can never complete it then.
     """
     manifest = source.manifest
     loop = asyncio.get_running_loop()

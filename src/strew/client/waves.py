@@ -32,7 +32,7 @@ NONE: Final = Share(0.0, is_ratio=False)
 
 
 def parse_share(text: str) -> Share:
-    """`10%`, or a number of machines. UsageError."""
+    """`10%`, or a number of machines. Raises UsageError."""
     found = _SHARE.fullmatch(text.strip())
     if found is None or (not found[2] and "." in found[1]) or len(found[1]) > 12:
         raise UsageError(
@@ -53,7 +53,7 @@ class WaveRule(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """`canary` or `10%`. UsageError."""
+        """`canary` or `10%`. Raises UsageError."""
         word = text.strip().lower().removeprefix("wave=")
         if re.fullmatch(r"[a-z][a-z0-9_-]*", word, re.ASCII):
             return cls(word, label=word)
@@ -103,7 +103,7 @@ def keeps_versions(node: NodeReport) -> bool:
 
 
 def parse_waves(text: str) -> list[WaveRule]:
-    """Waves separated by commas. UsageError."""
+    """Waves separated by commas. Raises UsageError."""
     waves = [WaveRule.parse(part) for part in text.split(",") if part.strip()]
     if not waves:
         raise UsageError("no wave given", hint="for example canary,10%,100%")

@@ -146,8 +146,8 @@ class Bitfield:
     def from_wire(cls, data: bytes | memoryview, size: int) -> "Bitfield":
         """Parse `to_wire`'s form for an artifact of `size` chunks.
 
-        ProtocolError for an unknown tag, a wrong length, or bits beyond `size`. Never inflates to
-        more than `size` bits.
+        Raises ProtocolError for an unknown tag, a wrong length, or bits beyond `size`. Never
+        inflates to more than `size` bits.
         """
         if len(data) == 0:
             raise ProtocolError("bitfield is empty: it needs a tag byte")

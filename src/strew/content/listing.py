@@ -170,7 +170,7 @@ def decoded(raw: bytes) -> str:
 
 
 def pack(entries: Iterable[Entry]) -> Iterator[Block]:
-    """The blocks of sorted entries. UsageError if they are too large together."""
+    """The blocks of sorted entries. Raises UsageError if they are too large together."""
     left_bytes = BLOCKS_BYTES_MAX
     for batch in _batches(entries):
         columns = _ENCODER.encode(_columns_of(batch))
@@ -245,7 +245,8 @@ class _Open:
     )
 
     def __init__(self, block: Block, bytes_max: int = BLOCK_BYTES_MAX) -> None:
-        """IntegrityError if it is damaged, or has more than `bytes_max` when it is decompressed."""
+        """Raises IntegrityError if it is damaged, or has more than `bytes_max` when it is
+        decompressed."""
         columns, self.unpacked_bytes = _unpacked(block, bytes_max)
         self._paths = decoded(columns.paths).split("\0")
         self._kinds = columns.kinds

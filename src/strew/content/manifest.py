@@ -291,7 +291,7 @@ class Manifest:
 
     def final(self, lengths: Sequence[int], digests: bytes | bytearray) -> "Manifest":
         """The ordinary manifest of a provisional one's files with these chunks, which were cut
-        by `params_for` its size. UsageError."""
+        by `params_for` its size. Raises UsageError."""
         body = msgspec.structs.replace(
             _body_of(self.raw),
             params=params_for(self.size_bytes),
@@ -373,7 +373,7 @@ class Manifest:
         return array("I", (length + SEAL_BYTES for length in self.lengths))
 
     def digest(self, index: int) -> Digest:
-        """Digest of chunk `index`; IndexError outside of the chunk table. UsageError if the
+        """Digest of chunk `index`; IndexError outside of the chunk table. Raises UsageError if the
         manifest is provisional."""
         if self.reader_key:
             raise UsageError(f"{self.name!r} is still being read from its source", hint="wait")
@@ -549,7 +549,7 @@ def _body_of(raw: bytes) -> _Body1 | _Body2:
 
 
 def _with_equal_chunks(body: _Body1 | _Body2) -> _Body1 | _Body2:
-    """The map of a provisional manifest with its lengths. IntegrityError."""
+    """The map of a provisional manifest with its lengths. Raises IntegrityError."""
     if body.lengths or body.digests:
         raise IntegrityError("bad manifest: a provisional one lists no chunks")
     chunk_bytes = body.params.average_bytes
@@ -590,7 +590,7 @@ def _broken_rule_1(raw: bytes, body: _Body1) -> str:
 
 def _broken_rule_2(raw: bytes, body: _Body2, *, is_checked: bool = False) -> str:
     """The first rule that a manifest of format 2 breaks; empty if none. Reads all entries.
-    IntegrityError if a block is damaged."""
+    Raises IntegrityError if a block is damaged."""
     if len(raw) > MANIFEST_BYTES_MAX:
         return f"its manifest would be larger than {MANIFEST_BYTES_MAX} bytes"
     if body.root.count != 1:

@@ -173,7 +173,7 @@ def encode_hello(hello: Hello) -> bytes:
 
 
 def decode_hello(body: bytes) -> Hello:
-    """Decode the body of a HELLO frame. ProtocolError."""
+    """Decode the body of a HELLO frame. Raises ProtocolError."""
     try:
         hello = _HELLO.decode(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -205,7 +205,7 @@ def pack_chunk_header(header: ChunkHeader) -> bytes:
 
 
 def unpack_chunk_header(data: bytes | bytearray | memoryview) -> ChunkHeader:
-    """Decode a slice header. ProtocolError if its lengths are too large or inconsistent."""
+    """Decode a slice header. Raises ProtocolError if its lengths are too large or inconsistent."""
     length, kind, swarm, index, offset, total, role, plan = _CHUNK.unpack(data)
     slice_bytes = length - _CHUNK_BODY_BYTES
     if kind not in (TYPE_CHUNK, TYPE_BREAK):
@@ -227,8 +227,8 @@ class FrameReader:
         self._buffer = bytearray()
 
     def feed(self, data: bytes | memoryview) -> Iterator[tuple[int, bytes]]:
-        """Yield the type and body of each complete frame. ProtocolError if one is too long. Exhaust
-        the iterator, or call `rest`, before the next call."""
+        """Yield the type and body of each complete frame. Raises ProtocolError if one is too long.
+        Exhaust the iterator, or call `rest`, before the next call."""
         buffer = self._buffer
         buffer += data
         while len(buffer) >= 5:

@@ -130,7 +130,7 @@ class AuditLog:
             self._failing = True
 
     def _write_whole(self, line: bytes) -> None:
-        """Write a line; a full disk may take a part of it. OSError."""
+        """Write a line; a full disk may take a part of it. Raises OSError."""
         assert self._fd is not None
         while line:
             written = os.write(self._fd, line)

@@ -22,8 +22,8 @@ _log = Logger(__name__)
 
 
 def read_signing_key(path: Path) -> SigningKey:
-    """Read a private key. ConfigurationError if the file is missing, invalid, or readable for other
-    users."""
+    """Read a private key. Raises ConfigurationError if the file is missing, invalid, or readable
+    for other users."""
     pem = _plain(private_bytes(path, "'strew key new FILE' makes one"))
     try:
         return SigningKey.from_pem(pem)
@@ -78,7 +78,7 @@ def publisher_key(folder: Path) -> SigningKey:
 
 def read_public_key(text: str) -> PublicKey:
     """A public key from its text form, or from a file that contains this, or a public or private
-    key in PEM. UsageError."""
+    key in PEM. Raises UsageError."""
     if text.startswith(PREFIX):
         return PublicKey.parse(text)
     path = expanded(text)

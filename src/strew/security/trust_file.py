@@ -62,7 +62,7 @@ class Policy(msgspec.Struct, frozen=True):
 
 
 def parse_anchor(text: str) -> Anchor:
-    """Parse `KEY` or `KEY=PATTERN`. UsageError."""
+    """Parse `KEY` or `KEY=PATTERN`. Raises UsageError."""
     key, _, pattern = text.partition("=")
     if not pattern and text.endswith("="):
         raise UsageError(f"{quoted(text)}: the pattern is empty", hint="for example KEY='app:*'")
@@ -84,7 +84,8 @@ class TrustFile:
         return (found.st_mtime_ns, found.st_size, found.st_ino)
 
     def read(self) -> Policy:
-        """Read the file. DiskError if it cannot be read; ConfigurationError if it is invalid."""
+        """Read the file. Raises DiskError if it cannot be read; ConfigurationError if it is
+        invalid."""
         try:
             raw = self.path.read_bytes()
         except FileNotFoundError:

@@ -56,7 +56,7 @@ _decoder = msgspec.json.Decoder(Saved)
 class Vault:
     """The tokens in `folder`. Every change is on disk when its call returns.
 
-    DiskError if the file cannot be read or written; ConfigurationError if it is from a newer
+    Raises DiskError if the file cannot be read or written; ConfigurationError if it is from a newer
     version.
     """
 
@@ -190,7 +190,7 @@ def _load(path: Path) -> tuple[Record, ...]:
 
 
 def _write(path: Path, content: bytes) -> None:
-    """Replace a private file atomically and durably. DiskError."""
+    """Replace a private file atomically and durably. Raises DiskError."""
     try:
         make_private_folder(path.parent)
         write_whole(path, content)

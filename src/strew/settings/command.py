@@ -28,7 +28,7 @@ class HookCommand(NamedTuple):
 
 
 def parse_command(text: str) -> HookCommand:
-    """A command line for all followed names, or `PATTERN: LINE` for some. UsageError."""
+    """A command line for all followed names, or `PATTERN: LINE` for some. Raises UsageError."""
     found = _WITH_PATTERN.fullmatch(text)
     pattern, line = found.groups() if found is not None else ("*", text)
     hint = "for example 'systemctl reload app'"

@@ -106,7 +106,7 @@ def load(
     """Load and check all settings.
 
     `flags` maps keys (`rate-up`) to values; None and () mean not given. All values are checked,
-    even those that are overridden. UsageError for flags, ConfigurationError otherwise. Works
+    even those that are overridden. Raises UsageError for flags, ConfigurationError otherwise. Works
     without a home folder."""
     environ = os.environ if environ is None else environ
     file = _find_file(config_path, environ)

@@ -54,7 +54,7 @@ _DURATION_HINT = "for example 300ms, 5s, 10m, 2h or 1h30m"
 
 
 def parse_size(text: str) -> int:
-    """Parse a size in bytes; fractions of a byte are dropped. UsageError."""
+    """Parse a size in bytes; fractions of a byte are dropped. Raises UsageError."""
     return _parse_quantity(text, "size", _SIZE_HINT)
 
 
@@ -73,7 +73,8 @@ def parse_size_or_share(text: str) -> int | DiskShare:
 
 
 def parse_rate(text: str) -> int | None:
-    """Parse a rate in bytes per second, greater than zero; None for `unlimited`. UsageError."""
+    """Parse a rate in bytes per second, greater than zero; None for `unlimited`. Raises
+    UsageError."""
     if text.strip().lower() == UNLIMITED:
         return None
     bytes_per_s = _parse_quantity(_PER_SECOND.sub("", text.strip()), "rate", _RATE_HINT)
@@ -85,7 +86,7 @@ def parse_rate(text: str) -> int | None:
 
 
 def parse_duration(text: str) -> float:
-    """Parse a duration in seconds. UsageError."""
+    """Parse a duration in seconds. Raises UsageError."""
     typed = text.strip()
     if re.fullmatch(r"[0-9]+(\.[0-9]+)?", typed, re.ASCII):
         typed += "s"

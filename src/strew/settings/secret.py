@@ -34,7 +34,7 @@ _RANDOM = re.compile(r"(?=[^/]*[0-9])(?=[^/]*[A-Za-z])[0-9A-Za-z+=_-]{20}")
 
 
 def read_fleet_key(text: str) -> str:
-    """The 64 hex digits in lower case. UsageError, ConfigurationError."""
+    """The 64 hex digits in lower case. Raises UsageError or ConfigurationError."""
     typed = text.strip(_AROUND)
     if _HEX_KEY.fullmatch(typed):
         return typed.lower()
@@ -48,7 +48,7 @@ def read_fleet_key(text: str) -> str:
 
 
 def read_token(text: str) -> str:
-    """A token, given directly or as a file. UsageError, ConfigurationError."""
+    """A token, given directly or as a file. Raises UsageError or ConfigurationError."""
     typed = text.strip(_AROUND)
     if is_token(typed):
         return typed
@@ -57,7 +57,8 @@ def read_token(text: str) -> str:
 
 
 def read_database(text: str) -> str:
-    """The URL of a database, given directly or as a file. UsageError, ConfigurationError."""
+    """The URL of a database, given directly or as a file. Raises UsageError or
+    ConfigurationError."""
     typed = text.strip(_AROUND)
     if "://" in typed:
         return parse_database(typed)
@@ -66,7 +67,7 @@ def read_database(text: str) -> str:
 
 
 def read_secret(path: Path, label: str) -> str:
-    """The content of a file with one line; empty if it is not text. ConfigurationError."""
+    """The content of a file with one line; empty if it is not text. Raises ConfigurationError."""
     try:
         return decode_text(read_small(path, SECRET_FILE_MAX_BYTES, label)).strip(_AROUND)
     except UnicodeDecodeError:
@@ -74,7 +75,7 @@ def read_secret(path: Path, label: str) -> str:
 
 
 def read_small(path: Path, max_bytes: int, label: str) -> bytes:
-    """The content of a file that exists. ConfigurationError."""
+    """The content of a file that exists. Raises ConfigurationError."""
     try:
         if not path.is_file():
             rule = "is not a file" if path.exists() else "does not exist"

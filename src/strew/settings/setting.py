@@ -78,7 +78,7 @@ class Setting:
         return variable_for(self.key)
 
     def read(self, text: str) -> Any:
-        """Parse a text and check the limits. UsageError."""
+        """Parse a text and check the limits. Raises UsageError."""
         if len(text) > VALUE_MAX_CHARS:
             raise UsageError(f"longer than {VALUE_MAX_CHARS} characters")
         if "\0" in text:

@@ -701,7 +701,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def data_folder(self) -> Path:
-        """The data folder. ConfigurationError if neither a setting nor a home folder defines it."""
+        """The data folder. Raises ConfigurationError if neither a setting nor a home folder defines
+        it."""
         if self.data is None:
             raise ConfigurationError(
                 "no data folder: there is no home folder",

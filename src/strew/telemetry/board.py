@@ -262,7 +262,7 @@ class Board:
         rates: tuple[float, float] = (0, 0),
     ) -> bool:
         """Process telemetry, with the configured limits for receiving and sending (0: none). False
-        if the machine has not announced. ProtocolError if the number of chunks is wrong."""
+        if the machine has not announced. Raises ProtocolError if the number of chunks is wrong."""
         number = self._numbers.get(peer)
         if number is None:
             return False

@@ -49,7 +49,7 @@ class BoardCopy:
 
     def apply(self, event_id: int, change: BoardChange) -> bool:
         """Apply an event; False if it is older than the board or for another artifact.
-        ProtocolError if it does not match."""
+        Raises ProtocolError if it does not match."""
         if change.artifact != self.artifact or event_id <= self.event_id:
             return False
         self.event_id = event_id

@@ -213,7 +213,7 @@ class Recorder:
         self, address: MachineAddress, telemetry: Telemetry, swarm: SwarmTelemetry, now: float
     ) -> bool:
         """Add a machine's telemetry for this artifact. Returns whether its download is over. `now`
-        is unix time of the clock that the publication uses. ProtocolError."""
+        is unix time of the clock that the publication uses. Raises ProtocolError."""
         if swarm.chunk_count != self.publication.chunk_count:
             raise ProtocolError(
                 f"{address.id} reports {swarm.chunk_count} chunks of {self.publication.name!a}"

@@ -56,7 +56,7 @@ class StateLocation(Protocol):
 
 
 def copy_state(source: StateLocation, target: StateLocation) -> Copied:
-    """UsageError if the target has names already."""
+    """Raises UsageError if the target has names already."""
     if target.state.last_version():
         raise UsageError("the target already has names", hint="copy to an empty one")
     files = {name: content for name in FILES if (content := source.file(name)) is not None}
@@ -82,7 +82,8 @@ def copy_state(source: StateLocation, target: StateLocation) -> Copied:
 @contextmanager
 def opened(place: str, *, is_source: bool) -> Iterator[StateLocation]:
     """A data folder of `strew serve`, or a database: its URL, or a file with it, as for the setting
-    `state`. NotFoundError if the source has no state; DiskError while a tracker uses the folder."""
+    `state`. Raises NotFoundError if the source has no state; DiskError while a tracker uses the
+    folder."""
     if "://" not in place and Path(place).is_file():
         place = decode_text(Path(place).read_bytes()).strip()
     if "://" in place:
@@ -121,7 +122,7 @@ class FolderPlace:
         return path.read_bytes() if path.is_file() else None
 
     def put_files(self, files: dict[str, bytes]) -> None:
-        """ConfigurationError if a key is there that differs."""
+        """Raises ConfigurationError if a key is there that differs."""
         for name, content in files.items():
             present = self.file(name)
             if name in (FLEET_KEY_FILE, PUBLISHER_FILE) and present not in (None, content):

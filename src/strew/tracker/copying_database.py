@@ -44,7 +44,7 @@ class DatabasePlace:
             return stored_file(cursor, name)
 
     def put_files(self, files: dict[str, bytes]) -> None:
-        """ConfigurationError if a tracker of another fleet has used the database."""
+        """Raises ConfigurationError if a tracker of another fleet has used the database."""
         with changing_files(self._database) as cursor:
             key = files.get(FLEET_KEY_FILE)
             if key is not None:

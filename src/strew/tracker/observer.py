@@ -248,8 +248,8 @@ class Observer:
         return found
 
     def on_telemetry(self, telemetry: Telemetry, record: NodeRecord) -> TelemetryWanted:
-        """Take the telemetry of a node, and say when to send it again. ProtocolError if it does not
-        fit its artifact."""
+        """Take the telemetry of a node, and say when to send it again. Raises ProtocolError if it
+        does not fit its artifact."""
         now = self._clock()
         if not self._budgets.take(telemetry.node, now):
             self._reporting.add(telemetry, now)
@@ -436,11 +436,11 @@ class Observer:
     # --- answers ---------------------------------------------------------------------------------
 
     async def swarm(self, artifact: ArtifactId) -> SwarmReport:
-        """Which nodes have, lack or follow an artifact. NotFoundError."""
+        """Which nodes have, lack or follow an artifact. Raises NotFoundError."""
         return await self._report(artifact, lists=True)
 
     async def summary(self, artifact: ArtifactId) -> SwarmSummary:
-        """The numbers of `swarm`. NotFoundError."""
+        """The numbers of `swarm`. Raises NotFoundError."""
         return (await self._report(artifact, lists=False)).summary
 
     async def _report(self, artifact: ArtifactId, *, lists: bool) -> SwarmReport:

@@ -134,7 +134,7 @@ class RecordingFiles:
         return made
 
     def read(self, summary: Summary) -> Recording:
-        """One of them. NotFoundError if it is gone or is none any more."""
+        """One of them. Raises NotFoundError if it is gone or is none any more."""
         gone = NotFoundError(f"the recording of {summary.artifact} is gone")
         with self._lock:
             try:
@@ -182,7 +182,7 @@ class RecordingFiles:
 
 
 def _content(path: Path, limit_bytes: int) -> bytes:
-    """A file's bytes, of which there may not be more than that. OSError."""
+    """A file's bytes, of which there may not be more than that. Raises OSError."""
     with path.open("rb") as file:
         body = file.read(limit_bytes + 1)
     if len(body) > limit_bytes:

@@ -95,7 +95,7 @@ class Recordings:
         return self._files.folder
 
     def add(self, record: NodeRecord, telemetry: Telemetry, now: float) -> None:
-        """Take the telemetry of a node. ProtocolError if it does not fit its artifact."""
+        """Take the telemetry of a node. Raises ProtocolError if it does not fit its artifact."""
         peer = record.peer
         address = MachineAddress(peer.id, peer.host, peer.port, peer.zone)
         for swarm in telemetry.swarms:
@@ -185,7 +185,7 @@ class Recordings:
 
     async def recording(self, artifact: ArtifactId) -> Recording:
         """The newest recording of an artifact, also of a transfer that is still running.
-        NotFoundError."""
+        Raises NotFoundError."""
         running = self._running.get(artifact)
         if running is not None:
             snapshot = running.recorder.snapshot("it is still under way", sites=self.sites.map)
@@ -199,5 +199,5 @@ class Recordings:
         )
 
     async def read(self, summary: Summary) -> Recording:
-        """Read a saved recording. NotFoundError."""
+        """Read a saved recording. Raises NotFoundError."""
         return await in_thread(self._files.read, summary)

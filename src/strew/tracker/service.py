@@ -141,7 +141,7 @@ class NameKeys(Protocol):
         self, artifact: ArtifactId, manifest: bytes, signatures: tuple[Signature, ...] = ()
     ) -> None:
         """Keep a manifest's signatures, this process's own if none are given. Hashes all of it.
-        IntegrityError if none of them is by a trusted key; DiskError."""
+        Raises IntegrityError if none of them is by a trusted key; DiskError."""
 
 
 class NoKeys:
@@ -679,7 +679,7 @@ class Tracker:
 
 
 def _facts_from(artifact: ArtifactId, raw: bytes, now: float) -> ArtifactFacts:
-    """Check a manifest against its id and its rules. IntegrityError, UsageError."""
+    """Check a manifest against its id and its rules. Raises IntegrityError or UsageError."""
     if artifact_id_of(raw) != artifact:
         raise IntegrityError(f"the uploaded bytes are not the manifest of {artifact}")
     manifest = Manifest.parse(raw)

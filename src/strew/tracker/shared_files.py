@@ -72,8 +72,8 @@ def share_keys(
     database: Database, folder: Path, names: Sequence[str], make: Callable[[], FleetKey]
 ) -> FleetKey:
     """The fleet key, after the key files `names` in `folder` are those of all trackers. `make`
-    makes the files that are missing. ConfigurationError if the database belongs to another fleet,
-    or a file differs; DatabaseAwayError at the first start."""
+    makes the files that are missing. Raises ConfigurationError if the database belongs to another
+    fleet, or a file differs; DatabaseAwayError at the first start."""
     try:
         with changing_files(database) as cursor:
             for name in names:
@@ -109,7 +109,7 @@ def _adopt(path: Path, content: bytes | None) -> None:
 
 
 def write_private(path: Path, content: bytes) -> None:
-    """Write a file of a data folder. DiskError."""
+    """Write a file of a data folder. Raises DiskError."""
     try:
         make_private_folder(path.parent)
         write_whole(path, content)
@@ -118,7 +118,8 @@ def write_private(path: Path, content: bytes) -> None:
 
 
 class SharedVault(Vault):
-    """The tokens of all trackers. DatabaseAwayError if one is to be changed without an answer."""
+    """The tokens of all trackers. Raises DatabaseAwayError if one is to be changed without an
+    answer."""
 
     def __init__(self, folder: Path, database: Database) -> None:
         super().__init__(folder)

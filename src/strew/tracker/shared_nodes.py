@@ -162,7 +162,7 @@ class SharedNodes:
         self._outbox = {**outbox, **self._outbox}
 
     def store(self, outbox: Mapping[PeerId, bytes | None]) -> None:
-        """Write rows. DatabaseAwayError."""
+        """Write rows. Raises DatabaseAwayError."""
         self._change = max(self._change + 1, int(self._clock() * 1000))
         here = sorted((peer, row) for peer, row in outbox.items() if row is not None)
         gone = sorted(peer for peer, row in outbox.items() if row is None)
@@ -187,7 +187,7 @@ class SharedNodes:
             notify(cursor, f"{NODES} {self.me}")
 
     def forget(self) -> None:
-        """Delete rows of nodes that left long ago. DatabaseAwayError."""
+        """Delete rows of nodes that left long ago. Raises DatabaseAwayError."""
         before = int((self._clock() - GONE_KEPT_S) * 1000)
         with self._database.transaction() as cursor:
             cursor.execute(
@@ -224,7 +224,8 @@ class SharedNodes:
     # --- what is read ----------------------------------------------------------------------------
 
     def read(self, tracker: str = "") -> list[NodeRow]:
-        """What a tracker wrote since the last call; without one, all rows. DatabaseAwayError."""
+        """What a tracker wrote since the last call; without one, all rows. Raises
+        DatabaseAwayError."""
         where, values = "true", ()
         if tracker:
             where = "tracker = %s AND change > %s"

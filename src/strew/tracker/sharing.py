@@ -77,7 +77,7 @@ _log = Logger(__name__)
 
 def _date_of(database: Database) -> float:
     """Trackers compare the times at which they heard of a node, and date names: so all have the
-    time of the database. DatabaseAwayError."""
+    time of the database. Raises DatabaseAwayError."""
     with database.transaction() as cursor:
         sent_s = time.monotonic()
         cursor.execute("SELECT extract(epoch FROM clock_timestamp())::float8")
@@ -201,7 +201,7 @@ class Sharing:
             return is_new
 
     def leave(self) -> None:
-        """Say that this tracker ends. In a thread. DatabaseAwayError."""
+        """Say that this tracker ends. In a thread. Raises DatabaseAwayError."""
         with self._database.transaction() as cursor:
             cursor.execute("DELETE FROM strew.trackers WHERE id = %s", (self.nodes.me,))
 
@@ -286,7 +286,7 @@ class Sharing:
         await self._write_again()
 
     def _group(self) -> str:
-        """The id of the database. DatabaseAwayError."""
+        """The id of the database. Raises DatabaseAwayError."""
         with self._database.transaction() as cursor:
             cursor.execute(
                 "INSERT INTO strew.files VALUES (%s, %s) ON CONFLICT DO NOTHING",

@@ -95,7 +95,8 @@ class SqliteState(MemoryState):
             raise
 
     def manifest(self, artifact: ArtifactId) -> bytes | None:
-        """As RegistryView.manifest. DiskError if the file gives other bytes than were stored."""
+        """As RegistryView.manifest. Raises DiskError if the file gives other bytes than were
+        stored."""
         if artifact not in self._facts:
             return None
         try:
@@ -147,7 +148,7 @@ class SqliteState(MemoryState):
         self._write([("DELETE FROM manifests WHERE artifact = ?", (a,)) for a in artifacts])
 
     def _write(self, statements: list[tuple[str, tuple[object, ...]]]) -> None:
-        """All statements in one transaction, or none. DiskError."""
+        """All statements in one transaction, or none. Raises DiskError."""
         try:
             self._database.execute("BEGIN IMMEDIATE")
             try:

@@ -49,10 +49,10 @@ class StateStore(RegistryView, Protocol):
 
     def apply(self, writes: Sequence[Write], after: int | None = None) -> None:
         """Carry out the writes of one decision, names first. When it returns, names are as safe as
-        the backend promises. DiskError if they could not be stored: then nothing has changed. Above
-        REFERENCES_MAX the names that were withdrawn first are dropped; DeniedError if there are
-        none. `after` is the last version when names were decided on: Overtaken if there is a later
-        one."""
+        the backend promises. Raises DiskError if they could not be stored: then nothing has
+        changed. Above REFERENCES_MAX the names that were withdrawn first are dropped; DeniedError
+        if there are none. `after` is the last version when names were decided on: Overtaken if
+        there is a later one."""
 
     def put_manifest(self, facts: ArtifactFacts, raw: bytes) -> bool:
         """Keep a manifest that was verified against its id; False if it was known. DiskError,

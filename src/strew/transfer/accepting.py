@@ -148,7 +148,7 @@ def _close_if_cancelled(sock: socket.socket, connecting: asyncio.Task[None]) -> 
 
 def _left_of(limit: int, listening: socket.socket) -> int:
     """Upper bound of the free descriptors: a new descriptor gets the lowest free number.
-    OSError."""
+    Raises OSError."""
     lowest = os.dup(listening.fileno())
     os.close(lowest)
     return limit - lowest if limit > 0 else sys.maxsize

@@ -68,7 +68,7 @@ class DataConnection:
 
     def open(self, transport: asyncio.Transport, rtt_s: float) -> socket.socket:
         """Take over a transport whose reading is paused. Returns a socket that stays the same on
-        any loop. OSError."""
+        any loop. Raises OSError."""
         self._transport = transport
         loop, buckets, sent, lost = (
             asyncio.get_running_loop(),

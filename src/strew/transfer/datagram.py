@@ -163,8 +163,8 @@ class DatagramPort:
 
     async def listen(self, host: str, port: int) -> None:
         """Use host:port. Port 0 takes a free one; see `port` afterwards. As with TCP, an IPv6
-        address accepts no IPv4, except `::`. UnavailableError if the address cannot be used now,
-        ConfigurationError if it never can."""
+        address accepts no IPv4, except `::`. Raises UnavailableError if the address cannot be used
+        now, ConfigurationError if it never can."""
         sock = await datagram_socket(host, port)
         try:
             self._is_mapped = is_mapped(sock)

@@ -107,7 +107,7 @@ def _datagram_socket(family: int, address: tuple[Any, ...], *, only_v6: bool) ->
 
 
 async def _addresses(host: str, kind: int) -> list[tuple[int, tuple[Any, ...]]]:
-    """Family and address, without the port. OSError, UnicodeError."""
+    """Family and address, without the port. Raises OSError or UnicodeError."""
     found = await asyncio.get_running_loop().getaddrinfo(
         host or None, 0, type=kind, flags=socket.AI_PASSIVE
     )

@@ -174,7 +174,7 @@ def close_stale_sockets() -> None:
 async def connected(
     host: str, port: int, socket_for: Callable[[tuple[Any, ...]], socket.socket]
 ) -> socket.socket:
-    """Connect to the first address of `host` that accepts. OSError."""
+    """Connect to the first address of `host` that accepts. Raises OSError."""
     loop = asyncio.get_running_loop()
     if parse_ip(host) is not None:  # no DNS lookup, so no thread is needed
         entries = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)

@@ -173,7 +173,7 @@ class PeerLink:
         buckets: Buckets,
     ) -> None:
         """Take over both transports, each with data that was received with its handshake.
-        OSError."""
+        Raises OSError."""
         transport, rest = control
         # The control connection is always read, so its keep-alive detects a lost machine for both.
         keep_alive(transport.get_extra_info("socket"), LOST_AFTER_S)

@@ -195,7 +195,7 @@ class Port:
         self, host: str, port: int, http: HttpFactory, *, clients: ClientConnections | None = None
     ) -> None:
         """Accept connections on host:port, as many as `clients` admits. Port 0 takes a free one;
-        see `port` afterwards. UnavailableError if the address cannot be used now,
+        see `port` afterwards. Raises UnavailableError if the address cannot be used now,
         ConfigurationError if it never can."""
         self._http = http
         if clients is not None:

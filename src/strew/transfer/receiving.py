@@ -342,7 +342,7 @@ class ChunkReceiver(asyncio.BufferedProtocol):
 
 def _check_order(before: ChunkHeader | None, header: ChunkHeader) -> bool:
     """Check that a slice continues the unfinished chunk `before` of its swarm, or begins a chunk
-    if there is none. Returns whether more slices must follow. ProtocolError."""
+    if there is none. Returns whether more slices must follow. Raises ProtocolError."""
     if before is None:
         if header.kind == TYPE_BREAK or header.offset:
             raise ProtocolError(

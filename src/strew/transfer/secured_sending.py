@@ -82,7 +82,7 @@ class SecuredChunkSender(ChunkSender):
         return min(len(data), WRITE_BYTES)
 
     def _flush(self) -> None:
-        """Write encrypted data to the socket. BlockingIOError if it does not take all."""
+        """Write encrypted data to the socket. Raises BlockingIOError if it does not take all."""
         while self._encrypted:
             data = self._encrypted[0]
             count = self.socket.send(data)

@@ -309,7 +309,8 @@ class ChunkSender:
         return count
 
     def _move(self, header: ChunkHeader, fd: int, offset: int, wanted: int) -> int:
-        """Send the rest of the header, then payload; returns payload bytes. BlockingIOError."""
+        """Send the rest of the header, then payload; returns payload bytes. Raises
+        BlockingIOError."""
         if self._pending:  # MSG_MORE: on its own it would wake the receiver
             self._pending = self._pending[self.socket.send(self._pending, socket.MSG_MORE) :]
             if self._pending:

@@ -429,7 +429,7 @@ class Follower:
 
     async def _permitted(self, publications: list[Publication]) -> list[Followed]:
         """The permission to write to the folder, for each name that is followed, trusted, and not
-        older than the recorded minimum version. DiskError."""
+        older than the recorded minimum version. Raises DiskError."""
         good = await self._trusting.begin(publications, time.time())
         followed = [record for record in good if follows(self._patterns, record.reference)]
         under_way = set(self._wishes)

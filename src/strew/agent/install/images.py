@@ -315,7 +315,7 @@ class Prefetches:
                 job.attempt = None
 
     async def _prefetch_in(self, record: Publication) -> Prefetch:
-        """The content of the file that a name names, from the fleet. StrewError."""
+        """The content of the file that a name names, from the fleet. Raises StrewError."""
         await in_thread(self._trusting.require, record, time.time())
         artifact, hint = record.artifact, self._hints.get(record.artifact)
         with await self._artifacts.secure(artifact):

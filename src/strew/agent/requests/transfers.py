@@ -109,7 +109,7 @@ def require_member_at(
 
     Otherwise anybody with a node's token could have the node connect to its own machine and to
     closed networks. A loopback or link-local address is accepted only if this process itself is
-    known by one. UsageError, DeniedError.
+    known by one. Raises UsageError or DeniedError.
     """
     if not is_dialable(address.host):
         raise UsageError(

@@ -53,7 +53,7 @@ RENEW_RETRY_MIN_S = 1.0
 REFUSED_HINT = "give --profile strict with --tls-ca, --tls-cert and --tls-key"
 
 Issuer = Callable[[bytes], Awaitable[bytes]]
-"""Sends a certificate request to an issuer; gives the certificate. StrewError."""
+"""Sends a certificate request to an issuer; gives the certificate. Raises StrewError."""
 
 _log = Logger(__name__)
 

@@ -106,10 +106,10 @@ def version_to_sign(
     """The version for a record that the tracker drafted and this process signs. `present` is the
     name's previous record.
 
-    ProtocolError if the clocks of the two machines differ. If they agree, a version in the future
-    comes from a clock that was wrong earlier, and is accepted. A version beyond the range of clocks
-    leaves no room for later ones. It is accepted only if the previous record, signed with the same
-    keys, already has such a version.
+    Raises ProtocolError if the clocks of the two machines differ. If they agree, a version in the
+    future comes from a clock that was wrong earlier, and is accepted. A version beyond the range of
+    clocks leaves no room for later ones. It is accepted only if the previous record, signed with
+    the same keys, already has such a version.
     """
     version = max(draft.version, int(now_s * _MS_PER_S))
     if not is_too_far(version, 0, now_s):

@@ -301,7 +301,7 @@ def _decode_rumours_apart(
     data: bytes | bytearray | memoryview, decoder: msgspec.msgpack.Decoder[_Decoded]
 ) -> _Decoded:
     """Decode each rumour of an invalid message by itself, and drop the invalid ones.
-    ValidationError if something else is invalid."""
+    Raises ValidationError if something else is invalid."""
     parts = _parts_decoder.decode(data)
     positions = _EXCHANGE_RUMOURS_AT if decoder is _exchange_decoder else _DATAGRAM_RUMOURS_AT
     position = positions.get(_tag_of(parts), len(parts))

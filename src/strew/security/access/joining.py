@@ -134,7 +134,8 @@ def seal(verifier: bytes, request: JoinRequest, welcome: Welcome) -> bytes:
 
 
 def unseal(verifier: bytes, request: JoinRequest, sealed: bytes) -> Welcome:
-    """Decrypt the response. DeniedError if the process that sent it does not know the token."""
+    """Decrypt the response. Raises DeniedError if the process that sent it does not know the
+    token."""
     key, context = _key_of(verifier, request)
     try:
         return _welcome_decoder.decode(AESGCM(key).decrypt(_GCM_NONCE, sealed, context))

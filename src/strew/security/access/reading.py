@@ -101,7 +101,7 @@ class Limit:
             self.check_artifact(artifact, nameless=rule.nameless)
 
     def check_artifact(self, artifact: str, *, nameless: bool) -> None:
-        """DeniedError unless the artifact is readable."""
+        """Raises DeniedError unless the artifact is readable."""
         if not self.has_artifact(artifact, nameless=nameless):
             raise self._denied(artifact)
 

@@ -148,7 +148,7 @@ ROUTES: Final[tuple[Route, ...]] = (
 
 
 def route_of(op: str) -> Route:
-    """The route of an operation. KeyError."""
+    """The route of an operation. Raises KeyError."""
     return _BY_OP[op]
 
 

@@ -174,8 +174,8 @@ def seal(secret: bytes, mac: bytes, text: str) -> bytes:
 
 
 def open_sealed(key: RequestKey, headers: Mapping[str, str], sealed: bytes) -> str:
-    """Decrypt the response to a request with these headers. DeniedError if the process that sent it
-    does not know the key."""
+    """Decrypt the response to a request with these headers. Raises DeniedError if the process that
+    sent it does not know the key."""
     mac = _MAC.fullmatch(headers.get(SIGNATURE, ""))
     try:
         opened = AESGCM(_sealing_key(key.secret, base64.b64decode(mac[1] if mac else "")))

@@ -153,7 +153,7 @@ def parse_token(text: str) -> str:
 
 
 def parse_scope(text: str) -> str:
-    """Parse patterns of names, separated by commas. UsageError."""
+    """Parse patterns of names, separated by commas. Raises UsageError."""
     scope = ",".join(parse_pattern(pattern.strip()) for pattern in text.split(","))
     if len(scope) > SCOPE_CHARS_MAX:
         raise UsageError(
@@ -273,7 +273,7 @@ class Tokens:
     # --- revoking --------------------------------------------------------------------------------
 
     def revoke(self, token_id: str, now: float) -> Record:
-        """Revoke a token, if it is not revoked yet. NotFoundError."""
+        """Revoke a token, if it is not revoked yet. Raises NotFoundError."""
         record = self._records.get(token_id)
         if record is None:
             raise NotFoundError(

@@ -94,7 +94,7 @@ class Authority:
 
     @classmethod
     def make(cls, folder: Path, name: str, now: datetime.datetime) -> "Authority":
-        """Create an authority in `folder`. UsageError if there is one already; DiskError."""
+        """Create an authority in `folder`. Raises UsageError if there is one already; DiskError."""
         for file in (KEY_FILE, CERTIFICATE_FILE):
             if os.path.lexists(folder / file):
                 raise UsageError(
@@ -128,7 +128,7 @@ class Authority:
 
     @classmethod
     def open(cls, folder: Path) -> "Authority":
-        """Load the authority in `folder`. ConfigurationError if it is missing or damaged."""
+        """Load the authority in `folder`. Raises ConfigurationError if it is missing or damaged."""
         key_path, path = folder / KEY_FILE, folder / CERTIFICATE_FILE
         hint = f"make one with: strew key ca {folder}"
         try:
@@ -164,7 +164,7 @@ class Authority:
         """Create a key and its certificate for a machine or a user called `name`.
 
         `hosts` are the names and addresses at which others reach the machine. `reads` are patterns
-        of readable names; empty for all names. UsageError.
+        of readable names; empty for all names. Raises UsageError.
         """
         common = _common_name(name)
         peer = self.peer_of(common, is_user=is_user)
@@ -197,7 +197,7 @@ class Authority:
         """Issue a certificate like `current` for the public key of a request (PKCS #10, PEM).
 
         The caller must have proved that it holds `current`. Names are taken from there, not from
-        the request. DeniedError, UsageError.
+        the request. Raises DeniedError or UsageError.
         """
         try:
             csr = x509.load_pem_x509_csr(request)
@@ -231,7 +231,7 @@ class Authority:
         return renewed.public_bytes(serialization.Encoding.PEM)
 
     def evict(self, peer: str, now: datetime.datetime, name: str = "") -> None:
-        """Stop renewing certificates issued to a peer until now. Thread-safe. DiskError."""
+        """Stop renewing certificates issued to a peer until now. Thread-safe. Raises DiskError."""
         path = self._folder / EVICTED_FILE
         line = " ".join([peer, str(int(now.timestamp())), *name.split()]).encode()
         with self._evicting:
@@ -240,7 +240,7 @@ class Authority:
             write_public(path, b"\n".join([*lines, line]) + b"\n")
 
     def evicted(self) -> dict[str, float]:
-        """Times of evictions by peer id, in unix seconds. ConfigurationError if the file is
+        """Times of evictions by peer id, in unix seconds. Raises ConfigurationError if the file is
         invalid; then nothing is renewed."""
         path = self._folder / EVICTED_FILE
         if not os.path.lexists(path):
@@ -320,7 +320,7 @@ def peer_of(authority: x509.Certificate, name: str, *, is_user: bool = False) ->
 
 
 def request_of(key_pem: bytes) -> bytes:
-    """Make a certificate request for a private key (PKCS #10, PEM). ConfigurationError."""
+    """Make a certificate request for a private key (PKCS #10, PEM). Raises ConfigurationError."""
     try:
         key = serialization.load_pem_private_key(key_pem, None)
     except UNREADABLE:
@@ -343,7 +343,7 @@ def _common_name(name: str) -> str:
 
 
 def _host(text: str) -> x509.GeneralName:
-    """A DNS name or IP address for a certificate. UsageError."""
+    """A DNS name or IP address for a certificate. Raises UsageError."""
     with contextlib.suppress(ValueError):
         return x509.IPAddress(ipaddress.ip_address(text))
     labels = text.split(".")

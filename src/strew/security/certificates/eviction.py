@@ -62,7 +62,8 @@ class Evictions:
         return certificate.not_valid_before_utc.timestamp() <= until_s
 
     def add_connection(self, connection: "EvictableConnection") -> None:
-        """Add a connection after its handshake. SSLCertVerificationError if the peer is evicted."""
+        """Add a connection after its handshake. Raises SSLCertVerificationError if the peer is
+        evicted."""
         if self._until_s and self._rejects_peer(connection):
             raise _refusal()
         self._connections.add(connection)

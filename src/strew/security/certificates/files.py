@@ -55,7 +55,7 @@ def write_public(path: Path, raw: bytes) -> None:
 
 
 def _write(path: Path, raw: bytes, mode: int) -> None:
-    """Replace a file atomically and durably. DiskError."""
+    """Replace a file atomically and durably. Raises DiskError."""
     partial = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

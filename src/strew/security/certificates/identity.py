@@ -73,7 +73,7 @@ class Certified:
         return PeerId(self.digits + secrets.token_hex((NODE_DIGITS - len(self.digits)) // 2))
 
     def require(self, peer: str) -> None:
-        """DeniedError unless the holder may use the node id `peer`."""
+        """Raises DeniedError unless the holder may use the node id `peer`."""
         if not self.owns(peer):
             raise DeniedError(
                 f"the certificate of {self.digits} is not valid for peer {peer[:NODE_DIGITS]!a}",
@@ -88,15 +88,15 @@ def certified_reads(transport: asyncio.BaseTransport | None) -> tuple[str, ...]:
 
 
 def require_certified(transport: asyncio.BaseTransport | None, peer: str) -> None:
-    """DeniedError if a connection's certificate does not belong to `peer`. Without TLS, as in
-    profile lab, there is nothing to check."""
+    """Raises DeniedError if a connection's certificate does not belong to `peer`. Without TLS, as
+    in profile lab, there is nothing to check."""
     certified = transport.get_extra_info(CERTIFIED) if transport is not None else None
     if isinstance(certified, Certified):
         certified.require(peer)
 
 
 def certified_by(certificate: x509.Certificate) -> Certified:
-    """The identity in a certificate. DeniedError if it has none, or several."""
+    """The identity in a certificate. Raises DeniedError if it has none, or several."""
     uris = _uris(certificate)
     reads = tuple(unquote(uri.removeprefix(READ_URI)) for uri in uris if uri.startswith(READ_URI))
     named = [uri for uri in uris if uri.startswith((NODE_URI, USER_URI))]
@@ -125,7 +125,7 @@ def read_uri(pattern: str) -> str:
 
 
 def certified_by_der(der: bytes) -> Certified:
-    """The identity in a certificate in DER. DeniedError."""
+    """The identity in a certificate in DER. Raises DeniedError."""
     try:
         return certified_by(x509.load_der_x509_certificate(der))
     except UNREADABLE as error:

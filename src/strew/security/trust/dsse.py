@@ -93,5 +93,5 @@ def _text(raw: bytes) -> str:
 
 
 def _bytes(text: str) -> bytes:
-    """Decode base64 in either alphabet. ValueError."""
+    """Decode base64 in either alphabet. Raises ValueError."""
     return base64.b64decode(text.translate(_STANDARD).encode("ascii"), validate=True)

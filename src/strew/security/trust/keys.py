@@ -46,7 +46,7 @@ class PublicKey:
 
     @classmethod
     def parse(cls, text: str) -> "PublicKey":
-        """Parse the text form. UsageError."""
+        """Parse the text form. Raises UsageError."""
         raw = b""
         if _TEXT.fullmatch(text):
             raw = base64.urlsafe_b64decode(text.removeprefix(PREFIX) + "=")
@@ -62,7 +62,7 @@ class PublicKey:
 
     @classmethod
     def from_pem(cls, pem: bytes) -> "PublicKey":
-        """Read a public key in PEM. UsageError."""
+        """Read a public key in PEM. Raises UsageError."""
         with contextlib.suppress(ValueError, UnsupportedAlgorithm, InternalError):
             key = load_pem_public_key(pem)
             if isinstance(key, Ed25519PublicKey):
@@ -96,7 +96,7 @@ class SigningKey:
 
     @classmethod
     def from_pem(cls, pem: bytes) -> "SigningKey":
-        """Read a private key in PEM. ConfigurationError."""
+        """Read a private key in PEM. Raises ConfigurationError."""
         with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm, InternalError):
             key = load_pem_private_key(pem, None)
             if isinstance(key, Ed25519PrivateKey):

@@ -32,7 +32,7 @@ def encode_notice(notice: Notice) -> bytes:
 
 
 def decode_notice(raw: bytes) -> Notice:
-    """Parse a notice without verifying it. ProtocolError."""
+    """Parse a notice without verifying it. Raises ProtocolError."""
     try:
         return _decoder.decode(raw)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
