@@ -54,7 +54,7 @@ class Space:
         deleter: Deleter,
     ) -> None:
         self._settings = settings
-        self._folder = str(settings.data_folder)
+        self._folder = str(store.folder)
         self._driver = driver
         self._store = store
         self._swarms = swarms
@@ -305,11 +305,11 @@ class Space:
 
     def _left_bytes(self) -> int:
         """What the cache leaves free of the store's disk."""
-        return self._store.keep_free_bytes(self._settings.data_folder)
+        return self._store.keep_free_bytes(self._store.folder)
 
     def _reserve_bytes(self) -> int:
         """What releases leave free of it. The `need_bytes` of an error includes that."""
-        return self._store.keep_free_bytes(self._settings.data_folder, cached=False)
+        return self._store.keep_free_bytes(self._store.folder, cached=False)
 
     async def _trim_cache_for(self, need_bytes: int) -> bool:
         """Delete so much of the cache that it still leaves its share after a release's download."""
