@@ -1,20 +1,27 @@
 """On a packaged machine, commands mean that machine's service."""
 
+import asyncio
+import json
 import os
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from strew.agent.reloading import Reloader
 from strew.cli.inputs.flags import ClientFlags, ConfigFlags, configuration
 from strew.client import units
 from strew.client.fleetkey import fleet_key
 from strew.client.units import Unit
 from strew.content.reference import Address
+from strew.security.key_files import PUBLISHER_FILE, new_signing_key
 from strew.security.trust.policy import Anchor
 from strew.security.trust_file import TrustFile
-from strew.settings.config import SECTIONS
+from strew.settings.config import SECTIONS, load
+from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
+from strew.tasks import in_thread
 from tests.cli.processes import Done, call, environment
 from tests.security.trust.makers import ALICE, BOB
 
@@ -141,3 +148,66 @@ def test_a_user_who_cannot_read_the_settings_is_told_so(
         done = machine.call(*words)
         assert done.code == 9 and "use sudo" in done.final["message"]
     assert "use sudo" in machine.call("config", "show").events[0]["message"]
+
+
+def test_with_both_services_the_keys_of_both_are_shown(machine: Machine) -> None:
+    node = machine.has_run("node", NODE)
+    serve = machine.has_run("serve", f'trust = ["{BOB.public.text}"]')
+    own = new_signing_key(serve.data / PUBLISHER_FILE).public
+    result = machine.call("key", "show").final
+    of_node, of_serve = result["folders"]
+    assert of_node.items() <= result.items() and result["data"] == str(node.data)
+    assert of_serve["own"]["key"] == own.text
+    assert [key["id"] for key in of_serve["trusted"]] == [BOB.public.id]
+    assert own.text in call("key", "show", env=dict(os.environ), cwd=machine.root).out
+
+
+@pytest.mark.parametrize("edited", ["kep = 4", 'keep = "x', 'listen = "127.0.0.1:7409"'])
+def test_commands_take_the_settings_with_which_a_service_runs(
+    machine: Machine, edited: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    unit = machine.has_run("serve")
+    texts = f'listen = "0.0.0.0:7400"\nfleet-key = "{FLEET_KEY}"', f'trust = "{BOB.public.text}"'
+    first, last = (load(config_path=_written(unit, text)) for text in texts)
+    units.record_settings(unit.data, first, last)
+    assert (unit.data / units.STARTED_FILE).stat().st_mode & 0o077 == 0
+    unit.settings.write_text(edited)
+    with closing(DiskStore(unit.data)):
+        settings = configuration("client").settings
+        assert (settings.at[0].port, settings.trust) == (7400, (Anchor(BOB.public),))
+        assert fleet_key(settings, *settings.at).text == FLEET_KEY
+        is_wrong = "listen" not in edited
+        assert (str(unit.settings) in capsys.readouterr().err) == is_wrong
+        assert machine.call("key", "revoke", BOB.public.id).code == 0
+        assert machine.call("config", "show").code == (9 if is_wrong else 0)
+    assert units.running_configuration("serve") is None
+
+
+def _written(unit: Unit, text: str) -> Path:
+    unit.settings.write_text(text)
+    return unit.settings
+
+
+@pytest.mark.parametrize(("wrong", "right"), [("serve", "node"), ("node", "serve")])
+async def test_a_wrong_file_does_not_keep_the_other_service_from_reloading(
+    machine: Machine, wrong: Any, right: Any
+) -> None:
+    def reloading(role: Any) -> Any:
+        def read() -> Settings:
+            return units.configuration_of(role).settings
+
+        reloader = Reloader(read(), read, lambda settings: None)
+        return reloader.running(machine.units[role].data, asyncio.Event())
+
+    broken, good = machine.has_run(wrong), machine.has_run(right)
+    with closing(DiskStore(broken.data)), closing(DiskStore(good.data)):
+        async with reloading(wrong), reloading(right):
+            broken.settings.write_text("kep = 4")
+            good.settings.write_text("keep = 4")
+            done = await in_thread(machine.call, "config", "reload")
+    # the log of the two services is on the same stream here
+    warning, result = (json.loads(line) for line in done.out.splitlines() if line.startswith("{"))
+    assert done.code == 9 and str(broken.settings) in warning["message"]
+    assert result["processes"] == [
+        {"data": str(good.data), "applied": ["keep"], "needs_restart": []}
+    ]

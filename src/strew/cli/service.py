@@ -18,9 +18,10 @@ from strew.cli.inputs.flags import FlagGroup, own_configuration
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.streams import write_in_background
+from strew.client.units import record_settings
 from strew.errors import StrewError
 from strew.logs import Logger
-from strew.settings.changes import reloaded
+from strew.settings.changes import refuse_emptied_file, reloaded
 from strew.settings.config import Configuration, Role
 from strew.settings.settings import Settings
 
@@ -107,19 +108,27 @@ class SettingsSource:
     ) -> AbstractAsyncContextManager[None]:
         """A context in which reloads are applied to a process and the log. `prepare` is called in a
         thread before that, and may refuse the settings with a StrewError."""
+        folder = agent.settings.data_folder
+        applied = latest = self.first
 
         def read() -> Settings:
-            settings = self._load().settings
+            nonlocal latest
+            latest = self._load()
+            refuse_emptied_file(applied, latest)
             if prepare is not None:
-                prepare(reloaded(agent.settings, settings))
-            return settings
+                prepare(reloaded(agent.settings, latest.settings))
+            return latest.settings
 
         def apply(settings: Settings) -> None:
+            nonlocal applied
             agent.apply(settings)
             configure_logs(replace(self.first, settings=settings))
+            applied = latest
+            record_settings(folder, self.first, applied)
 
+        record_settings(folder, self.first, applied)
         reloader = Reloader(self.first.settings, read, apply)
-        return reloader.running(agent.settings.data_folder, self._hangup)
+        return reloader.running(folder, self._hangup)
 
 
 async def stop_or_failure(

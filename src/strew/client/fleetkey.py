@@ -90,7 +90,7 @@ def key_of_process(folder: Path) -> FleetKey | None:
         return kept
     file = units.UNITS[role].settings
     try:
-        found = units.configuration_of(role)
+        found = units.running_configuration(role) or units.configuration_of(role)
     except (StrewError, OSError):  # it cannot be read, or the process does not start with it either
         return kept
     settings, source = found.settings, found.origins["fleet_key"].source

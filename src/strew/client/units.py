@@ -1,11 +1,15 @@
 """Where the systemd units of deploy/systemd, and so the packages, keep their files."""
 
 import os
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
 from msgspec import structs
 
+from strew.errors import StrewError
+from strew.settings.changes import reloaded
 from strew.settings.config import (
     CREDENTIALS,
     SECTIONS,
@@ -15,6 +19,12 @@ from strew.settings.config import (
     Role,
     load,
 )
+from strew.store.system.posix import write_whole
+
+STARTED_FILE = "settings-started.toml"
+RELOADED_FILE = "settings-reloaded.toml"
+"""Copies of a unit's settings in its data folder: as the process read them at its start, and at its
+last successful reload."""
 
 
 class Unit(NamedTuple):
@@ -60,9 +70,41 @@ def is_set_up(role: Role) -> bool:
 def configuration_of(role: Role) -> Configuration:
     """The settings as a unit has them. Its folders count as defaults. Raises ConfigurationError if
     the settings are wrong, or cannot be read."""
+    file = UNITS[role].settings
+    return _loaded(role, file if file.exists() else None)
+
+
+def running_configuration(role: Role) -> Configuration | None:
+    """The settings with which a unit's process runs now, whatever its file has become since. None
+    if it does not run, or this user cannot read them."""
+    from strew.store.inspection import is_in_use  # takes long to import
+
+    unit = UNITS[role]
+    if not is_in_use(unit.data):
+        return None
+    try:
+        first, last = (_loaded(role, unit.data / name) for name in (STARTED_FILE, RELOADED_FILE))
+    except (StrewError, OSError):
+        return None
+    return replace(first, settings=reloaded(first.settings, last.settings), file=unit.settings)
+
+
+def record_settings(folder: Path, first: Configuration, last: Configuration) -> None:
+    """Keep the copies for `running_configuration`, if this is the data folder of a unit. Failures
+    are ignored: commands then read the unit's file."""
+    if unit_of(folder) is None:
+        return
+    for name, found in ((STARTED_FILE, first), (RELOADED_FILE, last)):
+        try:
+            write_whole(folder / name, found.file_text.encode(), durable=False)
+        except OSError:
+            with suppress(OSError):
+                (folder / name).unlink()  # it is outdated
+
+
+def _loaded(role: Role, file: Path | None) -> Configuration:
     unit = UNITS[role]
     environ = {CREDENTIALS: str(unit.settings.parent)} if role == "node" else {}
-    file = unit.settings if unit.settings.exists() else None
     found = load(environ=environ, config_path=file, role=role)
     settings = structs.replace(found.settings, data=unit.data, into=unit.into / found.settings.into)
     origins = {**found.origins, "data": Origin(Precedence.DEFAULT, "default")}

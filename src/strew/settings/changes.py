@@ -4,6 +4,8 @@ from typing import NamedTuple
 
 from msgspec import structs
 
+from strew.errors import ConfigurationError
+from strew.settings.config import Configuration, Precedence
 from strew.settings.keys import SETTINGS
 from strew.settings.settings import Settings
 
@@ -32,3 +34,15 @@ def reloaded(running: Settings, new: Settings) -> Settings:
     """The `running` settings, with the `new` values of those that can be reloaded."""
     values = {field: getattr(new, field) for field, setting in SETTINGS.items() if setting.reloads}
     return structs.replace(running, **values)
+
+
+def refuse_emptied_file(before: Configuration, after: Configuration) -> None:
+    """Raises ConfigurationError if a file that had settings is now empty or gone. A full disk or an
+    interrupted copy leaves such a file, and all its settings would return to their defaults."""
+    had_settings = any(origin.source is Precedence.FILE for origin in before.origins.values())
+    if had_settings and not after.file_text.strip():
+        raise ConfigurationError(
+            f"{before.file} is {'empty' if after.file else 'gone'}",
+            hint="restore it; to drop all its settings on purpose, write a comment into it, such "
+            "as '# no settings'",
+        )

@@ -14,7 +14,7 @@ import re
 import shlex
 import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum
 from pathlib import Path
 from typing import Any, Literal
@@ -86,6 +86,8 @@ class Configuration:
     """The configuration file, if one was read."""
     is_file_named: bool = False
     """Whether --config or STREW_CONFIG has named that file."""
+    file_text: str = field(default="", repr=False)
+    """What the file contained when it was read. It may have secrets."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +112,8 @@ def load(
     without a home folder."""
     environ = os.environ if environ is None else environ
     file = _find_file(config_path, environ)
-    written = _from_file(file) if file else {}
+    text = _read_text(file) if file else ""
+    written = _from_file(file, text) if file else {}
     layers = [
         _from_flags(flags or {}),
         _from_environment(environ),
@@ -128,17 +131,16 @@ def load(
                 _parse(KEYS[key], given, section)
     values: dict[str, Any] = {}
     origins: dict[str, Origin] = {}
-    for field, setting in SETTINGS.items():
+    for name, setting in SETTINGS.items():
         chosen = _choose(setting, layers)
         if chosen is None:
-            values[field] = () if setting.many else "" if setting.key == "zone" else None
-            origins[field] = Origin(Precedence.DEFAULT, "default")
+            values[name] = () if setting.many else "" if setting.key == "zone" else None
+            origins[name] = Origin(Precedence.DEFAULT, "default")
         else:
-            values[field] = _parse(setting, chosen, role)
-            origins[field] = chosen.origin
-    return Configuration(
-        Settings(**values), origins, file, bool(config_path or environ.get("STREW_CONFIG"))
-    )
+            values[name] = _parse(setting, chosen, role)
+            origins[name] = chosen.origin
+    is_file_named = bool(config_path or environ.get("STREW_CONFIG"))
+    return Configuration(Settings(**values), origins, file, is_file_named, text)
 
 
 def config_folder(environ: Mapping[str, str]) -> Path | None:
@@ -252,10 +254,10 @@ def _from_defaults(environ: Mapping[str, str], role: Role) -> dict[str, _Given]:
     return layer
 
 
-def _from_file(path: Path) -> dict[str, dict[str, _Given]]:
+def _from_file(path: Path, text: str) -> dict[str, dict[str, _Given]]:
     """The values in the file by section; those above all sections have the key ''."""
     layers: dict[str, dict[str, _Given]] = {"": {}}
-    for key, value in _read_toml(path).items():
+    for key, value in _parse_toml(path, text).items():
         if not isinstance(value, dict) or key in ANY_KEYS:
             _add(layers[""], path, "", key, value)
         elif key.lower() in SECTIONS:
@@ -325,16 +327,18 @@ _TOML_TYPES: dict[type, str] = {
 }
 
 
-def _read_toml(path: Path) -> dict[str, Any]:
-    raw = read_small(path, CONFIG_FILE_MAX_BYTES, "settings file")
-    text = ""
+def _read_text(path: Path) -> str:
     try:
-        text = decode_text(raw)
-        return tomllib.loads(text)
+        return decode_text(read_small(path, CONFIG_FILE_MAX_BYTES, "settings file"))
     except UnicodeDecodeError:
         raise ConfigurationError(
             f"{path}: not a text file in UTF-8", hint="save it as UTF-8"
         ) from None
+
+
+def _parse_toml(path: Path, text: str) -> dict[str, Any]:
+    try:
+        return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         rule = " ".join(str(error).split())
         if "overwrite" in rule:

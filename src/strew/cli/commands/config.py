@@ -20,12 +20,13 @@ from strew.cli.inputs.flags import (
     StoreFlags,
     configuration,
     flag,
+    own_configuration,
 )
 from strew.cli.inputs.packaged import unit_file, unreadable_unit
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.client.datafolders import sudo_hint
-from strew.errors import NotFoundError, quoted
+from strew.errors import NotFoundError, StrewError, quoted
 from strew.settings.config import Precedence, config_folder, nearest_key
 from strew.settings.keys import ANY_KEYS, KEYS, SETTINGS, shown
 from strew.settings.setting import Setting
@@ -100,17 +101,17 @@ def path(*, out: Output = Output()) -> None:
 @app.command
 def reload(
     *, data: DataFlags = DataFlags(), file: ConfigFlags = ConfigFlags(), out: Output = Output()
-) -> None:
+) -> int:
     """Have the running node and 'strew serve' read their settings again, and wait for the result.
 
-    Transfers go on. Wrong settings change nothing, and this command fails. 'strew config explain'
-    shows which settings need a restart.
+    Transfers go on. A process whose settings are wrong changes nothing, and this command fails; the
+    other one still reloads. 'strew config explain' shows which settings need a restart.
     """
     from strew.agent.reloading import request_reload  # these take long to import
     from strew.cli.inputs.stores import data_folders
     from strew.store.inspection import is_in_use
 
-    folders = data_folders(configuration("node", file, data))
+    folders = data_folders(own_configuration("node", file, data))  # each service checks its file
     running = list(filter(is_in_use, folders))
     if not running:
         places = " or ".join(repr(str(folder)) for folder in folders)
@@ -119,13 +120,23 @@ def reload(
             hint=sudo_hint() or "name its data folder with --data",
         )
     processes = []
+    errors: list[StrewError] = []
     for folder in running:
-        changes = request_reload(folder)
+        try:
+            changes = request_reload(folder)
+        except StrewError as error:
+            errors.append(error)
+            continue
         out.line(f"{folder}: applied {', '.join(changes.applied) or 'no change'}")
         if changes.needs_restart:
             out.warn(f"{folder}: restart it to apply {', '.join(changes.needs_restart)}")
         processes.append({"data": str(folder), **changes._asdict()})
+    for problem in errors if processes else errors[:-1]:
+        out.warn(str(problem))
+    if not processes:
+        raise errors[-1]
     out.result(processes=processes)
+    return errors[-1].exit_code if errors else 0
 
 
 @app.command(usage=usage("config explain"))

@@ -17,7 +17,7 @@ from strew.cli.inputs.flags import (
     read_flag,
 )
 from strew.cli.inputs.packaged import unreadable_unit
-from strew.cli.inputs.stores import folders_meant
+from strew.cli.inputs.stores import folders_meant, with_other_units
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.errors import ConfigurationError, NotFoundError, UsageError
@@ -38,6 +38,7 @@ from strew.security.trust.keys import KeyId, PublicKey, is_key_id
 from strew.security.trust.policy import EVERY_NAME, Anchor
 from strew.security.trust_file import Policy, TrustFile, parse_anchor
 from strew.settings.quantity import parse_duration
+from strew.settings.settings import Settings
 from strew.store.inspection import has_store, is_in_use
 from strew.store.system.textfile import expanded
 
@@ -77,30 +78,48 @@ def show(
     file: ConfigFlags = ConfigFlags(),
     out: Output = Output(),
 ) -> None:
-    """Show a public key and its id, or the keys that a data folder trusts."""
+    """Show a public key and its id, or the keys in the data folders of this machine."""
     if key is not None:
         public = read_public_key(key)
         out.lines(table([("key", public.text), ("id", public.id)]))
         out.result(**_facts(public))
         return
-    found = configuration("node", file, data)
+    found = configuration("node", file, data, as_running=True)
     folder = found.settings.data_folder
     if problem := unreadable_unit(found):
         raise ConfigurationError(problem, hint="or name a folder with --data")
     if data.data is not None and not folder.exists():
         raise NotFoundError(f"no folder {str(folder)!r}", hint="check --data")
+    others = [
+        configuration("node", DataFlags(data=str(other)), as_running=True)
+        for other in filter(has_store, with_other_units(found)[1:])
+    ]
+    folders = []
+    for each in (found, *others):
+        if others:
+            out.line(f"{each.settings.data_folder}:")
+        folders.append(_show_folder(each.settings, out))
+    out.result(**folders[0], folders=folders)
+
+
+def _show_folder(settings: Settings, out: Output) -> dict[str, Any]:
+    """Print the keys of the process with these settings. Returns them as fields for --json."""
+    folder = settings.data_folder
     policy = TrustFile(folder).read()
-    policy = Policy(tuple(dict.fromkeys((*found.settings.trust, *policy.anchors))), policy.revoked)
+    policy = Policy(tuple(dict.fromkeys((*settings.trust, *policy.anchors))), policy.revoked)
     own = own_public_key(folder)
     out.lines(table([("KEY", "ID", "FOR"), *_rows(policy, own)]))
     if not policy.anchors and own is None:
-        out.note("no trusted keys here; unless its flags name some, any member can publish")
-    out.result(
-        data=str(folder),
-        own=_facts(own) if own is not None else None,
-        trusted=[_anchor_facts(anchor, policy) for anchor in policy.anchors],
-        revoked=list(policy.revoked),
-    )
+        out.note(
+            "no trusted keys here; unless its flags name some, this process accepts names from any "
+            "member"
+        )
+    return {
+        "data": str(folder),
+        "own": _facts(own) if own is not None else None,
+        "trusted": [_anchor_facts(anchor, policy) for anchor in policy.anchors],
+        "revoked": list(policy.revoked),
+    }
 
 
 @app.command
@@ -116,7 +135,7 @@ def trust(
 ) -> None:
     """Trust a publisher's key, for all names or for those that match a pattern."""
     anchor = _anchor(key)
-    folders = folders_meant(configuration("node", file, data))
+    folders = folders_meant(configuration("node", file, data, as_running=True))
     scope = "every name" if anchor.pattern == EVERY_NAME else anchor.pattern
     for folder in folders:
         policy = TrustFile(folder).change(lambda policy: policy.trusting(anchor))
@@ -136,7 +155,7 @@ def revoke(
 ) -> None:
     """Stop trusting a key. Downloads signed only by it are cancelled; installed files stay."""
     revoked = KeyId(key) if is_key_id(key) else read_public_key(key).id
-    found = configuration("node", file, data)
+    found = configuration("node", file, data, as_running=True)
     folders = folders_meant(found)
     for folder in folders:
         policy = TrustFile(folder).change(lambda policy: policy.revoking(revoked))

@@ -384,10 +384,14 @@ FlagGroup = (
 )
 
 
-def configuration(role: Role, *groups: FlagGroup, transfers: bool = False) -> Configuration:
+def configuration(
+    role: Role, *groups: FlagGroup, transfers: bool = False, as_running: bool = False
+) -> Configuration:
     """The settings of a command. On a packaged machine it takes those of the service; see
-    strew.cli.inputs.packaged, also for `transfers`."""
-    return with_unit(own_configuration(role, *groups), role, transfers=transfers)
+    strew.cli.inputs.packaged, also for `transfers` and `as_running`."""
+    return with_unit(
+        own_configuration(role, *groups), role, transfers=transfers, as_running=as_running
+    )
 
 
 def own_configuration(role: Role, *groups: FlagGroup) -> Configuration:

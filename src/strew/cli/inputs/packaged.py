@@ -8,6 +8,9 @@ flags, variables and the user's file leave open:
 - A command that talks to the fleet takes those of CLIENT_KEYS, and the address at which the service
   finds its tracker. If both units are set up, it talks to `serve`.
 
+While the service runs, its file may have a mistake, or a change that waits for a restart. Commands
+that talk to the fleet, and `key`, therefore take the settings with which it runs.
+
 A command that names another process takes nothing: by a file of settings, a data folder, an address
 or the key of another fleet. Neither does one of a user whose own node or `serve` is running.
 """
@@ -20,6 +23,7 @@ from typing import Any
 
 from msgspec import structs
 
+from strew.cli.terminal.output import Output
 from strew.client import units
 from strew.client.datafolders import from_this_machine, own_folders
 from strew.client.fleetkey import key_of_process
@@ -44,15 +48,19 @@ CERTIFICATE_KEYS = frozenset({"tls-cert", "tls-key"})
 """A command that transfers chunks is a peer, and with these it would take the service's place."""
 
 
-def with_unit(own: Configuration, role: Role, *, transfers: bool = False) -> Configuration:
+def with_unit(
+    own: Configuration, role: Role, *, transfers: bool = False, as_running: bool = False
+) -> Configuration:
     """Complete the settings of a command with those of the service that it means, if there is one.
-    `transfers`: the command sends or receives chunks itself. Raises ConfigurationError if the
-    service's settings are wrong."""
+    `transfers`: the command sends or receives chunks itself. `as_running`: like a client, it takes
+    the settings with which the service runs. Raises ConfigurationError if it needs the service's
+    file, and that is wrong."""
     unit = _unit_meant(own, role)
     if unit is None or _is_unreadable(unit):
         return own
     try:
-        service = units.configuration_of(unit)
+        service = _as_running(unit) if as_running or role == "client" else None
+        service = service or units.configuration_of(unit)
     except ConfigurationError:
         if _is_given(own, "data"):  # a mistake in the file must not prevent a revocation
             return own
@@ -77,6 +85,20 @@ def with_unit(own: Configuration, role: Role, *, transfers: bool = False) -> Con
         own.file or service.file,
         own.is_file_named,
     )
+
+
+def _as_running(unit: Role) -> Configuration | None:
+    """The settings with which a service runs, if it does. Warns on stderr if its file is wrong."""
+    running = units.running_configuration(unit)
+    if running is not None:
+        try:
+            units.configuration_of(unit)
+        except ConfigurationError as error:
+            Output().warn(
+                f"{error.message}; strew-{unit}.service runs with its earlier settings, and would "
+                "not start again"
+            )
+    return running
 
 
 def unreadable_unit(found: Configuration) -> str:

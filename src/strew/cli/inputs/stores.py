@@ -46,6 +46,16 @@ def data_folders(found: Configuration) -> list[Path]:
     return [*reversed(own_folders()), *of_units]
 
 
+def with_other_units(found: Configuration) -> list[Path]:
+    """The data folder of the settings. If that is a service's and the command has not named it,
+    the folders of the other services follow."""
+    folder = found.settings.data_folder
+    is_default = found.origins["data"].source is Precedence.DEFAULT
+    if is_default and not found.is_file_named and units.unit_of(folder) is not None:
+        return [folder, *(unit.data for unit in units.UNITS.values() if unit.data != folder)]
+    return [folder]
+
+
 def folders_meant(found: Configuration) -> list[Path]:
     """The data folders that a command is to change: that of the settings, or on a packaged machine
     those of all services that have run.
@@ -53,13 +63,9 @@ def folders_meant(found: Configuration) -> list[Path]:
     A folder that no process has used can be prepared for a first start. Raises NotFoundError
     instead if this machine's process has another folder, because that one is probably meant."""
     folder = found.settings.data_folder
-    is_default = found.origins["data"].source is Precedence.DEFAULT
-    folders = [folder]
-    if is_default and not found.is_file_named and units.unit_of(folder) is not None:
-        folders += [unit.data for unit in units.UNITS.values() if unit.data != folder]
     if problem := unreadable_unit(found):
         raise ConfigurationError(problem, hint="or name a folder with --data")
-    if used := list(filter(has_store, folders)):
+    if used := list(filter(has_store, with_other_units(found))):
         return used
     other = next(filter(has_store, default_folders()), None)
     if other is None and not sudo_hint():
