@@ -39,11 +39,39 @@ def test_a_reload_says_what_it_has_applied_and_what_not(role: str, tmp_path: Pat
         code, result = reload('keep = 2\nzone = "a"\n')
         assert (result["applied"], result["needs_restart"]) == ([], ["zone"])
 
+        code, error = reload("\n")
+        assert code == 9 and "is empty" in error["message"] and "comment" in error["hint"]
+
         file.write_text('rate-up = "1M"\n')
         process.process.send_signal(signal.SIGHUP)
         until(lambda: "changed=rate-up,keep" in process.errors, "a line of the new log level")
+        assert reload("# no settings\n")[1]["applied"] == ["rate-up"]
     finally:
         assert process.stop() == 0
+
+
+HANGUP_AT_FIRST_IMPORT = """
+import os, signal, subprocess, sys
+from strew.cli.main import main
+
+def on_event(name, details):
+    if name == "import" and details[0] == "strew.errors":
+        os.kill(os.getpid(), signal.SIGHUP)
+        child = subprocess.run(["sh", "-c", "kill -HUP $$"])
+        os._exit(0 if child.returncode == -signal.SIGHUP else 1)
+
+signal.signal(signal.SIGHUP, signal.SIG_DFL)
+sys.addaudithook(on_event)
+main()
+"""
+
+
+@pytest.mark.parametrize(("word", "code"), [("node", 0), ("serve", 0), ("ls", -signal.SIGHUP)])
+def test_sighup_at_the_start_ends_no_service_but_still_its_children(
+    word: str, code: int, tmp_path: Path
+) -> None:
+    words = [sys.executable, "-c", HANGUP_AT_FIRST_IMPORT, "--json", word]
+    assert subprocess.run(words, env=environment(tmp_path), timeout=PATIENCE_S).returncode == code
 
 
 @pytest.mark.long

@@ -81,6 +81,9 @@ COMMANDS: dict[str, Command] = {
     command.name: command for group in GROUPS.values() for command in group
 }
 
+_RELOADING = ("node", "serve")
+"""The commands that SIGHUP reloads instead of ending them."""
+
 _FLAGS_ANYWHERE = ("--json", "--quiet", "-q")
 _TRUE_WORDS = frozenset({"1", "true", "yes", "on"})
 
@@ -94,6 +97,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     tokens = list(sys.argv[1:] if arguments is None else arguments)
     _make_streams_safe()
     try:
+        word = next((token for token in tokens if token not in _FLAGS_ANYWHERE), "")
+        if arguments is None and word in _RELOADING:
+            from strew.cli.hangup import survive_hangup
+
+            survive_hangup()
         return _dispatch(tokens)
     except KeyboardInterrupt:
         if arguments is None:

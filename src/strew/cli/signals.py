@@ -1,10 +1,11 @@
 """Signal handling of commands that run for a while."""
 
 import asyncio
-import os
 import signal
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
+
+from strew.cli.hangup import hangup_handler
 
 EXIT_BY_SIGNAL = {signal.SIGTERM: 0, signal.SIGINT: 130}
 """Exit codes. SIGTERM is the normal way to stop a service; Ctrl-C is 128 + SIGINT, as in shells."""
@@ -35,35 +36,15 @@ def stop_signal() -> Iterator[asyncio.Future[signal.Signals]]:
 
 @contextmanager
 def hangup_signal() -> Iterator[asyncio.Event]:
-    """An event that each SIGHUP sets. If the signal comes because the terminal of this process has
-    closed, it counts as SIGTERM instead, except under `nohup`."""
+    """An event that each SIGHUP sets, unless it ends the process (see `hangup_handler`)."""
     loop, received = asyncio.get_running_loop(), asyncio.Event()
     before = signal.getsignal(signal.SIGHUP)
-    ends_with_terminal = before != signal.SIG_IGN and _has_terminal()
-
-    def on_hangup() -> None:
-        nonlocal ends_with_terminal
-        if ends_with_terminal and not _has_terminal():
-            ends_with_terminal = False  # the shell and the kernel both send one
-            os.kill(os.getpid(), signal.SIGTERM)
-        else:
-            received.set()
-
-    loop.add_signal_handler(signal.SIGHUP, on_hangup)
+    loop.add_signal_handler(signal.SIGHUP, hangup_handler(received.set))
     try:
         yield received
     finally:
         loop.remove_signal_handler(signal.SIGHUP)
         signal.signal(signal.SIGHUP, before)
-
-
-def _has_terminal() -> bool:
-    """Whether this process has a controlling terminal."""
-    try:
-        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK))
-    except OSError:
-        return False
-    return True
 
 
 @asynccontextmanager
