@@ -79,14 +79,17 @@ def test_each_rate_can_be_a_timetable(key: str) -> None:
     ("text", "problem"),
     [
         ("08:00", "HH:MM,RATE"),
-        ("10M:100K", "HH:MM,RATE"),
+        ("10M:100K", "UP:DOWN"),
+        ("08:00,10M:off 18:00,1M", "UP:DOWN"),
+        ("08:00,512", "needs a unit"),
+        ("08:00,4096", "needs a unit"),
         ("08:00,1M,18:00,2M", "HH:MM,RATE"),
         ("24:00,1M", "00:00 to 23:59"),
         ("08:60,1M", "00:00 to 23:59"),
         ("Son-08:00,1M", "not a weekday"),
         ("08:00,1M 8:00,2M", "twice"),
         ("08:00,20Mb", "bits or bytes"),
-        ("08:00,1M 18:00,20", "at least 1K"),
+        ("08:00,1M 18:00,20B", "at least 1K"),
     ],
 )
 def test_a_mistake_is_named(text: str, problem: str) -> None:

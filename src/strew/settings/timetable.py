@@ -1,4 +1,4 @@
-"""Rates that depend on the time of day, written as in rclone's `--bwlimit`.
+"""Rates that depend on the time of day, similar to rclone's `--bwlimit`.
 
     08:00,20Mbit 18:00,unlimited                    every day
     08:00,20Mbit 18:00,unlimited Sat-08:00,100Mbit  an entry for a weekday replaces the daily one
@@ -24,6 +24,11 @@ _BEFORE_ENTRY = re.compile(r"[\s;]+(?=(?:[A-Za-z]+-)?[0-9]+:)", re.ASCII)
 """A rate may have a space of its own, as in `20 Mbit`."""
 
 _ENTRY = re.compile(r"(?:([a-z]+)-)?([0-9]{1,2}):([0-9]{2}) ?, ?([^:]+)", re.ASCII | re.IGNORECASE)
+
+_UP_AND_DOWN = re.compile(r"(?:.*, ?)?(?:off|[0-9.]+[a-z]*):(?:off|[0-9.]+[a-z]*)", re.IGNORECASE)
+"""rclone's pair of an upload and a download rate, alone or in an entry."""
+
+_TIME = re.compile(r"[0-9]{1,2}:[0-9]{2}")
 
 _HINT = "for example '08:00,20Mbit 18:00,unlimited', or with weekdays: Sat-00:00,100Mbit"
 
@@ -83,6 +88,11 @@ def _parse_entry(entry: str) -> tuple[int | None, int, int | None]:
     """The weekday of an entry if it has one, its minute of the day, and its rate."""
     match = _ENTRY.fullmatch(entry)
     if match is None:
+        if _UP_AND_DOWN.fullmatch(entry) and not _TIME.fullmatch(entry.rpartition(",")[2].strip()):
+            raise UsageError(
+                f"{quoted(entry)}: a rate cannot be a pair UP:DOWN",
+                hint="set rate-up and rate-down separately",
+            )
         raise UsageError(f"{quoted(entry)}: an entry of a timetable is HH:MM,RATE", hint=_HINT)
     name, hour, minute = (match[1] or "").lower(), int(match[2]), int(match[3])
     if hour > 23 or minute > 59:
@@ -90,6 +100,12 @@ def _parse_entry(entry: str) -> tuple[int | None, int, int | None]:
     weekday = next((day for day, full in enumerate(WEEKDAYS) if name in (full, full[:3])), None)
     if name and weekday is None:
         raise UsageError(f"{quoted(match[1])} is not a weekday", hint="write Mon, Tue, ... Sun")
+    if (number := match[4].strip()).replace(".", "", 1).isdigit():
+        # rclone counts such a number in KiB/s, and strew's other rates in bytes/s
+        raise UsageError(
+            f"{quoted(entry)}: a rate in a timetable needs a unit",
+            hint=f"write {number}K for KiB/s" if number.strip("0.") else "write off for no limit",
+        )
     return weekday, hour * 60 + minute, _parse_rate(match[4])
 
 
