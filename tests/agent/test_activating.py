@@ -3,16 +3,22 @@
 import threading
 from collections.abc import Collection
 from pathlib import Path
+from typing import Any
 
+import msgspec
 import pytest
 from structlog.testing import capture_logs
 
 from strew.agent.artifacts import retention
+from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.install import following
 from strew.agent.install.activating import Activator
 from strew.agent.process import Process
 from strew.content.digest import ArtifactId
+from strew.discovery.gossip.protocol import Named
+from strew.node import Remembered
 from strew.protocol.releases import number_of
+from strew.settings.command import HookCommand
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 
 
@@ -79,6 +85,55 @@ async def test_waves_are_names(tmp_path: Path) -> None:
         for tag in ("early", f"{number_of(late.identity.node):04}"):
             await origin.publisher.withdraw(f"app:current.{tag}")
         await until(lambda: active() == [b"1", b"1"])
+
+
+@pytest.mark.parametrize("end", ["withdrawn", "no canary"])
+async def test_a_restart_in_a_wave_does_not_go_back(tmp_path: Path, end: str) -> None:
+    """The node knows the pointer of all machines before that of its wave."""
+    into, saved = tmp_path / "into", tmp_path / "node" / NAMES_FILE
+    current = into / "app/current/app"
+    canary: dict[str, Any] = {"into": into, "layout": "releases", "label": ("wave=canary",)}
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, **canary),
+    ):
+        push(origin, tmp_path, "app:1", "app:current")
+        await until(lambda: content(current) == b"app:1")
+        push(origin, tmp_path, "app:2", "app:current.canary")
+        await until(lambda: content(current) == b"app:2")
+    names = msgspec.json.decode(saved.read_bytes(), type=list[Named])
+    others = [named for named in names if named.publication.reference != "app:current.canary"]
+    saved.write_bytes(msgspec.json.encode(others))
+    async with member(tmp_path / "node", **canary) as node:
+        assert node.follower is not None
+        await node.follower.check()
+        assert content(current) == b"app:2"
+        if end == "withdrawn":
+            (wave,) = (named for named in names if named not in others)
+            node.driver.tell(Remembered(wave.publication, wave.holders))
+            await node.publisher.withdraw("app:current.canary")
+        else:
+            node.follower.apply(msgspec.structs.replace(node.settings, label=()))
+        await until(lambda: content(current) == b"app:1")
+
+
+async def test_the_command_gets_the_tag_that_a_version_has_lost(tmp_path: Path) -> None:
+    into, log = tmp_path / "into", tmp_path / "tags"
+    run = (HookCommand("*", f"echo $STREW_TAG >> {log}"),)
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into, layout="releases", run=run),
+    ):
+        old, new = write(tmp_path / "old/app", b"old"), write(tmp_path / "new/app", b"new")
+        for reference in ("app:1", "app:previous", "app:current"):
+            publish(origin, old, reference)
+        await until(lambda: content(log) == b"1\n")
+        for reference in ("app:1", "app:current"):
+            publish(origin, new, reference)
+        await until(lambda: content(log) == b"1\n1\n")
+        publish(origin, old, "app:current")
+        await until(lambda: content(log).count(b"\n") == 3)
+        assert content(log) == b"1\n1\n1\n"
 
 
 async def test_an_activation_during_a_check_stays(

@@ -2,11 +2,15 @@
 
 The link is replaced by one rename, whatever the size of the version. A version that is still being
 downloaded is activated once it is complete; until then the one before stays active.
+
+After a restart the names become known one after the other. So a link is not moved by a pointer that
+is older than the one that set it, unless that one is known to be withdrawn.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import time
 from collections.abc import Container, Mapping
@@ -14,7 +18,7 @@ from pathlib import Path
 
 from strew.agent.driver import Driver
 from strew.agent.install.hooks import Hooks
-from strew.agent.install.places import CURRENT_LINK, release_folder
+from strew.agent.install.places import CURRENT_LINK, installed_tag, release_folder
 from strew.agent.trust.trusting import Trusting
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name, parse_name
@@ -23,7 +27,7 @@ from strew.errors import DiskError, NotFoundError, StrewError
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex, rank
-from strew.protocol.publication import Publication
+from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import (
     active_versions,
     applies,
@@ -31,6 +35,7 @@ from strew.protocol.releases import (
     number_of,
     version_in,
 )
+from strew.security.trust.policy import Floor
 from strew.store.disk import DiskStore
 from strew.store.system.folders import OPEN_FOLDER
 from strew.store.system.posix import disk_error, sync_folder
@@ -66,6 +71,10 @@ class Activator:
         """By NAME, the record whose version is linked and reported."""
         self._versions: dict[str, Name] = {}
         """The reported names of these versions."""
+        self._tags: dict[tuple[str, ArtifactId], str] = {}
+        """By NAME and linked version, the tag under which it was installed."""
+        self._earlier: dict[str, list[Floor]] | None = None
+        """By NAME, the pointers that were accepted before the restart, until one is acted on."""
         self._linked: dict[str, ArtifactId] = {}
         self._refused: dict[str, str] = {}
         """By NAME, why its version cannot be activated, as it was logged."""
@@ -144,7 +153,12 @@ class Activator:
                 path, is_linked = await in_thread(self._look, name, artifact)
                 if path is None:
                     return
-                if not is_linked:
+                if is_linked:
+                    with contextlib.suppress(DiskError):  # the link is right all the same
+                        await self._trusting.begin([record], now_s)
+                elif await self._is_outdated(name, record):
+                    return
+                else:
                     refusal = self._trusting.trust.refusal(record)
                     if refusal is None and self._trusting.expiry(record, now_s) is None:
                         await in_thread(self._link, name, path)
@@ -152,6 +166,8 @@ class Activator:
                         return  # this has logged why
                     await in_thread(self._flush, name)
                     _log.info("activated", reference=record.reference, artifact=artifact)
+                self._tags.pop((name, self._linked.get(name, artifact)), None)
+                self._tags[name, artifact] = installed_tag(path, self._into, artifact)
                 self._linked[name] = artifact
                 self._refused.pop(name, None)
             except StrewError as error:
@@ -164,10 +180,41 @@ class Activator:
             version = self._versions[name] = self._version(name, record)
             self._hooks.installed(name, version, record, path, urgent=True)
 
+    async def _is_outdated(self, name: str, record: Publication) -> bool:
+        """Whether a newer pointer has set the link of a NAME before the restart, and may still
+        count."""
+        if self._earlier is None:
+            self._earlier = await in_thread(self._accepted_pointers)
+        for floor in self._earlier.get(name, ()):
+            known = self._names.get(floor.reference) if self._names is not None else None
+            if (
+                floor.version > record.version
+                and applies(floor.reference, self._wave, self._number)
+                and floor.key not in self._trusting.trust.revoked
+                and not (known and is_withdrawn(known) and known.version >= floor.version)
+                and (await in_thread(self._look, name, floor.artifact))[1]
+            ):
+                return True
+        self._earlier.pop(name, None)
+        return False
+
+    def _accepted_pointers(self) -> dict[str, list[Floor]]:
+        """The saved minimum versions of pointers, by NAME. Call this in a thread."""
+        records = self._trusting.records
+        found: dict[str, list[Floor]] = {}
+        for floor in records.floors() if records is not None else ():
+            if is_active_name(floor.reference):
+                found.setdefault(name_of(floor.reference), []).append(floor)
+        return found
+
     def _version(self, name: str, record: Publication) -> Name:
-        """The name of the version that a record says is active."""
+        """The name of the version that a record says is active. If it has none, because its tag was
+        moved or is not known yet, the one under which it was installed."""
         named = self._names.of_artifact(record.artifact) if self._names is not None else ()
-        return parse_name((version_in(name, named) or record).reference)
+        version, tag = version_in(name, named), self._tags.get((name, record.artifact))
+        if version is None and tag:
+            return Name(name, tag)
+        return parse_name((version or record).reference)
 
     def _look(self, name: str, artifact: ArtifactId) -> tuple[Path | None, bool]:
         """Where a version is installed, None while it is not, and whether the link of a NAME leads

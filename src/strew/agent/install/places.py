@@ -195,6 +195,15 @@ def _with_digest(folder: Path, artifact: ArtifactId) -> Path:
     return folder.with_name(f"{folder.name}-{digest[:DIGEST_CHARS]}")
 
 
+def installed_tag(path: Path, into: Path, artifact: ArtifactId) -> str:
+    """The tag under which a version was installed at a path; empty if it only had a pointer."""
+    folder = release_folder(path, into)
+    digest = artifact.removeprefix(ARTIFACT_ID_PREFIX)[:DIGEST_CHARS]
+    if folder is None or folder.name == digest:
+        return ""
+    return folder.name.removesuffix(f"-{digest}")
+
+
 def release_folder(path: Path, into: Path) -> Path | None:
     """The folder INTO/NAME/releases/TAG that an installed path is in; None if it is in none."""
     return _release_below(Path(os.path.realpath(into)), path)
