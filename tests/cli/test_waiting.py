@@ -80,6 +80,14 @@ def test_a_push_ends_when_its_name_means_something_else() -> None:
     assert "does not have it" not in done.err
 
 
+def test_a_machine_whose_command_failed_does_not_lack_the_files() -> None:
+    early = stuck(1, state="failed", reason="its command exited with code 1")
+    tracker = Tracker(early, Machine(2, layout="releases", command_error="no such unit"))
+    done = tracker.run(*PUSH, "--wait")
+    assert done.code == 8 and "2 of 2 machines failed to activate app:2" in done.err
+    assert "not have it" not in done.err and "doctor" not in done.err
+
+
 def test_of_many_failed_machines_the_first_are_named() -> None:
     machines = [stuck(number, state="failed") for number in range(1, waiting.NAMED_MAX + 4)]
     done = Tracker(*machines).run(*PUSH, "--wait")
@@ -158,7 +166,22 @@ def test_a_pause_is_whole_whatever_the_trackers_clock_says(monkeypatch: pytest.M
 def test_a_deadline_between_waves_names_the_wave() -> None:
     words = ("activate", "app:2", "--waves", "canary,100%", "--pause", "5m", "--deadline", "1m")
     done = with_releases({"wave": "canary"}, {}).run(*words)
-    assert "1 of 1 machines of wave canary have activated it after 60 s" in done.err
+    assert "unfinished: 1 of 1 machines of wave canary have activated it after 60 s" in done.err
+
+
+def test_a_rollback_names_a_version_without_a_tag_by_its_id() -> None:
+    tracker = with_releases({}, {"command_error": "no such unit"})
+    tracker.give("app:2", OTHER)
+    done = tracker.run("rollback", "app")
+    assert f"failed to activate {NEW}" in done.err and "app:current" not in done.out + done.err
+
+
+def test_a_frozen_machine_is_named_soon_and_waited_for_once() -> None:
+    tracker = with_releases({}, {"activates_s": NEVER})
+    done = tracker.run("activate", "app:2", "--rollback-on-failure")
+    assert done.code == 8 and "rolled back" in done.err
+    assert done.err.count("waiting for the activation on n2 (10.0.0.2:7301)") == 1
+    assert tracker.now_s == pytest.approx(waiting.START_S, abs=2.0)
 
 
 @pytest.mark.parametrize(("done_s", "code"), [(waiting.REFETCH_S - 1, 0), (NEVER, 8)])
@@ -189,6 +212,26 @@ def test_no_flag_skips_a_wave(canary: dict[str, Any], flags: tuple[str, ...]) ->
     tracker = with_releases({"wave": "canary", **canary}, {})
     assert tracker.run(*CANARY_FIRST, *flags).code == 8
     assert tracker.records["app:current"].artifact == OLD
+
+
+@pytest.mark.parametrize(
+    "waves", ["100%,canary", "50%,10%", "canary,1,canary", "2,2", "3,25%,100%", "9,canary,100%"]
+)
+def test_a_wave_that_an_earlier_one_covers_is_refused(waves: str) -> None:
+    tracker = with_releases({"wave": "canary"}, {}, {}, {})
+    before = dict(tracker.records)
+    done = tracker.run("activate", "app:2", "--waves", waves)
+    assert done.code == 2 and "already covers it" in done.err and tracker.records == before
+
+
+def test_the_machines_that_no_wave_reaches_are_counted() -> None:
+    done = with_releases({"wave": "canary"}, {}, {}).run("activate", "app:2", "--waves", "canary")
+    assert done.code == 0 and "app:2 has not reached 2 other machines" in done.err
+
+
+def test_a_missing_canary_may_be_away() -> None:
+    done = with_releases({}, away=(Machine(9),)).run(*CANARY_FIRST)
+    assert done.code == 2 and "is away: n9" in done.err
 
 
 def test_a_wave_of_no_machines_is_refused() -> None:

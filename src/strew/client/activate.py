@@ -8,7 +8,7 @@ from typing import Any
 
 from strew.api.client import NodeClient
 from strew.client import waiting
-from strew.client.away import away_from, finish
+from strew.client.away import away_from, away_text, finish
 from strew.client.connection import Deadline, Reached, connected
 from strew.client.listener import Listener
 from strew.client.pointers import in_force
@@ -16,7 +16,7 @@ from strew.client.readiness import Readiness, Wave
 from strew.client.rollback import roll_back
 from strew.client.rollout import Rollout, require_staging, warn_of_failures
 from strew.client.text import counted
-from strew.client.wave_progress import WaveProgress, command_results
+from strew.client.wave_progress import WaveProgress, command_results, releases_of
 from strew.client.waves import Share, WaveRule, is_in_wave
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
@@ -113,10 +113,25 @@ class _Waves:
             if progress.has_failed:
                 facts |= {"waves": reports, "complete": False}
                 raise await self._stop(wave, progress, len(readiness.nodes), facts)
+        self._note_left_behind(present, waves)
         known = {node.id for node in readiness.nodes}
         away = await away_from(self._process, f"{name.name}:{CURRENT}", known)
         facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT}
         return finish(out, facts, away, str(name), fails_if_away=request.fail_if_away)
+
+    def _note_left_behind(self, present: Readiness, waves: list[Wave]) -> None:
+        """Say how many machines the waves have not reached."""
+        name = self._name
+        left = sum(
+            not any(is_in_wave(node, wave.tag) for wave in waves)
+            and all(release.artifact != self._artifact for release in releases_of(node, name.name))
+            for node in present.nodes
+        )
+        if left:
+            self._out.note(
+                f"{name} has not reached {counted(left, 'other machine')}; 'strew activate {name}' "
+                "activates it on all"
+            )
 
     # --- before the first wave -------------------------------------------------------------------
 
@@ -133,6 +148,7 @@ class _Waves:
         if not all(wave.is_all for wave in self._request.waves):
             # a machine that installs at once would take part in the first wave
             await require_staging(self._process, Name(self._name.name, CURRENT))
+        await self._require_labels(readiness)
         is_old = now_s - named_s(published.published_s, published.version, now_s) > STAGED_WITHIN_S
         if readiness.lacking and self._refusal(readiness) and (readiness.has_deleted or is_old):
             readiness = await self._download(readiness)
@@ -144,6 +160,21 @@ class _Waves:
                 f"{waiting.listed(readiness.lacking)}"
             )
         return readiness
+
+    async def _require_labels(self, readiness: Readiness) -> None:
+        """Raises UsageError if no running machine has the label of a wave. It names the machines
+        that are away, whose labels are not known."""
+        current = f"{self._name.name}:{CURRENT}"
+        for rule in (rule for rule in self._request.waves if rule.label):
+            try:
+                rule.select(readiness.nodes)
+            except UsageError as error:
+                if not (away := await away_from(self._process, current)):
+                    raise
+                raise UsageError(
+                    f"{error.message}; {away_text(away, current)}",
+                    hint=f"start the machines of this wave again, or {error.hint}",
+                ) from None
 
     async def _download(self, readiness: Readiness) -> Readiness:
         """Wait until enough machines have the version, or none makes progress. Machines that
@@ -186,7 +217,7 @@ class _Waves:
         failed, done = command_results(members, self._name.name, self._artifact)
         record = await self._record(wave.tag, again=failed > 0)
         self._limit.reached = partial(rollout.reached, "" if is_only else wave.rule.text)
-        progress = await rollout.wait(record, awaited, tolerance, tag=wave.tag)
+        progress = await rollout.wait(record, awaited, tolerance, tag=wave.tag, out=self._out)
         if not progress.has_failed:
             self._out.line(_summary(self._name, wave, progress, is_only=is_only))
             if is_last:
@@ -195,7 +226,9 @@ class _Waves:
             has_paused = await self._pause(wave, record.published_s if was_done else None)
             present = await self._readiness()
             if has_paused and not await self._is_overtaken(wave):
-                progress = await rollout.wait(record, awaited, tolerance, tag=wave.tag)
+                progress = await rollout.wait(
+                    record, awaited, tolerance, tag=wave.tag, out=self._out
+                )
         progress.overtaken |= await self._is_overtaken(wave)
         return progress, present
 
@@ -250,7 +283,7 @@ class _Waves:
         else:
             out.note(f"{name} has failed: rolling back")
             back = await roll_back(
-                self._process, self._settings, name.name, out, self._limit, is_reversible=False
+                self._process, self._settings, name.name, out, self._limit, failed=progress
             )
             if back is None:
                 message += f"; not rolled back: no earlier version of {name.name} is known"

@@ -47,11 +47,11 @@ def finish(
     out.result(**facts, away=away_facts(away))
     if failure is None and away and fails_if_away:
         hint = "start them, or leave out --fail-if-away"
-        failure, away = PartialError(_text(away, reference), hint=hint), []
+        failure, away = PartialError(away_text(away, reference), hint=hint), []
     if failure is not None:
         out.failure(failure)
     if away:
-        out.warn(_text(away, reference))
+        out.warn(away_text(away, reference))
     return 0 if failure is None else failure.exit_code
 
 
@@ -68,7 +68,7 @@ def away_facts(away: list[NodeReport]) -> list[dict[str, Any]]:
     ]
 
 
-def _text(away: list[NodeReport], reference: str) -> str:
+def away_text(away: list[NodeReport], reference: str) -> str:
     """`1 machine that follows app:* is away: n9, silent for 90 s`."""
     patterns = {
         next(pattern for pattern in machine.follows if follows((pattern,), reference))

@@ -27,7 +27,9 @@ from strew.content.reference import Name
 from strew.discovery.announce.patterns import follows
 from strew.errors import NotFoundError, PartialError, ProtocolError, UnavailableError
 from strew.limits.backoff import Backoff
+from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
+from strew.protocol.releases import COMMAND_FAILED
 from strew.settings.quantity import format_duration
 from strew.tasks import Tasks
 
@@ -54,6 +56,8 @@ class FleetWait:
         self._now = asyncio.get_running_loop().time
         self._updated_s = self._now()
         self._nodes = ExpectedNodes(self._updated_s, published.requested_s, expected)
+        self._not_activated: set[PeerId] = set()
+        """Machines that have the files, and have failed to activate them."""
         self._replaced = ""
         """What happened to the name in the meantime, if it no longer means the artifact."""
 
@@ -70,12 +74,13 @@ class FleetWait:
             # before the counts: a machine whose command fails does not have it
             self._is_activating = True
             holders = {expected.node.id for expected in nodes.nodes if expected.done}
-            activated = await activation.wait(holders)
+            activated = await activation.wait(holders, out)
             facts = facts | {"activation": activated.facts()}
             failed = [machine for machine in activated.failures if machine.node.id in holders]
             waiting.warn_of(failed, out, more="failed")
             for node, why, _ in failed:
                 nodes.fail(node.id, why)
+                self._not_activated.add(node.id)
             missing = nodes.missing(self._updated_s)
             if failed:
                 failure = self._failure(missing) if failure else activated.error(name)
@@ -195,22 +200,36 @@ class FleetWait:
             return None
         unknown = nodes.total - nodes.done - len(missing)
         hints = (f"'strew status {name}' shows all of them", self._remedy(missing))
-        return PartialError(
-            f"{nodes.total - nodes.done} of {nodes.total} nodes do not have it"
-            + (f", {unknown} of which never followed {name}" if unknown else ""),
-            hint="; ".join(filter(None, hints)),
-        )
+        with_files = sum(self._has_files(failure.node) for failure in missing)
+        parts = []
+        if lacking := nodes.total - nodes.done - with_files:
+            never = f", {unknown} of which never followed {name}" if unknown else ""
+            parts.append(f"{lacking} of {nodes.total} nodes do not have it{never}")
+        if with_files:
+            parts.append(f"{with_files} of {nodes.total} machines failed to activate {name}")
+        return PartialError("; ".join(parts), hint="; ".join(filter(None, hints)))
+
+    def _has_files(self, node: SwarmNode) -> bool:
+        """Whether a node that is not done has the files, and only its command or link failed."""
+        is_failed_command = node.state == "failed" and node.reason.startswith(COMMAND_FAILED)
+        return is_failed_command or node.id in self._not_activated
 
     def _remedy(self, missing: list[MachineFailure[SwarmNode]]) -> str:
         """Where to look for the cause; empty if each node that lacks it has a remedy of its own.
         That of a silent node is a guess: behind a firewall that drops UDP it seems dead, too."""
-        explained = sum(bool(remedy) and node.cause not in SILENT for node, _, remedy in missing)
+        explained = sum(
+            self._has_files(node) or (bool(remedy) and node.cause not in SILENT)
+            for node, _, remedy in missing
+        )
         if self._nodes.done + explained >= self._nodes.total:
             return ""
         return "run 'strew doctor' on the machines that lack it"
 
     def _warn_of(self, missing: list[MachineFailure[SwarmNode]]) -> None:
-        waiting.warn_of(missing, self._out, one=" does not have it", more="do not have it")
+        lacking = [failure for failure in missing if not self._has_files(failure.node)]
+        failed = [failure for failure in missing if self._has_files(failure.node)]
+        waiting.warn_of(lacking, self._out, one=" does not have it", more="do not have it")
+        waiting.warn_of(failed, self._out, more="failed")
 
     def _print_notes(self, nodes: list[SwarmNode]) -> None:
         for node in nodes[:NAMED_MAX]:

@@ -10,7 +10,7 @@ from strew.api.values import NodeReport, SwarmNode, SwarmReport
 from strew.client import waiting
 from strew.client.text import counted
 from strew.client.wave_progress import Tolerance
-from strew.client.waves import Share, WaveRule, is_in_wave, keeps_versions
+from strew.client.waves import Share, WaveRule, is_in_wave, keeps_versions, require_growth
 from strew.errors import PartialError
 from strew.protocol.messages import PeerId
 
@@ -61,8 +61,9 @@ class Readiness:
         self, version: str, quorum: Share, rules: Sequence[WaveRule]
     ) -> PartialError | None:
         """Why the rollout cannot begin: the quorum is not met, or no machine of a wave has the
-        version. Raises UsageError if a wave has no machines at all."""
+        version. Raises UsageError if a wave has no machines at all, or an earlier one covers it."""
         selected = [(rule, rule.select(self.nodes)[1]) for rule in rules]
+        require_growth(rules, len(self.nodes))
         needed = quorum.least(self.total)
         if needed > self.total:
             return PartialError(

@@ -8,12 +8,13 @@ from strew.client.connection import Deadline, connected
 from strew.client.listener import Listener
 from strew.client.pointers import pointers_in, way_back
 from strew.client.rollout import Rollout, warn_of_failures
-from strew.client.wave_progress import WaveProgress
+from strew.client.wave_progress import WaveProgress, overtaken_error
 from strew.content.digest import ArtifactId
-from strew.errors import NotFoundError
+from strew.discovery.announce.patterns import name_of
+from strew.errors import NotFoundError, PartialError
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import rank
-from strew.protocol.releases import CURRENT, version_in
+from strew.protocol.releases import CURRENT, is_pointer, version_in
 from strew.settings.settings import Settings
 
 
@@ -26,9 +27,27 @@ class RolledBack(NamedTuple):
     awaited: set[PeerId]
 
     @property
+    def version(self) -> str:
+        """The name of the version; its id if its tag was moved or removed."""
+        return self.artifact if is_pointer(self.reference) else self.reference
+
+    @property
     def summary(self) -> str:
         progress = self.progress
-        return f"{self.reference} is active on {progress.done} of {progress.total} machines"
+        return f"{self.version} is active on {progress.done} of {progress.total} machines"
+
+    def failure(self) -> PartialError | None:
+        """Why the rollback has failed, if it has."""
+        progress = self.progress
+        if progress.overtaken:
+            return overtaken_error(self.reference)
+        if not progress.failures:
+            return None
+        if is_pointer(self.reference):
+            again = f"strew push {self.artifact} {name_of(self.reference)}:TAG"
+        else:
+            again = f"strew activate {self.reference}"
+        return progress.error(self.version, f"'{again}' tries them again")
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""
@@ -48,11 +67,7 @@ async def run_rollback(
             )
         out.line(back.summary)
         away = await away_from(process, f"{name}:{CURRENT}", back.awaited)
-        reference, failure = back.reference, None
-        if back.progress.overtaken or back.progress.failures:
-            hint = f"'strew activate {reference}' tries them again"
-            failure = back.progress.error(reference, hint)
-        facts = back.facts()
+        facts, reference, failure = back.facts(), back.reference, back.failure()
         return finish(out, facts, away, reference, failure=failure, fails_if_away=fails_if_away)
 
 
@@ -63,10 +78,11 @@ async def roll_back(
     out: Listener,
     limit: Deadline,
     *,
-    is_reversible: bool = True,
+    failed: WaveProgress | None = None,
 ) -> RolledBack | None:
     """Go back, and wait until each machine has done so or has failed. None if no earlier version is
-    known. If the rollback `is_reversible`, another one returns to the newer version."""
+    known. After an activation that has `failed`, the machines that it gave up are not waited for
+    again, and another rollback does not return to its version."""
     names = await process.names()
     known = pointers_in(names, name)
     way = way_back(known)
@@ -79,11 +95,14 @@ async def roll_back(
     if way.is_partial:
         await rollout.withdraw_waves(known)
     else:
-        record = await rollout.make_current(known, with_previous=is_reversible)
+        record = await rollout.make_current(known, with_previous=failed is None)
     await rollout.swarm(out)  # only now: the machines that are connected go back at once
     nodes |= {node.id: node for node in await rollout.machines()}
     last = max(pointer.version for pointer in known.values())
-    progress = await rollout.wait(record, nodes.values(), withdrawn=last)
+    given_up = failed.given_up if failed is not None else ()
+    progress = await rollout.wait(
+        record, nodes.values(), withdrawn=last, given_up=given_up, out=out
+    )
     warn_of_failures(progress, out)
     named = sorted((other for other in names if other.artifact == artifact), key=rank)
     return RolledBack((version_in(name, named) or record).reference, artifact, progress, set(nodes))

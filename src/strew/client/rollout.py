@@ -149,18 +149,26 @@ class Rollout:
         *,
         tag: str = CURRENT,
         withdrawn: int = 0,
+        given_up: Collection[PeerId] = (),
+        out: Listener | None = None,
     ) -> WaveProgress:
-        """Wait until an activation is over; WaveProgress explains the arguments. Raises
-        UnavailableError if the tracker stays away."""
+        """Wait until an activation is over; WaveProgress explains the arguments. If that takes
+        long, `out` is told once for whom. Raises UnavailableError if the tracker stays away."""
         now = asyncio.get_running_loop().time
-        progress = WaveProgress(record, nodes, now(), tolerance, tag=tag, withdrawn=withdrawn)
+        began_s = now()
+        progress = WaveProgress(
+            record, nodes, began_s, tolerance, tag=tag, withdrawn=withdrawn, given_up=given_up
+        )
         self._progress = progress
         async for reports in waiting.poll(self._reports, _pauses, retried=waiting.FAILOVER):
             progress.update(reports, now())
-            if progress.has_timeouts and progress.is_over and await self._is_returning():
+            if progress.given_up and progress.is_over and await self._is_returning():
                 progress.restart_timeouts(now())
             elif progress.is_over:
                 break
+            elif out is not None and now() - began_s >= waiting.QUIET_S:
+                out.note(f"waiting for the activation on {waiting.listed(progress.awaited)}")
+                out = None
         return progress
 
     def reached(self, wave: str = "") -> Reached:
@@ -168,9 +176,9 @@ class Rollout:
         progress = self._progress
         if progress is None:
             return Reached()
-        where = f" of wave {wave}" if wave else ""
+        start, where = ("the rollout is unfinished: ", f" of wave {wave}") if wave else ("", "")
         return Reached(
-            f"{progress.done} of {progress.total} machines{where} have activated it",
+            f"{start}{progress.done} of {progress.total} machines{where} have activated it",
             f"not done: {waiting.listed(progress.pending)}" if progress.pending else "",
         )
 
@@ -212,11 +220,11 @@ class Activation:
     record: Publication
     nodes: Collection[NodeReport]
 
-    async def wait(self, holders: Collection[PeerId]) -> WaveProgress:
+    async def wait(self, holders: Collection[PeerId], out: Listener) -> WaveProgress:
         """Wait until each machine that has downloaded the version has activated it, or failed."""
         nodes = {node.id: node for node in (*self.nodes, *await self.rollout.machines())}
         awaited = [node for node in nodes.values() if node.id in holders and keeps_versions(node)]
-        return await self.rollout.wait(self.record, awaited)
+        return await self.rollout.wait(self.record, awaited, out=out)
 
 
 async def activate_pushed(

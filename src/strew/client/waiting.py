@@ -21,6 +21,9 @@ _T = TypeVar("_T")
 TRACKER_S: Final = 60.0
 """A tracker that does not answer."""
 
+QUIET_S: Final = 5.0
+"""Machines that activate a version, before the command says which ones it waits for."""
+
 JOIN_S: Final = 30.0
 """Machines of --expect that do not follow the name yet."""
 

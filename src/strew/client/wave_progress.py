@@ -3,6 +3,7 @@
 This module does no I/O. Times are arguments, in seconds of a monotonic clock.
 """
 
+import math
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -16,7 +17,7 @@ from strew.discovery.announce.patterns import name_of
 from strew.errors import PartialError
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
-from strew.protocol.releases import CURRENT, Release
+from strew.protocol.releases import CURRENT, Release, is_pointer
 
 
 class Tolerance(NamedTuple):
@@ -54,7 +55,7 @@ class WaveProgress:
 
     `nodes` are waited for. Other machines of the wave `tag`, which were slow or away, count from
     when their command has ended. `withdrawn` is the highest version of the pointers that were
-    withdrawn for this activation."""
+    withdrawn for this activation. Machines that were `given_up` just before get no time."""
 
     def __init__(
         self,
@@ -65,6 +66,7 @@ class WaveProgress:
         *,
         tag: str = CURRENT,
         withdrawn: int = 0,
+        given_up: Collection[PeerId] = (),
     ) -> None:
         self._record = record
         self._name = name_of(record.reference)
@@ -72,6 +74,8 @@ class WaveProgress:
         self._tag = tag
         self._withdrawn = withdrawn
         self._machines = {node.id: Machine(node, now, now) for node in nodes}
+        for peer in self._machines.keys() & given_up:
+            self._machines[peer].listed_s = self._machines[peer].progress_s = -math.inf
         self.overtaken = False
         """Whether another version was activated meanwhile."""
 
@@ -141,12 +145,19 @@ class WaveProgress:
         ]
 
     @property
-    def has_timeouts(self) -> bool:
-        """Whether a machine counts as failed that has not reported a failure itself."""
-        return any(
-            machine.problem and (machine.release is None or machine.release.state != "failed")
-            for machine in self._machines.values()
-        )
+    def awaited(self) -> list[NodeReport]:
+        """The machines that are not done, and have not failed."""
+        machines = self._machines.values()
+        return [machine.node for machine in machines if not (machine.is_done or machine.problem)]
+
+    @property
+    def given_up(self) -> set[PeerId]:
+        """The machines that count as failed, and have not reported a failure themselves."""
+        return {
+            peer
+            for peer, machine in self._machines.items()
+            if machine.problem and (machine.release is None or machine.release.state != "failed")
+        }
 
     @property
     def has_failed(self) -> bool:
@@ -160,8 +171,7 @@ class WaveProgress:
 
     @property
     def is_over(self) -> bool:
-        machines = self._machines.values()
-        return self.has_failed or all(machine.is_done or machine.problem for machine in machines)
+        return self.has_failed or not self.awaited
 
     def error(self, reference: str, hint: str = "") -> PartialError:
         """Why the activation of this version has failed. `hint` is for failed machines."""
@@ -187,9 +197,11 @@ class WaveProgress:
 
 def overtaken_error(reference: str) -> PartialError:
     """The error of an activation that another one, or a rollback, has replaced."""
+    hint = "'strew status' shows what is active"
+    if not is_pointer(reference):
+        hint += f"; 'strew activate {reference}' makes it this one"
     return PartialError(
-        f"another version of {name_of(reference)} was activated meanwhile",
-        hint=f"'strew status' shows what is active; 'strew activate {reference}' makes it this one",
+        f"another version of {name_of(reference)} was activated meanwhile", hint=hint
     )
 
 

@@ -2,7 +2,8 @@
 
 import math
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
+from itertools import combinations
 from typing import Final, NamedTuple, Self
 
 from strew.api.values import NodeReport
@@ -63,6 +64,13 @@ class WaveRule(NamedTuple):
     def is_all(self) -> bool:
         return self.share == ALL
 
+    def covers(self, other: Self) -> bool:
+        """Whether this wave has all machines of the other one, in any fleet."""
+        if self.share is None or other.share is None:
+            return self.is_all or self.label == other.label
+        is_same_unit = self.share.is_ratio == other.share.is_ratio
+        return self.is_all or (is_same_unit and self.share.value >= other.share.value)
+
     def select(self, nodes: Collection[NodeReport]) -> tuple[str, list[NodeReport]]:
         """The tag that activates a version on this wave, and its machines. Raises UsageError if a
         label or a share below 100% means no machine."""
@@ -103,8 +111,30 @@ def keeps_versions(node: NodeReport) -> bool:
 
 
 def parse_waves(text: str) -> list[WaveRule]:
-    """Waves separated by commas. Raises UsageError."""
+    """Waves separated by commas. Raises UsageError if one is invalid, or adds no machines."""
     waves = [WaveRule.parse(part) for part in text.split(",") if part.strip()]
     if not waves:
         raise UsageError("no wave given", hint="for example canary,10%,100%")
+    for earlier, later in combinations(waves, 2):
+        if earlier.covers(later):
+            raise _covered(earlier, later)
     return waves
+
+
+def require_growth(waves: Sequence[WaveRule], total: int) -> None:
+    """Raises UsageError if, among `total` machines, a share is larger than a later one, or takes
+    all machines before a label has its turn. Shares that are only rounded to the same may stay."""
+    for earlier, later in combinations(waves, 2):
+        if earlier.share is None or later.is_all:
+            continue
+        count = min(total, earlier.share.least(total))
+        is_covered = later.share.least(total) < count if later.share else 1 < total == count
+        if is_covered:
+            raise _covered(earlier, later)
+
+
+def _covered(earlier: WaveRule, later: WaveRule) -> UsageError:
+    return UsageError(
+        f"wave {later.text} comes after {earlier.text}, which already covers it",
+        hint="put the smallest first, for example canary,10%,100%",
+    )

@@ -44,6 +44,7 @@ from strew.node.participation import REASON_CHARS_MAX
 from strew.protocol.messages import StateChanged
 from strew.protocol.publication import ArtifactText, Publication
 from strew.protocol.releases import (
+    COMMAND_FAILED,
     RELEASES_MAX,
     Deleted,
     Deployment,
@@ -446,7 +447,7 @@ def _failure_text(ended: Ended) -> str:
     """The result of a command in one line."""
     if not ended.problem:
         return ended.line
-    return f"its command {ended.problem}" + (f": {ended.line}" if ended.line else "")
+    return COMMAND_FAILED + ended.problem + (f": {ended.line}" if ended.line else "")
 
 
 def _gist(lines: list[str], *, has_failed: bool) -> str:
