@@ -294,6 +294,14 @@ def test_no_new_file_or_folder_hides_what_containerd_read_before(tmp_path: Path)
     assert (found["ca"], found["client"]) == (["ca.crt"], [["me.cert", "me.key"]])
 
 
+def test_install_says_when_it_lists_certificates_by_name(tmp_path: Path) -> None:
+    write(tmp_path, {f"{CERTS}/a.corp:5000/ca.crt": ""})
+    runtime = Containerd(Files(tmp_path))
+    runtime.add(MIRROR)
+    (step,) = [step for step in runtime.steps(is_removal=False) if "certificate" in step]
+    assert f"{CERTS}/a.corp:5000 " in step
+
+
 def test_a_registry_that_stands_for_another_server_is_left_out(tmp_path: Path) -> None:
     write(tmp_path, {HUB: 'server = "https://vetted.corp"\n'})
     coverage = install(Containerd, tmp_path)

@@ -83,6 +83,8 @@ class Containerd(Runtime):
         """Those that containerd reads, after `add`."""
         self._edited: list[Path] = []
         """Configuration files that have or had a line of strew."""
+        self._with_listed_certificates: list[Path] = []
+        """Folders whose certificate files `add` has listed by name."""
 
     def remove(self) -> set[str]:
         hosts = self.paths()
@@ -127,7 +129,13 @@ class Containerd(Runtime):
             if self._edited and left:
                 return [f"set config_path again if containerd is to read {self.hosts_dirs[0]}"]
             return []
-        steps = [f"if you pull with ctr, give it --hosts-dir {self.hosts_dirs[0]}"]
+        steps = [
+            f"install again whenever you add, rename or delete a certificate in {folder} (--watch "
+            "does that within a minute): containerd now reads only the files that hosts.toml "
+            "lists, and all pulls from that registry fail if one is missing"
+            for folder in self._with_listed_certificates
+        ]
+        steps.append(f"if you pull with ctr, give it --hosts-dir {self.hosts_dirs[0]}")
         if any(map(self.files.is_changed, self._edited)) or self.is_outdated():
             steps[:0] = [
                 "restart containerd (systemctl restart containerd); containers keep running"
@@ -162,6 +170,8 @@ class Containerd(Runtime):
             return left_out([*bypassed, *others], self.files.real(path), servers[0])
         url = mirror.registries[registries[0]]
         top = {} if hosts or {"ca", "client"} & set(values) else self._certificates_in(folder)
+        if top:
+            self._with_listed_certificates.append(folder)
         if is_own and url.startswith("http:") and not server and url not in hosts:
             top["server"] = url  # without strew, containerd would try TLS
         host: dict[str, Any] = {"capabilities": ["pull", "resolve"], "dial_timeout": DIAL_TIMEOUT}
@@ -182,7 +192,7 @@ class Containerd(Runtime):
 
     def _certificates_in(self, folder: Path) -> dict[str, Any]:
         """The keys for files that containerd finds by their names only while there is no
-        hosts.toml."""
+        hosts.toml. In that file it takes neither a pattern nor a folder."""
         names = [path.name for path in self.files.matching(folder / "*")]
         keys = {name: name[:-5] + ".key" for name in names if name.endswith(".cert")}
         found = {
