@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import math
+import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from functools import partial
@@ -12,26 +14,37 @@ from typing import Any
 
 import pytest
 from aiohttp import web
-from aiohttp.test_utils import RawTestServer
+from aiohttp.test_utils import RawTestServer, TestClient, TestServer
 from msgspec import structs
+from multidict import CIMultiDict
+from prometheus_client import CollectorRegistry
 
-from strew.api.mirror_values import CompleteContent, ContentState, SourceRecord
-from strew.content.image import Descriptor, Image, Repository
+from strew.api.mirror_values import (
+    CompleteContent,
+    ContentState,
+    ReadingReport,
+    ReadingRequest,
+    SourceRecord,
+)
+from strew.content.image import MANIFEST_TYPES, Descriptor, Image, Repository
 from strew.discovery.gossip.protocol import Member, MemberState
 from strew.errors import UnavailableError
 from strew.mirrors.coordination.leases import ABSENT_S, DEAD_S, Leases
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.engine.reports import Reports
-from strew.mirrors.host import Host
+from strew.mirrors.host import Host, ImagePulls
+from strew.mirrors.oci.evidence import Evidence
 from strew.mirrors.oci.images import ADMITTED_S, ANONYMOUS, Images, Rights
 from strew.mirrors.oci.lookups import Lookups
+from strew.mirrors.oci.registry import RegistryHandlers
 from strew.mirrors.serving.sending import read_all
 from strew.mirrors.sources.description import fresh_for_s
 from strew.mirrors.sources.logins import REFRESH_USER, Login
 from strew.mirrors.sources.registries import ANY_MANIFEST, CONTENT_DIGEST
 from strew.mirrors.sources.retries import SourceRefused
-from strew.mirrors.sources.web import Location
+from strew.mirrors.sources.upstream import unreadable
+from strew.mirrors.sources.web import Location, headers_in
 from tests.agent.gossiping_fleet import member, until
 from tests.mirrors.registry import NODE, Blob, image, index, layer
 from tests.mirrors.test_leases import (
@@ -106,6 +119,12 @@ async def test_machines_that_have_left_are_not_named() -> None:
         assert set(ports(await table.ask(9, "follow"))) - {9} == named
     await table.ask(2, "have")
     assert 2 in ports(await table.ask(9, "follow")), "only its UDP is blocked"
+
+
+async def test_a_new_table_does_not_say_how_often_the_source_was_read() -> None:
+    table = Table()
+    await table.ask(1, "have", held=HELD)
+    assert [download.name for download in table.leases.downloads.summaries()] == [""]
 
 
 # --- nodes ----------------------------------------------------------------------------------------
@@ -194,6 +213,27 @@ async def test_a_node_without_a_way_to_the_registry_pins_no_tag(site: Site) -> N
     assert await blind.tag(None) == await sound.tag(None) == NEW
 
 
+async def test_a_version_without_the_time_of_its_answer_is_checked_at_the_source(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nodes and coordinators of release 255167a6 drop that time."""
+    ask = Leases.ask
+
+    async def ask_without_time(leases: Leases, request: ReadingRequest) -> ReadingReport:
+        if request.state is not None:
+            record = structs.replace(request.state.record, checked_unix_s=0.0)
+            request = structs.replace(request, state=structs.replace(request.state, record=record))
+        return await ask(leases, request)
+
+    monkeypatch.setattr(Leases, "ask", ask_without_time)
+    first, second = site.nodes
+    await first.tag(OLD, 60.0)
+    assert await second.tag(NEW, 60.0) == NEW
+    assert await first.tag(NEW, 60.0) == NEW
+    assert await first.tag(OLD, 60.0) == NEW, "its own check holds for the usual time"
+    assert await second.tag(None) == NEW
+
+
 async def test_an_answer_is_later_than_the_one_it_replaces_whatever_the_clocks(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -258,6 +298,32 @@ async def test_whatever_answers_in_place_of_the_registry_is_an_outage(site: Site
         await site.pull("missing")
 
 
+@pytest.mark.parametrize("status", [200, 404])
+async def test_a_web_page_in_place_of_a_token_is_an_outage(site: Site, status: int) -> None:
+    await site.pull()
+    challenge = {"WWW-Authenticate": f'Bearer realm="http://{site.repository.registry}/token"'}
+    site.instead = lambda request: (
+        web.Response(status=status, text="<html>back soon", content_type="text/html")
+        if request.path == "/token"
+        else web.Response(status=401, headers=challenge)
+    )
+    assert await site.pull() == site.index.digest
+
+
+async def test_one_answer_serves_all_clients_that_accept_its_type(site: Site) -> None:
+    await site.pull()
+    site.instead = lambda _: web.Response(status=503)
+    find = partial(site.nodes[1].images.find, Image(site.repository, "1"), "manifests", [ANONYMOUS])
+    assert (await find(site.index.media_type)).descriptor.digest == site.index.digest
+    with pytest.raises(UnavailableError):
+        await find(next(other for other in MANIFEST_TYPES if other != site.index.media_type))
+
+
+def test_a_demand_for_a_client_certificate_is_named() -> None:
+    alert = ssl.SSLError(1, "[SSL: TLSV13_ALERT_CERTIFICATE_REQUIRED] tlsv13 alert")
+    assert "demands a client certificate" in unreadable("a.corp", alert).message
+
+
 async def test_only_silence_to_two_requests_closes_a_registry(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -307,6 +373,56 @@ async def test_a_permission_ends_also_for_what_a_manifest_names_and_an_outage_do
         await site.pull(site.index.digest, rights)
 
 
+def admit_only(site: Site, login: Login) -> None:
+    site.instead = lambda request: (
+        request.headers.get("Authorization") != login.header
+        and web.Response(status=401, headers={"WWW-Authenticate": "Basic"})
+    )
+
+
+@pytest.mark.parametrize("was_granted", [False, True])
+async def test_a_grant_after_a_refusal_holds_in_an_outage(site: Site, was_granted: bool) -> None:
+    old, new = Login("user", "old"), Login("user", "new")
+    images = site.nodes[0].images
+    images._settings = structs.replace(images._settings, oci_tag_ttl_s=60.0)
+    if was_granted:
+        await site.pull("1", Rights.of_node(site.repository, old))
+    admit_only(site, new)
+    wanted = Image(site.repository, "1")
+    with pytest.raises(SourceRefused, match="401"):
+        await images.find(wanted, "manifests", [Rights.of_node(site.repository, old)], fresh_s=0.0)
+    rights = Rights.of_node(site.repository, new)
+    await site.pull("1", rights)
+    site.instead = lambda _: web.Response(status=503)
+    for node in site.nodes:
+        found = await node.images.find(wanted, "manifests", [rights], fresh_s=0.0)
+        assert found.descriptor.digest == site.index.digest
+
+
+async def test_a_refusal_names_the_fault_of_the_login_and_a_new_one_applies_at_once(
+    site: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, registry, file = site.nodes[0], site.repository.registry, tmp_path / "auth.json"
+    monkeypatch.setenv("REGISTRY_AUTH_FILE", str(file))
+    node.images._settings = structs.replace(node.images._settings, oci_private="own")
+    admit_only(site, Login("user", "right"))
+    evidence = Evidence(node.images.registries, ImagePulls(CollectorRegistry()), asks_login=False)
+    no_sender: Any = None
+    handlers = RegistryHandlers(node.images, node.contents, no_sender, evidence, asks_login=False)
+    app = web.Application()
+    app.router.add_get("/v2/{path:.*}", handlers.answer)
+    async with TestClient(TestServer(app)) as client:
+        for saved, expected in (
+            ({}, "has no login"),
+            ({"credHelpers": {registry: "absent"}}, "docker-credential-absent is missing"),
+            ({"auths": {registry: {"username": "user", "password": "wrong"}}}, "refused this"),
+            ({"auths": {registry: {"username": "user", "password": "right"}}}, "schemaVersion"),
+        ):
+            file.write_text(json.dumps(saved))
+            answer = await client.get("/v2/app/manifests/1", params={"ns": registry})
+            assert expected in (await answer.read()).decode()
+
+
 # --- Cache-Control --------------------------------------------------------------------------------
 
 
@@ -324,6 +440,14 @@ async def test_a_permission_ends_also_for_what_a_manifest_names_and_an_outage_do
 )
 def test_headers_limit_how_long_a_content_is_fresh(headers: dict[str, str], fresh_s: float) -> None:
     assert fresh_for_s(headers) == fresh_s
+
+
+def test_the_lines_of_a_list_are_joined() -> None:
+    headers = CIMultiDict([("Cache-Control", "public"), ("cache-control", "no-cache")])
+    headers.extend([("ETag", '"a"'), ("ETag", '"b"')])
+    assert fresh_for_s(headers) == 0
+    kept = headers_in(headers, ("Cache-Control", "ETag"))
+    assert kept == {"Cache-Control": "public, no-cache", "ETag": '"a"'}
 
 
 async def test_a_program_or_the_source_can_ask_for_a_check(site: Site) -> None:

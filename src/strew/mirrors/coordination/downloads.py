@@ -105,7 +105,8 @@ def _summary(part_of: str, download: _Download) -> TransferSummary:
     return TransferSummary(
         artifact=ArtifactId(ARTIFACT_ID_PREFIX + hashlib.sha256(part_of.encode()).hexdigest()),
         reference=part_of,
-        name=f"read from the source: {ratio:.2f} times",
+        # a table knows nothing of what was read before its start
+        name=f"read from the source: {ratio:.2f} times" if download.read_bytes else "",
         size_bytes=size_bytes,
         chunk_count=0,
         published_unix_s=download.began_s,

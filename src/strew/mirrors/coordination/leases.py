@@ -361,6 +361,7 @@ class Leases:
         if self._is_news(entry, stored):
             self._set_state(entry, ContentState(stored.record, final=stored.final))
             entry.is_from_reader, entry.checked_s = False, -math.inf
+            entry.refused_s = -math.inf  # this answer may be later than the refusal
         if entry.state is None or entry.state.final != stored.final:
             return
         self._count(stored.key, entry, node.id, is_done=True)

@@ -7,6 +7,7 @@ import math
 import random
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
+from functools import partial
 
 from strew.api.mirror_values import CompleteContent
 from strew.content.manifest import Manifest
@@ -45,6 +46,8 @@ that the files of a model get different readers. Else the node that asks first r
 
 FAILED_KEYS_MAX = 10_000
 
+_Bring = Callable[[Intake], Awaitable[None]]
+
 _log = Logger(__name__)
 
 
@@ -73,19 +76,26 @@ class Contents:
 
     @contextmanager
     def open(
-        self, original: Original, *, publishes: bool = False, earlier: Manifest | None = None
+        self,
+        original: Original,
+        *,
+        publishes: bool = False,
+        earlier: Manifest | None = None,
+        is_alone: bool = False,
     ) -> Iterator[Content]:
         """Use a content, which is brought here unless that is under way. Raises UnavailableError if
         too many are.
 
         One that the caller `publishes` is read by this node alone, and is not cached. Chunks of the
-        `earlier` version of it are left out of its provisional swarm."""
+        `earlier` version of it are left out of its provisional swarm. One that `is_alone` is
+        read anew without a lease, and reported to the fleet afterwards."""
         content = self.find(original.key, publishes=publishes)
-        if content is None or not _may_share(content, original):
+        if content is None or is_alone or not _may_share(content, original):
             if len(self._running) >= RUNNING_MAX:
                 raise UnavailableError("too many downloads at once", hint="try again later")
             content = self._latest[original.key, publishes] = Content(original)
-            self._running[content] = self._tasks.start(self._run(content, publishes, earlier))
+            bring = partial(self._bring, earlier=earlier, is_alone=is_alone)
+            self._running[content] = self._tasks.start(self._run(content, publishes, bring))
         with content.used():
             yield content
 
@@ -112,18 +122,18 @@ class Contents:
 
     # --- one content -----------------------------------------------------------------------------
 
-    async def _run(self, content: Content, publishes: bool, earlier: Manifest | None) -> None:
+    async def _run(self, content: Content, publishes: bool, bring: _Bring) -> None:
         try:
             async with AsyncExitStack() as stack:
                 stack.push_async_callback(content.original.aclose)
-                await self._serve(content, stack, publishes, earlier)
+                await self._serve(content, stack, publishes, bring)
         finally:
             del self._running[content]
             if self._latest.get((content.original.key, publishes)) is content:
                 del self._latest[content.original.key, publishes]
 
     async def _serve(
-        self, content: Content, stack: AsyncExitStack, publishes: bool, earlier: Manifest | None
+        self, content: Content, stack: AsyncExitStack, publishes: bool, bring: _Bring
     ) -> None:
         """Bring a content, and keep it while it has users. It has a failure afterwards, so that
         nobody finds or reads it once `stack` releases its holds."""
@@ -133,7 +143,7 @@ class Contents:
                     content, self._host, self._stopping, group, stack, publishes=publishes
                 )
                 watching = group.create_task(self._watch_users(intake))
-                await self._bring(intake, earlier)
+                await bring(intake)
                 watching.cancel()
             await content.original.aclose()
             await content.until(lambda: not content.users)
@@ -148,12 +158,12 @@ class Contents:
         finally:
             content.fail(UnavailableError("the download was stopped", hint="try again"))
 
-    async def _bring(self, intake: Intake, earlier: Manifest | None) -> None:
+    async def _bring(self, intake: Intake, *, earlier: Manifest | None, is_alone: bool) -> None:
         content, original = intake.content, intake.content.original
         await self._before_lookup(original.key)
         await intake.look_up()
         # other nodes could not tell whether a folder without digests is right
-        is_alone = intake.publishes or (original.is_folder and not original.digest)
+        is_alone |= intake.publishes or (original.is_folder and not original.digest)
         try:
             if intake.found is not None and original.is_fixed:
                 await intake.reuse()

@@ -64,7 +64,7 @@ ADMITTED_MAX = 50_000
 """Manifests and blobs for which that is remembered: 25 MB."""
 
 LOGIN_S = 60.0
-"""For so long the logins of this machine are not read again."""
+"""For so long the logins of this machine are not read again, unless a registry refuses a pull."""
 
 DIGEST_WITHIN_S = CHECKED_WITHIN_S + 1.0
 """For the permission to read a digest. After that the fleet's public contents are looked at."""
@@ -174,7 +174,8 @@ class Images:
         self._is_strict = settings.profile == "strict"
         once = None if self._is_strict else contents.coordinator.once
         self.registries = Registries(settings.mirror_upstream, on_bytes, once)
-        self._logins: Recent[Login | None] = Recent(REPOSITORIES_MAX)
+        self._logins: Recent[Login | str] = Recent(REPOSITORIES_MAX)
+        """A login, or the reason why there is none."""
         self._answers: Recent[Descriptor] = Recent(ADMITTED_MAX)
         """Those that this node has asked for alone."""
         self._admitted: BoundedMap[tuple[str, Repository, Kind, str], _Admission] = BoundedMap(
@@ -206,7 +207,7 @@ class Images:
                 f"this node leaves {repository} to its registry", hint="see --oci-skip"
             )
         mode = self._settings.oci_private
-        if mode == "own" and (login := await self._login(repository)) is not None:
+        if mode == "own" and isinstance(login := await self._login(repository), Login):
             return [Rights.of_node(repository, login), ANONYMOUS]
         if mode != "challenge" or shown is None:
             return [ANONYMOUS]
@@ -216,17 +217,42 @@ class Images:
 
     async def rights_of_node(self, repository: Repository) -> list[Rights]:
         """Those with which this node fetches ahead what its programs will find."""
+        self._logins.expire(repository)
         asks_programs = self._settings.oci_private == "challenge"
         login = await self._login(repository) if asks_programs else None
-        return await self.rights_of_program(repository, login)
+        shown = login if isinstance(login, Login) else None
+        return await self.rights_of_program(repository, shown)
 
-    async def _login(self, repository: Repository) -> Login | None:
-        async def read() -> Login | None:
+    async def rights_after_refusal(
+        self, repository: Repository, refused: Sequence[Rights]
+    ) -> list[Rights]:
+        """The rights to try again with, if the login of this machine has changed; else none."""
+        if self._settings.oci_private != "own":
+            return []
+        self._logins.expire(repository)
+        rights = await self.rights_of_program(repository, None)
+        return rights if rights[0].login and rights != list(refused) else []
+
+    async def explain_refusal(self, repository: Repository) -> str:
+        """The hint for a program whose pull the registry has refused. A fault of this node's login
+        is also logged."""
+        if self._settings.oci_private != "own":
+            return "for private images see --oci-private"
+        login = await self._login(repository)
+        refused = "it has refused this node's login; check the image's name, or log in again"
+        reason = refused if isinstance(login, Login) else login
+        _log.warning("a registry refuses a pull", repository=str(repository), reason=reason)
+        return reason
+
+    async def _login(self, repository: Repository) -> Login | str:
+        async def read() -> Login | str:
+            source = self.registries.at_source(repository)
             try:
-                return await in_thread(login_of_machine, self.registries.at_source(repository))
+                login = await in_thread(login_of_machine, source)
             except ConfigurationError as error:
                 _log.warning("no login for a registry", reason=str(error))
-                return None
+                return f"this node has no login: {error.message}"
+            return login or f"this node has no login for {source.registry}"
 
         return await self._logins.get(repository, read, LOGIN_S)
 
@@ -289,8 +315,14 @@ class Images:
             if each.login is not None and not each.is_personal:
                 kept_s = min(fresh_s, ADMITTED_S / 2)
                 until_s -= kept_s
+            describe = partial(self._describe, session, each, kind, reference, fresh_s=kept_s)
             try:
-                descriptor = await self._describe(session, each, kind, reference, accept, kept_s)
+                # One answer serves all clients that accept its type. For the others the registry
+                # may convert the manifest, or choose one of an index.
+                descriptor = await describe(ANY_MANIFEST)
+                media_type = descriptor.media_type.partition(";")[0]
+                if accept != ANY_MANIFEST and media_type not in accept.split(", "):
+                    descriptor = await describe(accept)
             except UnavailableError as error:
                 errors[each] = error
                 continue
@@ -313,9 +345,9 @@ class Images:
         key = (name, rights.login.digest if rights.login and rights.is_personal else None)
         if not fresh_s:
             self._answers.expire(key)
-        ask_alone = partial(self._answers.get, key, request, fresh_s)
         if rights.is_personal or self._is_strict:
-            return await ask_alone(outlasts_outage=not rights.is_personal)
+            outlasts = not rights.is_personal
+            return await self._answers.get(key, request, fresh_s, outlasts_outage=outlasts)
         try:
             found = await self._lookups.get(name, request, fresh_s)
         except SourceRefused as refused:
@@ -326,7 +358,13 @@ class Images:
             if found.digest == reference or not is_digest(reference):
                 return found
             _log.warning("another node answered with a wrong digest", digest=reference)
-        return await ask_alone()
+
+        async def correct_fleet() -> Descriptor:
+            own = await request()
+            await self._lookups.put(name, own)
+            return own
+
+        return await self._answers.get(key, correct_fleet, fresh_s)
 
     async def _request(
         self, session: Session, kind: Kind, reference: str, accept: str

@@ -97,16 +97,24 @@ class Lookups:
         """The result of `request` at this node or at another one, at most `fresh_s` old unless this
         node gets no answer from the registry. `name` stands for the question. Raises SourceRefused
         if the registry refuses, or another StrewError if nobody can answer."""
-        key = hashlib.sha256(name.encode()).hexdigest()
+        key = _key_of(name)
         lookup = _Lookup(key, partial(self._request, key, request), fresh_s)
         with self._contents.open(lookup) as content:
             answer = _answer_in(await content.described())
+            if answer.found is None:
+                await content.stored()  # else it could overwrite a grant that is `put` next
         if answer.found is None:
             status = answer.status if answer.status in HIDDEN else 404
             raise SourceRefused(status, f"the registry answered {status}")
         if not is_digest(answer.found.digest):
             raise ProtocolError("another node named no valid digest")
         return answer.found
+
+    async def put(self, name: str, found: Descriptor) -> None:
+        """Make an answer that this node has just got by itself the fleet's last one."""
+        lookup = _Lookup(_key_of(name), lambda: asyncio.sleep(0, found), 0.0)
+        with contextlib.suppress(StrewError), self._contents.open(lookup, is_alone=True) as content:
+            await content.stored()
 
     async def _request(self, key: str, request: Request) -> Descriptor:
         asking, began_s = self._tasks.submit(request()), self._now()
@@ -125,6 +133,10 @@ class Lookups:
         lookup = _Lookup(key, lambda: asking, self._now() - began_s)
         with contextlib.suppress(StrewError), self._contents.open(lookup) as content:
             await content.described()
+
+
+def _key_of(name: str) -> str:
+    return hashlib.sha256(name.encode()).hexdigest()
 
 
 def _answer_in(record: SourceRecord) -> _Answer:

@@ -15,7 +15,7 @@ import asyncio
 import platform
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from urllib.parse import urlencode
 
@@ -31,6 +31,7 @@ from strew.content.image import (
     MANIFEST_TYPES,
     Descriptor,
     Image,
+    Repository,
     entries_for,
     is_digest,
     is_tag,
@@ -164,7 +165,9 @@ class RegistryHandlers:
             own = self._evidence.part_of_check(image, headers)
             return own if own is not None else await self._content(pull, kind)
 
-    async def _content(self, pull: _Pull, kind: str) -> web.StreamResponse:
+    async def _content(
+        self, pull: _Pull, kind: str, *, is_repeated: bool = False
+    ) -> web.StreamResponse:
         try:
             if kind == "manifests":
                 return await self._manifest(pull)
@@ -175,7 +178,12 @@ class RegistryHandlers:
             error: StrewError = UnavailableError("the fleet has not answered in time")
         except StrewError as failure:
             error = failure
-        refusal = self._refusal(error, kind)
+        repository = pull.image.repository
+        if isinstance(error, SourceRefused) and error.status in (401, 403) and not is_repeated:
+            rights = await self._images.rights_after_refusal(repository, pull.rights)
+            if rights:
+                return await self._content(replace(pull, rights=rights), kind, is_repeated=True)
+        refusal = await self._refusal(error, kind, repository)
         if pull.containerd and pull.request.method == hdrs.METH_HEAD and refusal.status != 401:
             refusal = self._for_containerd(pull, kind, error) or refusal
         raise refusal
@@ -215,16 +223,15 @@ class RegistryHandlers:
             raise HttpRefusal(400, "DIGEST_INVALID", "that is not a digest of sha256 or sha512")
         return Image(repository, reference)
 
-    def _refusal(self, error: StrewError, kind: str) -> HttpRefusal:
+    async def _refusal(self, error: StrewError, kind: str, repository: Repository) -> HttpRefusal:
         if not isinstance(error, SourceRefused) or error.status not in HIDDEN:
             return HttpRefusal(503, "UNAVAILABLE", error.message, error.hint)
         if error.status == 404:
             return HttpRefusal(404, _MISSING[kind], error.message)
         if self._asks_login:
             return HttpRefusal(401, "UNAUTHORIZED", error.message, "", _CHALLENGE)
-        return HttpRefusal(
-            404, "NAME_UNKNOWN", error.message, "for private images see --oci-private"
-        )
+        hint = await self._images.explain_refusal(repository)
+        return HttpRefusal(404, "NAME_UNKNOWN", error.message, hint)
 
     # --- through the fleet -----------------------------------------------------------------------
 
@@ -402,7 +409,7 @@ def _link(request: web.Request, query: str) -> str:
 
 
 def _accepted(request: web.Request) -> str:
-    """The client's Accept in one spelling, as each is a question of its own to the registry."""
+    """The client's Accept in one spelling, as each may be a question of its own to the registry."""
     header = ",".join(request.headers.getall(hdrs.ACCEPT, ())).lower()
     named = {part.partition(";")[0].strip() for part in header.split(",")}
     known = [media_type for media_type in MANIFEST_TYPES if media_type in named]

@@ -20,6 +20,12 @@ file could have been written again within the same second (RFC 9110, section 8.8
 
 VERSION_CHARS = 32
 
+JOINED_CHARS_MAX = 8000
+"""Clients refuse a header of more than 8 KiB."""
+
+_LISTS = frozenset(
+    ("cache-control", "content-encoding", "link", "pragma", "ratelimit", "ratelimit-policy")
+)
 _QUOTED_LIST = re.compile(r'"[^"]*,[^"]*"')
 
 
@@ -125,10 +131,23 @@ class Description:
         return self.headers.get(hdrs.CONTENT_ENCODING, "identity").lower()
 
 
+def value_of(headers: Mapping[str, str], name: str) -> str:
+    """A header's value; empty if there is none. The lines of a list are joined (RFC 9110, section
+    5.3), as far as they fit into one."""
+    if name.lower() not in _LISTS:
+        return headers.get(name, "")
+    lines = [line for key, line in headers.items() if line and key.lower() == name.lower()]
+    joined = lines[0] if lines else ""
+    for line in lines[1:]:
+        if len(joined) + len(line) < JOINED_CHARS_MAX:
+            joined += f", {line}"
+    return joined
+
+
 def fresh_for_s(headers: Mapping[str, str]) -> float:
     """For how long a request or an answer lets a shared cache use a content without asking the
     source (RFC 9111, sections 4.2 and 5.2). It is infinite if the headers set no limit."""
-    header = headers.get(hdrs.CACHE_CONTROL) or headers.get(hdrs.PRAGMA, "")
+    header = value_of(headers, hdrs.CACHE_CONTROL) or value_of(headers, hdrs.PRAGMA)
     directives = (part.partition("=") for part in _QUOTED_LIST.sub("", header).lower().split(","))
     values = {name.strip(): value for name, _, value in directives}
     if values.keys() & {"no-cache", "no-store", "private"}:

@@ -203,6 +203,11 @@ def _from_helper(name: str, registry: str) -> Login | None:
             return None
         done.check_returncode()
         found = msgspec.convert(_as_in_go(msgspec.json.decode(done.stdout)), _HelperAnswer)
+    except FileNotFoundError:
+        raise ConfigurationError(
+            f"the credential helper {program} is missing",
+            hint="install it in the PATH of that process",
+        ) from None
     except (OSError, subprocess.SubprocessError, msgspec.DecodeError, UnicodeDecodeError):
         # its output may have secrets
         raise ConfigurationError(f"{program} gave no login for {registry}", hint=hint) from None

@@ -253,6 +253,8 @@ class Registries:
             shown = {str(hdrs.AUTHORIZATION): login.header} if login else {}
             opening = self.upstream.open(url, shown, via=session.via)
         async with opening as response:
+            if response.status == 404 and _is_web_page(response.headers):
+                raise UnavailableError(f"{url.host} sent a web page instead of a token")
             if response.status != 200:
                 raise refusal_in(response, url.host or "")
             return _token_in(await read_body(pieces_of(response), TOKEN_BYTES_MAX))
@@ -425,10 +427,11 @@ def _described(
 
 
 def _token_in(body: bytes) -> _Token:
+    """Raises UnavailableError if the body has no token: a maintenance page is no refusal."""
     try:
         token = msgspec.json.decode(body, type=_Token, strict=False)
     except (msgspec.DecodeError, UnicodeDecodeError):
         token = _Token()
     if not _TOKEN.fullmatch(token.text):
-        raise ProtocolError("the registry's answer has no token")
+        raise UnavailableError("the registry's answer has no token", hint="try again later")
     return token

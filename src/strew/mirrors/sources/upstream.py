@@ -369,6 +369,11 @@ def unreadable(host: str, error: Exception, proxy: Proxy | None = None) -> Unava
             f"the certificate of {host} is not accepted: {reason}",
             hint="install its authority on that machine, or name it with SSL_CERT_FILE",
         )
+    if "ALERT_CERTIFICATE_REQUIRED" in str(error):
+        return UnavailableError(
+            f"{host} demands a client certificate, which strew does not send",
+            hint="such a source cannot be mirrored",
+        )
     if isinstance(error, aiohttp.ClientConnectorSSLError):
         reason = getattr(error.os_error, "reason", None) or "unknown error"
         return UnavailableError(

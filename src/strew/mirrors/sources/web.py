@@ -18,7 +18,7 @@ from aiohttp import hdrs
 from yarl import URL
 
 from strew.errors import UnavailableError
-from strew.mirrors.sources.description import NOTHING_KNOWN, Description, Expected
+from strew.mirrors.sources.description import NOTHING_KNOWN, Description, Expected, value_of
 from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, Patience, SourceRefused
 from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
@@ -306,7 +306,7 @@ def _described(response: aiohttp.ClientResponse, size_bytes: int | None) -> Desc
 
 def headers_in(headers: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:
     """These headers of another machine, in a form that can be stored and sent again."""
-    return {str(name): _text(value) for name in names if (value := headers.get(name))}
+    return {str(name): _text(value) for name in names if (value := value_of(headers, name))}
 
 
 def _text(value: str) -> str:
