@@ -68,7 +68,8 @@ async def download_by_token(job: Job, store: DiskStore, out: Listener) -> Downlo
         if not token:
             raise DeniedError(
                 f"this token does not open the files of {job.shown}",
-                hint="make one with 'strew token new --role read --scope PATTERN'",
+                hint="if it was made with 'strew token new --role read --scope PATTERN', "
+                "serve is too old for that and must be upgraded; else make such a token",
             )
         addresses, origins = list(job.sources), {tracker.address}
         if not addresses:

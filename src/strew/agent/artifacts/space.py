@@ -24,6 +24,7 @@ from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
+from strew.content.sizes import format_size
 from strew.errors import NoRoomError, StrewError
 from strew.lifecycle.holds import Hold, HoldKind, Inside
 from strew.logs import Logger
@@ -121,7 +122,15 @@ class Space:
             if await self._trim_cache(limit_bytes, need_bytes) or free_bytes < need_bytes:
                 free_bytes = await in_thread(_free_bytes, self._folder)
         if free_bytes < need_bytes:
-            raise no_room_error(os.path.join(self._folder, "cache"), need_bytes, free_bytes)
+            error = no_room_error(os.path.join(self._folder, "cache"), need_bytes, free_bytes)
+            if free_bytes < need_bytes - left_bytes:
+                raise error
+            raise NoRoomError(
+                f"{error.message}, of which keep-free holds back {format_size(left_bytes)}",
+                hint="free some space, or lower --keep-free",
+                need_bytes=need_bytes,
+                folder=self._folder,
+            )
 
     async def _unreserved_bytes(self) -> int:
         """What running releases will still take of a store in memory, where they reserve
