@@ -18,11 +18,12 @@ ipFamily: ""
 clusterDomain: cluster.local
 
 # Certificates in PEM that strew trusts besides the public ones, when it reads from registries and other
-# sources: --set-file caBundle=company-ca.pem
+# sources: --set-file caBundle=company-ca.pem. The nodes do not see those in containerd's certs.d.
 caBundle: ""
 
 sources:
-  # A Secret whose keys become variables of serve and of the nodes: HF_TOKEN, AWS_ACCESS_KEY_ID and so on.
+  # A Secret whose keys become variables of serve and of the nodes: HF_TOKEN, AWS_ACCESS_KEY_ID,
+  # HTTPS_PROXY, NO_PROXY and so on.
   existingSecret: ""
 
 zones:
@@ -52,7 +53,7 @@ serve:
 
 node:
   port: 7301
-  # What all machines fetch, as soon as it is published.
+  # What all machines fetch, as soon as it is published. The default is everything.
   follow: ["*"]
   # The chart sets {keep-free: 20%}: with less than 15 % of its disk free, the kubelet evicts pods.
   settings: {}
@@ -82,6 +83,7 @@ mirror:
   hostsDir: /etc/containerd/certs.d
   # Besides the public ones: HOST, HOST:PORT, or http://HOST:PORT without TLS. For the time
   # when a node is away, the runtime needs its own settings for a registry without TLS.
+  # A mirror or cache that replaces a registry: docker.io=https://cache.example.org
   registries: []
   # Private images. skip: they come from their registry. challenge: with each pod's pull secret
   # (containerd only). own: every pod gets what the Secret below can read, without a pull secret.
