@@ -465,3 +465,22 @@ async def test_a_program_or_the_source_can_ask_for_a_check(site: Site) -> None:
     assert await read("a", b"new", "public", fresh_s=0.0) == b"new"
     assert await read("b", b"old", "no-cache") == b"old"
     assert await read("b", b"new", "no-cache") == b"new"
+
+
+async def test_a_confirmation_brings_the_sources_new_cache_control(site: Site) -> None:
+    """The records of released nodes have none."""
+    node = site.nodes[0]
+    session = node.images.registries.session(site.repository, None)
+
+    async def read(answer: web.Response, fresh_s: float) -> bytes:
+        site.instead = lambda _: answer
+        location = Location(session, session.url("a"), "a")
+        with node.contents.open(AtLocation(location, fresh_s)) as content:
+            await content.stored()
+            body = await read_all(content, 100)
+        await node.idle()
+        return body
+
+    await read(web.Response(body=b"old", headers={"ETag": '"1"'}), math.inf)
+    assert await read(web.Response(status=304, headers={"Cache-Control": "no-cache"}), 0) == b"old"
+    assert await read(web.Response(body=b"new", headers={"ETag": '"2"'}), math.inf) == b"new"

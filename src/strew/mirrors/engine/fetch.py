@@ -183,8 +183,9 @@ class Fetch:
         if record.checked_unix_s or not state.is_read:
             return state
         if found is not None and self._intake.has_version(record.version):
-            fresh_s = min(self._content.original.fresh_s, fresh_for_s(record.headers))
-            if 0 <= time.time() - found.content.record.checked_unix_s < fresh_s:
+            own = found.content.record
+            fresh_s = min(self._content.original.fresh_s, fresh_for_s(own.headers))
+            if 0 <= time.time() - own.checked_unix_s < fresh_s:
                 return state
         try:
             current = await self._describe(record, CHECKED_WITHIN_S)
@@ -193,7 +194,7 @@ class Fetch:
             return state if self.is_unanswered else None
         if current.version != record.version:
             return None
-        return structs.replace(state, record=structs.replace(record, checked_unix_s=time.time()))
+        return structs.replace(state, record=structs.replace(current, checked_unix_s=time.time()))
 
     async def _describe(self, earlier: SourceRecord, within_s: float) -> SourceRecord:
         """Ask the source without the lease. Raises what `describe_within` raises."""
@@ -231,7 +232,7 @@ class Fetch:
         intake = self._intake
         if intake.download is None:
             if intake.has_version(state.record.version):
-                await intake.reuse(state.record.checked_unix_s)
+                await intake.reuse(state.record)
                 return
             if self._content.original.is_in_record:
                 await Reading(intake, None).bring(state.record)

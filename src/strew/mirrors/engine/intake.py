@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, cl
 
 from msgspec import structs
 
-from strew.api.mirror_values import CompleteContent
+from strew.api.mirror_values import CompleteContent, SourceRecord
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.sizes import format_size
@@ -85,15 +85,19 @@ class Intake:
         """Whether this is the version that was found in the store."""
         return self.found is not None and self.found.content.record.version == version
 
-    async def reuse(self, checked_unix_s: float = 0.0) -> None:
-        """Serve the version in the store, and save when the source has confirmed it. It is hashed
-        unless this node has verified it before. Raises IntegrityError if it is wrong."""
+    async def reuse(self, checked: SourceRecord | None = None) -> None:
+        """Serve the version in the store, and save the time and headers of a later answer in which
+        the source has confirmed it (`checked`). It is hashed unless this node has verified it
+        before. Raises IntegrityError if it is wrong."""
         content, found = self.content, self.found
         assert found is not None
         record = found.content.record
-        is_confirmed = checked_unix_s > record.checked_unix_s
+        checked = checked or record
+        is_confirmed = checked.checked_unix_s > record.checked_unix_s
         if is_confirmed:
-            record = structs.replace(record, checked_unix_s=checked_unix_s)
+            record = structs.replace(
+                record, checked_unix_s=checked.checked_unix_s, headers=checked.headers
+            )
         content.describe(record)
         content.enter(ContentStage.FOUND)
         content.read_from(found.hold)

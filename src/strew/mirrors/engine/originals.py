@@ -7,6 +7,7 @@ from contextlib import aclosing
 from typing import Protocol
 
 from aiohttp import hdrs
+from msgspec import structs
 
 from strew.api.mirror_values import FRESH_S, SourceRecord
 from strew.content.listing import Entry
@@ -16,7 +17,7 @@ from strew.mirrors.sources.remote import FILE_MODE, Remote
 from strew.mirrors.sources.retries import Patience
 from strew.mirrors.sources.source import Source
 from strew.mirrors.sources.verifier import Verifier
-from strew.mirrors.sources.web import Location
+from strew.mirrors.sources.web import Location, headers_in
 
 FILE_NAME = "content"
 """The name of every file of a mirror, so that equal bytes at two addresses are stored once."""
@@ -62,8 +63,8 @@ class Original(Protocol):
     def verifier(self) -> Verifier: ...
 
     async def describe(self, earlier: SourceRecord | None, patience: Patience) -> SourceRecord:
-        """What the source has now; `earlier` itself if that is current. Raises StrewError if the
-        source refuses or does not answer."""
+        """What the source has now; the version of `earlier` if that is current. Raises StrewError
+        if the source refuses or does not answer."""
 
     def read(self, record: SourceRecord, offset: int, before: Callable[[], Pieces]) -> Pieces:
         """The bytes of this version from an offset on; `before` gives those up to there. Raises
@@ -102,9 +103,9 @@ class AtLocation:
         self._described = ("", source)
         found = await source.describe(known, patience=self.location.patience or patience)
         self._described = (found.version, source)
-        if earlier is not None and found is known:
-            return earlier
         part_of = self.location.part_of
+        if earlier is not None and source.confirmation is not None:
+            return _renewed(earlier, source.confirmation) if part_of else earlier
         # Only lists of a hub need their links, and those of others may be signed. These lists are
         # fresh for the usual time, as hubs allow few requests.
         dropped = hdrs.LINK if part_of else hdrs.CACHE_CONTROL
@@ -160,6 +161,16 @@ class AtRemote:
 
     async def aclose(self) -> None:
         pass
+
+
+def _renewed(record: SourceRecord, confirmation: Description) -> SourceRecord:
+    """A record with the lifetime that the source gives it now (RFC 9111, section 4.3.4). Those of
+    earlier releases have none."""
+    if hdrs.CACHE_CONTROL not in confirmation.headers:
+        return record
+    lifetime = (hdrs.CACHE_CONTROL, hdrs.AGE)
+    kept = {name: text for name, text in record.headers.items() if name not in lifetime}
+    return structs.replace(record, headers=kept | headers_in(confirmation.headers, lifetime))
 
 
 def layout_of_file(size_bytes: int) -> tuple[Entry, list[Entry]]:

@@ -132,7 +132,7 @@ class Reading:
                 await self._leave(None)
             record = known[0]
         if intake.has_version(record.version):
-            await intake.reuse(record.checked_unix_s)
+            await intake.reuse(record)
             await self._report_final()
         elif offered and offered.record.version == record.version and not is_in_record:
             await self._report(structs.replace(offered, record=record))

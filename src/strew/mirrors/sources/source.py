@@ -58,6 +58,13 @@ class SourceAnswer:
     is_stored: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class Unchanged:
+    """An answer without content, which says that an earlier version is current."""
+
+    description: Description
+
+
 class Endpoint(Protocol):
     """Makes single requests for one content. `name` stands in messages, so it has no secret."""
 
@@ -68,8 +75,10 @@ class Endpoint(Protocol):
         """Request these bytes; `end` None means all that follow. The answer may have others.
         Raises UnavailableError if another try may help, else SourceRefused or a StrewError."""
 
-    async def get_if_changed(self, earlier: Description, end: int | None) -> SourceAnswer | None:
-        """The same from the first byte; None if the source says that `earlier` is current."""
+    async def get_if_changed(
+        self, earlier: Description, end: int | None
+    ) -> SourceAnswer | Unchanged:
+        """The same from the first byte, unless the source says that `earlier` is current."""
 
 
 class NoRanges(SourceRefused):
@@ -143,6 +152,8 @@ class Source:
         self._known = known
         self.size_bytes = expected.size_bytes if known is None else known.size_bytes
         """None until an answer says it, or the end was read."""
+        self.confirmation: Description | None = None
+        """The answer by which `describe` has found an earlier version current."""
         self._unread: SourceAnswer | None = None
         """The answer that described the content; `read` goes on with it."""
         self._must_compare = False
@@ -163,17 +174,18 @@ class Source:
     ) -> Description:
         """Request the content, or its `first_bytes`, and describe it. With `earlier` the request is
         conditional, and that same object is returned if it is still current."""
-        request: Callable[[], Awaitable[SourceAnswer | None]]
+        request: Callable[[], Awaitable[SourceAnswer | Unchanged]]
         if earlier is None:
             request = partial(self._endpoint.get, 0, first_bytes)
         else:
             request = partial(self._endpoint.get_if_changed, earlier, first_bytes)
         await self.aclose()
-        answer = self._unread = await retried(request, patience)
-        if earlier is not None and (answer is None or earlier.is_current(answer.description)):
+        answer = await retried(request, patience)
+        self._unread = answer if isinstance(answer, SourceAnswer) else None
+        if earlier is not None and (not self._unread or earlier.is_current(answer.description)):
+            self.confirmation = answer.description
             self._known, self.size_bytes = earlier, earlier.size_bytes
             return earlier
-        assert answer is not None
         self._check(answer.description)
         assert self._known is not None
         version = self._expected.digest[:VERSION_CHARS] or self._known.version

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from strew.errors import StrewError, UnavailableError
 from strew.mirrors.sources.description import Description
 from strew.mirrors.sources.prefetch import Pieces
-from strew.mirrors.sources.source import Endpoint, SourceAnswer
+from strew.mirrors.sources.source import Endpoint, SourceAnswer, Unchanged
 
 
 class StoredFile(NamedTuple):
@@ -52,7 +52,9 @@ class StoredFirst:
             self._keys = ()
         return await self._endpoint.get(first, end)
 
-    async def get_if_changed(self, earlier: Description, end: int | None) -> SourceAnswer | None:
+    async def get_if_changed(
+        self, earlier: Description, end: int | None
+    ) -> SourceAnswer | Unchanged:
         return await self._endpoint.get_if_changed(earlier, end)
 
     def _answer(self, file: StoredFile, first: int, end: int) -> SourceAnswer:

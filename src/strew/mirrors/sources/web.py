@@ -20,7 +20,7 @@ from yarl import URL
 from strew.errors import UnavailableError
 from strew.mirrors.sources.description import NOTHING_KNOWN, Description, Expected, value_of
 from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, Patience, SourceRefused
-from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
+from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer, Unchanged
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import Follows, unreadable, url_from
 from strew.transfer.window import SourceWindows
@@ -140,10 +140,12 @@ class _Web:
 
     async def get(self, first: int, end: int | None) -> SourceAnswer:
         answer = await self._get(_range(first, end))
-        assert answer is not None
+        assert isinstance(answer, SourceAnswer)
         return answer
 
-    async def get_if_changed(self, earlier: Description, end: int | None) -> SourceAnswer | None:
+    async def get_if_changed(
+        self, earlier: Description, end: int | None
+    ) -> SourceAnswer | Unchanged:
         headers = _range(0, end)
         if earlier.etag:
             return await self._get(headers | {hdrs.IF_NONE_MATCH: earlier.etag})
@@ -151,18 +153,19 @@ class _Web:
             # If-Modified-Since would miss an older file that was put back.
             async with AsyncExitStack() as stack:
                 head = await self._response(stack, {}, hdrs.METH_HEAD)
-                if head.status == 200 and earlier.is_current(_described(head, head.content_length)):
-                    return None
+                found = _described(head, head.content_length)
+                if head.status == 200 and earlier.is_current(found):
+                    return Unchanged(found)
         return await self._get(headers)
 
-    async def _get(self, headers: dict[str, str]) -> SourceAnswer | None:
-        """None if the condition in the headers says that the content has not changed."""
+    async def _get(self, headers: dict[str, str]) -> SourceAnswer | Unchanged:
+        """The answer to a GET, which is Unchanged only if the headers have a condition."""
         async with AsyncExitStack() as stack:
             response = await self._response(stack, headers, hdrs.METH_GET)
             condition = headers.get(hdrs.IF_NONE_MATCH, "").removeprefix("W/")
             if response.status == 304 and condition:
                 if response.headers.get(hdrs.ETAG, condition).removeprefix("W/") == condition:
-                    return None
+                    return Unchanged(_described(response, None))
             elif response.status == 200:
                 return self._answer(stack, response, None, response.content_length)
             elif response.status not in (206, 416) or hdrs.RANGE not in headers:
