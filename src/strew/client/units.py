@@ -77,9 +77,11 @@ def configuration_of(role: Role) -> Configuration:
 def running_configuration(role: Role) -> Configuration | None:
     """The settings with which a unit's process runs now, whatever its file has become since. None
     if it does not run, or this user cannot read them."""
+    unit = UNITS[role]
+    if not os.access(unit.data / STARTED_FILE, os.R_OK):
+        return None
     from strew.store.inspection import is_in_use  # takes long to import
 
-    unit = UNITS[role]
     if not is_in_use(unit.data):
         return None
     try:
