@@ -478,3 +478,13 @@ async def test_a_node_that_left_before_the_publication_is_away(on: Served) -> No
     (transfer,) = await on.client.transfers()
     assert (transfer.total, transfer.away) == (2, 1)
     assert (await on.client.board(made.id)).progress.away == 1
+
+
+async def test_a_node_that_stops_following_during_a_download_does_not_count(on: Served) -> None:
+    made = await published(on, 2, 3)
+    begun = Holding(artifact=made.id, have_chunks=0, chunk_count=1, state="fetching")
+    await on.client.announce(announce(2, begun, follows=("app:*",)))
+    assert (await on.client.swarm(made.id)).summary.total == 2
+    await on.client.announce(announce(2, follows=("web:*",)))
+    report = await on.client.swarm(made.id)
+    assert report.summary.total == 1 and peer_id(2) not in {node.id for node in report.nodes}

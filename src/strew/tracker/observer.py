@@ -192,7 +192,11 @@ class Observer:
                 if not is_done:  # whether it had failed, was slow or was away
                     board.mark_replaced(row.id, now)
             elif row is not None and row.is_under_way:
-                board.mark_left(row.id, now)
+                references = board.facts.references
+                if references and not follower_of(references)(record.follows):
+                    board.mark_replaced(row.id, now)  # it is here, and does not want it any more
+                else:
+                    board.mark_left(row.id, now)
 
     def on_leave(self, peer: PeerId, heard_s: float | None = None) -> None:
         """A node has left, or its lease has expired. `heard_s`: when it showed that it lives for
