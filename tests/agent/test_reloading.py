@@ -77,7 +77,7 @@ async def test_a_download_goes_on_when_its_timetable_lifts_the_limit(
     monkeypatch.setattr(
         time, "localtime", lambda *_: time.struct_time((2025, 1, 6, hour, 0, 0, 0, 6, 0))
     )
-    timetable = parse_rate_or_timetable(f"08:00,{SLOW} 18:00,unlimited")
+    timetable = parse_rate_or_timetable(f"08:00,{SLOW}B 18:00,unlimited")
     async with (
         member(tmp_path / "origin") as origin,
         member(tmp_path / "node", origin, into=into) as node,
