@@ -337,7 +337,7 @@ async def test_the_cache_leaves_room_on_its_disk_and_gives_way_to_releases(
         artifacts = cache(node, 4)
         monkeypatch.setattr(os, "statvfs", small_disk)
         assert await node.space.room_bytes() == size_bytes
-        with pytest.raises(NoRoomError):
+        with pytest.raises(NoRoomError, match="keep-free"):
             await node.space.admit_cached(int(size_bytes * (1.01 - 0.05)))
         assert all(still_here(node, artifacts))
         await node.space.admit_cached(1_000_000)

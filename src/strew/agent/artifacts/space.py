@@ -123,10 +123,10 @@ class Space:
                 free_bytes = await in_thread(_free_bytes, self._folder)
         if free_bytes < need_bytes:
             error = no_room_error(os.path.join(self._folder, "cache"), need_bytes, free_bytes)
-            if free_bytes < need_bytes - left_bytes:
+            if not left_bytes:
                 raise error
             raise NoRoomError(
-                f"{error.message}, of which keep-free holds back {format_size(left_bytes)}",
+                f"{error.message}; the need includes {format_size(left_bytes)} for keep-free",
                 hint="free some space, or lower --keep-free",
                 need_bytes=need_bytes,
                 folder=self._folder,
