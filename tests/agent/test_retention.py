@@ -63,6 +63,7 @@ async def test_a_full_disk_is_helped_by_what_no_name_names(
         return disk_bytes - sum(path.stat().st_size for path in files)
 
     monkeypatch.setattr(space, "_free_bytes", free_bytes)
+    monkeypatch.setattr(space, "STATE_BYTES", 20_000)
     monkeypatch.setattr("strew.store.disk.free_bytes_at", free_bytes)
     async with serving(tmp_path / "serve") as origin:
         pushed = [await push(origin, version(tmp_path, n), "app:stable") for n in (1, 2, 3)]
@@ -79,6 +80,10 @@ async def test_a_full_disk_is_helped_by_what_no_name_names(
         assert await origin.space.room_bytes() == 250_000
         assert await room(150_000)
         assert set(stored(origin)) == {record.artifact for record in pushed[1:]}
+
+        disk_bytes = 300_000  # the next push fills it exactly, and its name needs room too
+        last = await push(origin, version(tmp_path, 4), "app:stable")
+        assert set(stored(origin)) == {pushed[2].artifact, last.artifact}
 
 
 async def test_what_a_push_left_goes_with_the_next_or_after_a_while(

@@ -156,7 +156,11 @@ class Crowded:
             is_killed = kills[node.name] % 2 or kills[node.name] != self.kills[node.name]
             outcome = "cut by a kill" if is_killed else "cut"
             if not is_killed:  # a release may take the room, or the reader may have been killed
-                print(f"{node.name} cut {path.name}:", *node.running.errors.splitlines()[-3:])
+                print(
+                    f"{node.name} cut {path.name}:",
+                    *node.running.errors.splitlines()[-5:],
+                    sep="\n",
+                )
         self.counts[f"request {outcome}"] += 1
         self._ended.wait(rng.uniform(0.0, 0.5))
 

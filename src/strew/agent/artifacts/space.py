@@ -39,6 +39,10 @@ from strew.store.system.posix import (
 from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 
+STATE_BYTES = 16 << 20
+"""After a download so much is made free for the index and the names, if artifacts without a name
+can give it. A disk that a push has filled exactly could not record the name of that push."""
+
 _log = Logger(__name__)
 
 
@@ -72,11 +76,17 @@ class Space:
     # --- limits ----------------------------------------------------------------------------------
 
     async def keep_store_limit(self) -> None:
-        """Delete the oldest unpinned artifacts above the store's limit. Errors are only logged."""
-        if self._settings.store_limit_bytes is None:
-            return
+        """Delete the oldest unpinned artifacts above the store's limit, and those that take the
+        room of the state files. Errors are only logged."""
         try:
-            await self._collect(0)
+            state_bytes, free_bytes = await in_thread(
+                lambda: (min(STATE_BYTES, self._left_bytes()), _free_bytes(self._folder))
+            )
+            if free_bytes < state_bytes:
+                await self._trim_cache(None, state_bytes)
+                await self._collect(state_bytes)
+            elif self._settings.store_limit_bytes is not None:
+                await self._collect(0)
         except StrewError as error:
             _log.warning("cannot delete artifacts above the store's limit", reason=str(error))
 
