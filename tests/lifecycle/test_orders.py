@@ -168,6 +168,16 @@ def test_a_name_waits_for_its_disk_and_a_mirror_does_not(failure):
     assert world.ended[name] == "done"
 
 
+def test_a_disk_that_is_too_full_to_make_room_on_is_waited_for():
+    world = World()
+    world.take(HoldKind.REQUEST)
+    world.run_until(LifeState.BEGINNING)
+    world.end_work(FULL)
+    assert isinstance(world.work, m.MakeRoom)
+    world.end_work(FULL)
+    assert world.life.state is LifeState.PAUSED
+
+
 def test_an_origin_goes_on_serving_when_a_download_to_a_second_place_is_given_up():
     world = World()
     world.find(origin=True)

@@ -140,9 +140,11 @@ class World:
         """A thread that was cancelled does its work all the same."""
         work, self.work = self.work, None
         if failure is not None and not isinstance(work, m.Delete):
-            is_passing = failure.is_passing and not isinstance(work, m.Locate | m.MakeRoom)
+            is_passing = failure.is_passing and not isinstance(work, m.Locate)
             result = m.WorkFailed(failure.error, is_passing)
-            result = m.RoomMade(False) if isinstance(work, m.MakeRoom) else result
+            result = (
+                m.RoomMade(False) if isinstance(work, m.MakeRoom) and failure is REFUSED else result
+            )
         else:
             result = self._do(work)
         self.tell(result)

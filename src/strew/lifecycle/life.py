@@ -328,7 +328,7 @@ class Life:
         elif not failure.is_passing:
             place = download.begin.lead.place if download.begin is not None else None
             self._end_holds([wish for wish in download.working_for if wish.place == place], error)
-        elif isinstance(error, NoRoomError):
+        elif isinstance(error, NoRoomError) and state is not LifeState.CLEARING:
             download.error = error
             action = MakeRoom(download.plan.lead, error)
             self._work(LifeState.CLEARING, action, download.working_for)

@@ -29,6 +29,7 @@ from strew.errors import (
     StrewError,
     UnavailableError,
 )
+from strew.logs import Logger
 from strew.mirrors.engine.content import Content
 from strew.mirrors.serving.body import Body
 from strew.mirrors.serving.resumes import Resumes
@@ -44,6 +45,8 @@ be told why. A range of a content without a length waits as long for its size.""
 
 INERT = {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}
 """A page from outside must not act in the name of the dashboard, which has the same address."""
+
+_log = Logger(__name__)
 
 
 class Sender:
@@ -153,6 +156,8 @@ async def read_all(content: Content, bytes_max: int) -> bytes:
 
 def cut(request: web.Request, error: Exception) -> ConnectionResetError:
     """Break off a response that has begun. Returns the error that ends its handler."""
+    if isinstance(error, StrewError):
+        _log.info("a response was cut", reason=str(error))
     transport = request.transport
     if transport is not None:
         if request.version < HttpVersion11:  # a body may end with its connection: reset that
