@@ -115,6 +115,7 @@ def has_heard(tracker: Process, node: Process, complete: int) -> bool:
     )
 
 
+@pytest.mark.long
 def test_other_commands_go_on_at_the_next_tracker(database_url: str, tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         fleet.env["STREW_STATE"] = database_url

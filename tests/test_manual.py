@@ -174,6 +174,7 @@ IN_THAT_FLEET = {
 }
 
 
+@pytest.mark.long
 def test_the_steps_of_troubleshooting_print_what_the_page_shows_and_help(tmp_path: Path) -> None:
     section = section_of("docs/troubleshooting.md", "A machine does not get the file")
     steps = re.findall(r"^    \$ (.+)\n((?:    .+\n)+)", section, re.MULTILINE)

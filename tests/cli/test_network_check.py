@@ -167,6 +167,7 @@ def test_a_clock_that_somebody_keeps_is_ok(fleet: Fleet, tmp_path: Path) -> None
 
 
 @needs_root
+@pytest.mark.long
 def test_on_machines_of_their_own_a_closed_port_and_a_narrow_path_are_told_apart(
     tmp_path: Path,
 ) -> None:

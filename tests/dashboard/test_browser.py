@@ -365,6 +365,7 @@ SHOW = """(isShown) => {
 """A browser without a window shows all its tabs at once."""
 
 
+@pytest.mark.long
 def test_many_tabs_leave_each_other_connections(done: Shown, chromium: Browser) -> None:
     with looking(chromium, done.root) as look:
         look.go("/transfer/app:odd", done.token)

@@ -268,6 +268,7 @@ class Killed(BaseException):
 
 @pytest.mark.parametrize("path", ["app", "app/a"])
 @pytest.mark.parametrize("error", [Killed(), OSError(errno.EIO, "broken")])
+@pytest.mark.long
 def test_a_kept_version_outlives_a_swap_that_ends_at_any_call(
     tmp_path: Path, path: str, error: BaseException
 ) -> None:

@@ -16,7 +16,7 @@ from tests.machines import Fleet, Machine
 from tests.members import make_file
 from tests.trees import differences, same_bytes
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.faults, pytest.mark.long]
 
 SIZE_BYTES = 48_000_000
 RATE = "12M"

@@ -31,7 +31,7 @@ from tests.machines import Api, Fleet, Machine
 from tests.members import Members, make_file
 from tests.promises import Measured
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.faults, pytest.mark.long]
 
 LONG = pytest.mark.long
 

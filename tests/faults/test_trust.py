@@ -21,7 +21,7 @@ from tests.members import Members, Process, make_file
 from tests.tracker.served import KEY, Served, manifest, served
 from tests.trees import same_bytes
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.faults, pytest.mark.long]
 
 SIZE_BYTES = 300_000
 SLOW_BYTES = 24_000_000

@@ -22,7 +22,7 @@ def test_an_update_that_was_killed_is_completed(
     tmp_path: Path, request: pytest.FixtureRequest, disk: str, killed: str, completing: str
 ) -> None:
     for verb, version in (("kill", killed), ("complete", completing)):
-        command = [sys.executable, "-P", str(SCRIPT), verb, str(tmp_path), disk]
+        command = [sys.executable, "-P", str(SCRIPT), verb, str(tmp_path), disk, version]
         wrapped = () if version == "today" else request.getfixturevalue(version)
         subprocess.run([*wrapped, *command], check=True, timeout=100)
     machines = list(tmp_path.glob("machine *"))

@@ -66,6 +66,7 @@ def processes_below(folder: Path) -> list[str]:
     return found
 
 
+@pytest.mark.long
 def test_all_ways_one_after_the_other(tmp_path: Path) -> None:
     words = ["--strategy", "all", "--nodes", "2", "--size", "1M", "--rate", "unlimited"]
     process = started(tmp_path, *words, "--json")

@@ -74,6 +74,7 @@ def test_an_interrupted_lab_leaves_nothing(
 
 
 @needs_nat
+@pytest.mark.long
 def test_strew_reaches_a_site_behind_nat(tmp_path: Path) -> None:
     words = ["--nodes", "1", "--size", "1M", "--sites", "2", "--nat", "--site-rtt", "20ms"]
     words += ["--node-flags", "--rate-up 50Mbit", "--push-flags", "--deadline 80s"]

@@ -43,6 +43,7 @@ async def run(config: LabConfig, below: Path, contender: Strew | None = None) ->
     return result
 
 
+@pytest.mark.long
 async def test_one_killed_one_late_and_one_like_most(temporary: Path) -> None:
     config = LabConfig(
         nodes=3,
