@@ -40,8 +40,8 @@ from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 
 STATE_BYTES = 16 << 20
-"""After a download so much is made free for the index and the names, if artifacts without a name
-can give it. A disk that a push has filled exactly could not record the name of that push."""
+"""What a download into the store leaves free for the index and the names, if artifacts without a
+name can give it. On a disk that pushes have filled exactly, their names could not be saved."""
 
 _log = Logger(__name__)
 
@@ -76,17 +76,11 @@ class Space:
     # --- limits ----------------------------------------------------------------------------------
 
     async def keep_store_limit(self) -> None:
-        """Delete the oldest unpinned artifacts above the store's limit, and those that take the
-        room of the state files. Errors are only logged."""
+        """Delete the oldest unpinned artifacts above the store's limit. Errors are only logged."""
+        if self._settings.store_limit_bytes is None:
+            return
         try:
-            state_bytes, free_bytes = await in_thread(
-                lambda: (min(STATE_BYTES, self._left_bytes()), _free_bytes(self._folder))
-            )
-            if free_bytes < state_bytes:
-                await self._trim_cache(None, state_bytes)
-                await self._collect(state_bytes)
-            elif self._settings.store_limit_bytes is not None:
-                await self._collect(0)
+            await self._collect(0)
         except StrewError as error:
             _log.warning("cannot delete artifacts above the store's limit", reason=str(error))
 
@@ -116,6 +110,16 @@ class Space:
         async with self._admitting:
             await self.admit_cached(size_bytes)
             yield
+
+    async def admit_to_store(self, size_bytes: int) -> None:
+        """Delete cached and unpinned artifacts if a new download would take the room of the state
+        files. If that would not suffice, nothing is deleted, and the download may still fit."""
+        async with self._admitting:
+            need_bytes = size_bytes + await self._unreserved_bytes()
+            need_bytes += min(STATE_BYTES, await in_thread(self._left_bytes))
+            if not await self._has_room(need_bytes) and await self._freeable_bytes() >= need_bytes:
+                await self._trim_cache(None, need_bytes)
+                await self._collect(need_bytes)
 
     async def admit_cached(self, size_bytes: int) -> None:
         """Make room for a new cached artifact, by deleting others of the cache only.

@@ -138,9 +138,12 @@ class Steps:
         if not transfer.is_quiet:
             self._reports.resumed(transfer, await in_thread(self._store.find, manifest.id))
         async with contextlib.AsyncExitStack() as admission:
-            is_new = lead.place is Inside.CACHE and provisional is None
-            if is_new and await in_thread(self._store.find, manifest.id) is None:
+            is_new = isinstance(lead.place, Inside) and provisional is None
+            is_new = is_new and await in_thread(self._store.find, manifest.id) is None
+            if is_new and lead.place is Inside.CACHE:
                 await admission.enter_async_context(self._space.admitted(manifest.size_bytes))
+            elif is_new:
+                await self._space.admit_to_store(manifest.size_bytes)
             have = await in_thread(_open_copy, self._store, manifest, lead, provisional)
         if converting is not None:
             converting.end_conversion()
