@@ -77,6 +77,23 @@ def test_a_model_as_a_cache_loads_offline(origin: Origin, tmp_path: Path) -> Non
     assert os.readlink(large) == f"../../blobs/{hashlib.sha256(LARGE).hexdigest()}"
 
 
+def test_files_that_are_left_out_are_not_read_from_the_hub(origin: Origin, tmp_path: Path) -> None:
+    files = {name: random.Random(name).randbytes(9000) for name in ("a.bin", "b.h5", "c/d.json")}
+    publish(origin.hub, "8" * 40, files, "org/formats")
+    into, sent_bytes = tmp_path / "model", origin.hub.sent_bytes
+    origin.call("push", "hf://org/formats", "formats:1", "--exclude", "*.{bin,h5}", "--wait")
+    assert list(content_of(origin.node.into / "formats")) == ["c/d.json"]
+    origin.call("get", "hf://org/formats", "-o", str(tmp_path / "c"), "--hf-cache", "--include=c/")
+    assert list(content_of(tmp_path / "c/snapshots" / ("8" * 40))) == ["c/d.json"]
+    origin.call("get", "hf://org/formats", "-o", str(into), "--include", "*.gguf", code=3)
+    assert origin.hub.sent_bytes - sent_bytes < 2 * 9000
+    for name in ("a.bin", "b.h5"):
+        origin.call("get", "hf://org/formats", "-o", str(into), "--include", name)
+        assert content_of(into) == {name: files[name]}
+    origin.call("get", "hf://org/formats", "-o", str(into))
+    assert content_of(into) == files
+
+
 def test_push_a_url(origin: Origin, tmp_path: Path) -> None:
     content = random.Random(2).randbytes(20_000_000)  # in several ranges
     origin.hub.files["/some/app.tar"] = content

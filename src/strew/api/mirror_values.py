@@ -4,6 +4,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from strew.content.selection import PATTERNS_MAX
 from strew.discovery.announce.protocol import Peer
 from strew.protocol.publication import (
     ArtifactText,
@@ -20,6 +21,7 @@ PART_OF_MAX = 300
 
 _Key = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
 _Version = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{1,64}\Z")]
+_Patterns = Annotated[tuple[str, ...], msgspec.Meta(max_length=PATTERNS_MAX)]
 
 
 class SourceRecord(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -190,20 +192,24 @@ class ImportRequest(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkn
     be published. `job` is any number that the caller made up; a request that is repeated with it
     only tells the progress. `sha256` is what the file must have, `hf_cache` asks for a model as
     Hugging Face clients keep it. `file_name` replaces the name that the address gives it; for an
-    image it is any text that tells pushes apart."""
+    image it is any text that tells pushes apart. `include` and `exclude` are the patterns of the
+    flags of these names."""
 
     job: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z")]
     address: Annotated[str, msgspec.Meta(min_length=1, max_length=ADDRESS_CHARS_MAX)]
     sha256: Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{64})?\Z")] = ""
     hf_cache: bool = False
     file_name: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    include: _Patterns = ()
+    exclude: _Patterns = ()
 
 
 class ImportReport(msgspec.Struct, frozen=True, kw_only=True):
     """How far that is. `artifact` is there when it is `done`, and `is_new` if it had to be read;
     `code`, `reason` and `hint` say why it `failed`. While it is read, it may spread as the
     artifact `provisional`, whose chunks have the seals of its first reader or of `readers`.
-    `digest` is that of a container image."""
+    `digest` is that of a container image. `left_out` has the first names in the paths of a model's
+    files that were not selected."""
 
     stage: Literal["finding", "reading", "hashing", "done", "failed"] = "finding"
     size_bytes: int = 0
@@ -216,6 +222,7 @@ class ImportReport(msgspec.Struct, frozen=True, kw_only=True):
     provisional: ArtifactText | None = None
     readers: tuple[bytes, ...] = ()
     digest: str = ""
+    left_out: tuple[str, ...] = ()
 
 
 IMAGE_MIRROR_PATH = "_strew/mirror"

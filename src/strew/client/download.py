@@ -24,12 +24,13 @@ from strew.content.reference import Address
 from strew.errors import IntegrityError, InUseError, StrewError, UnavailableError
 from strew.fleet import FleetKey
 from strew.settings.settings import Settings
-from strew.tasks import Tasks, in_thread, uninterrupted
+from strew.tasks import Tasks, in_thread, together, uninterrupted
 
 if TYPE_CHECKING:
     from strew.agent.artifacts.holds import Wish
     from strew.agent.artifacts.transfer import Transfer
     from strew.agent.process import Process
+    from strew.client.excerpts import ExcerptSupply
     from strew.store.disk import DiskStore
 
 POLL_S = 0.1
@@ -76,6 +77,8 @@ class Job:
     sources: tuple[Address, ...] = ()
     stays: bool = False
     model: Import | None = None
+    excerpt: ExcerptSupply | None = None
+    """Gives the chunks if `manifest` has only the selected files of an artifact."""
     resumes: bool = True
     """Whether a download that fails or is cancelled leaves its data for the next attempt."""
     idle_s: float | None = None
@@ -137,11 +140,12 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
                         manifest = await _final_manifest(agent, wish.transfer, job, progress)
                         wish = _fetch(agent, job, manifest, converts=wish)
                     transfer = wish.transfer
-                    await _watch(agent, transfer, job, progress, out)
+                    feeding = [job.excerpt.feed(agent, transfer)] if job.excerpt else []
+                    await together([_watch(agent, transfer, job, progress, out), *feeding])
                 await renewals.aclose()
                 if job.stays:
                     turn.end()
-                yield _outcome(transfer, manifest, store.notes(manifest.id))
+                yield _outcome(transfer, job, manifest, store.notes(manifest.id))
         finally:
             await uninterrupted(_close(store, job))
 
@@ -279,8 +283,14 @@ def _hopeless(agent: Process, job: Job) -> StrewError:
     )
 
 
-def _outcome(transfer: Transfer, manifest: Manifest, notes: tuple[str, ...]) -> Downloaded:
+def _outcome(
+    transfer: Transfer, job: Job, manifest: Manifest, notes: tuple[str, ...]
+) -> Downloaded:
     received_bytes = transfer.fetched_bytes  # with the seals of provisional chunks
+    origin_bytes = transfer.fetched_origin_bytes
+    if job.excerpt is not None:
+        received_bytes += job.excerpt.fetched_bytes
+        origin_bytes += job.excerpt.origin_bytes
     fetched_bytes = min(received_bytes, manifest.size_bytes)
     ended_s = transfer.ended_s or transfer.started_s
     return Downloaded(
@@ -290,6 +300,6 @@ def _outcome(transfer: Transfer, manifest: Manifest, notes: tuple[str, ...]) -> 
         fetched_bytes=fetched_bytes,
         reused_bytes=manifest.size_bytes - fetched_bytes,
         seconds=ended_s - transfer.started_s,
-        from_origin_ratio=transfer.fetched_origin_bytes / max(1, received_bytes),
+        from_origin_ratio=origin_bytes / max(1, received_bytes),
         notes=notes,
     )

@@ -29,6 +29,7 @@ from strew.content.reference import (
     Reference,
     parse_reference,
 )
+from strew.content.selection import EVERYTHING, Selection
 from strew.errors import (
     ConfigurationError,
     DeniedError,
@@ -57,6 +58,7 @@ class Get:
     output: str | None = None
     replace: bool = False
     hf_cache: bool = False
+    selection: Selection = EVERYTHING
     sources: tuple[Address, ...] = ()
     stays: bool = False
     is_embedded: bool = False
@@ -86,7 +88,9 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
         model = None
         if wanted is None:
             origin = await running.enter_async_context(connected(settings))
-            model = Import(origin, request.reference, hf_cache=request.hf_cache)
+            model = Import(
+                origin, request.reference, hf_cache=request.hf_cache, selection=request.selection
+            )
             manifest = await _begin_model(model, request.output, out, waits=bool(request.sources))
             what = Found(manifest.id, request.reference, None)
         elif key is None:
@@ -95,24 +99,31 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
             what, manifest = await locate(settings, wanted)
         else:
             what, manifest = await _locate(settings, key, wanted, request.sources)
+        left_out = model.report.left_out if model is not None else ()
         job = Job(
             settings=settings,
             key=key,
             manifest=manifest,
             shown=what.shown,
-            target=_target(request.output, manifest, replace=request.replace),
+            target=_target(request.output, manifest, replace=request.replace, left_out=left_out),
             trackers=trackers_of(settings, wanted),
             sources=request.sources,
             stays=request.stays,
             model=model,
             resumes=not request.is_embedded,
         )
+        if request.selection and not is_model:
+            from strew.client.excerpts import narrowed
+
+            job = await running.enter_async_context(narrowed(job, request.selection, out))
         outcome = await _from_own_node(job, out) if request.is_embedded and not is_model else None
         if outcome is None:
             downloaded = await running.enter_async_context(download(job, out))
             outcome = downloaded
         if request.is_embedded:
             remember_download(settings, outcome.artifact, outcome.path)
+        if job.excerpt is not None:  # the excerpt's own id is known to no tracker
+            outcome = msgspec.structs.replace(outcome, artifact=manifest.id)
         reference = "" if is_model else what.reference
         yield Got(job, outcome, {"reference": reference, **msgspec.structs.asdict(outcome)})
 
@@ -212,7 +223,9 @@ async def _locate(
     raise failure
 
 
-def _target(output: str | None, manifest: Manifest, *, replace: bool) -> Path | None:
+def _target(
+    output: str | None, manifest: Manifest, *, replace: bool, left_out: tuple[str, ...] = ()
+) -> Path | None:
     """The target path; None for standard output. Raises UsageError if it cannot be replaced."""
     if output == STANDARD_OUTPUT:
         if manifest.is_tree:
@@ -233,7 +246,7 @@ def _target(output: str | None, manifest: Manifest, *, replace: bool) -> Path | 
             f"--output {str(path)[:80]!r}: {error.strerror}", hint="choose another path"
         ) from None
     if not replace:
-        _require_own(target, manifest)
+        _require_own(target, manifest, left_out)
     return target
 
 
@@ -247,10 +260,11 @@ def _require_replaceable(target: Path) -> None:
     )
 
 
-def _require_own(target: Path, manifest: Manifest) -> None:
+def _require_own(target: Path, manifest: Manifest, left_out: tuple[str, ...]) -> None:
     """Reject a folder whose content is unrelated to the artifact.
 
-    It is considered an older version if at least half of its entries have names of the new one.
+    It is considered an older version if at least half of its entries have names of the new one,
+    or of files that were `left_out` of it.
     """
     if not target.is_dir():
         if manifest.is_tree and os.path.lexists(target):
@@ -258,6 +272,7 @@ def _require_own(target: Path, manifest: Manifest) -> None:
         return
     present = os.listdir(target)
     names = {entry.path.partition("/")[0] for entry in manifest.entries if manifest.is_tree}
+    names.update(left_out)
     if 2 * sum(name in names for name in present) < len(present):
         raise UsageError(
             f"{str(target)!r} is a folder with other content",

@@ -23,7 +23,7 @@ from strew.client.remote_sources import Import, digest_in, file_name_in, is_addr
 from strew.client.rollout import require_staging
 from strew.client.temp_folder import BLOCK_BYTES, size_of_input, spool, temporary_folder
 from strew.client.text import counted, one_line
-from strew.client.upload import LocalInput, check, ingested, size_of, upload
+from strew.client.upload import LocalInput, check, ingested, upload
 from strew.client.waves import WaveRule
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.image import Image, parse_image
@@ -37,7 +37,7 @@ from strew.security.trust.signing import Signatory
 from strew.settings.quantity import format_size
 from strew.settings.setting import parse_zone
 from strew.settings.settings import Settings
-from strew.store.ingest.scanning import PLAIN, KeptAttributes
+from strew.store.ingest.scanning import PLAIN, KeptAttributes, size_of
 from strew.store.system.textfile import expanded
 from strew.tasks import Step, in_detached_thread, stoppable
 
@@ -74,6 +74,8 @@ class Push:
             raise UsageError("--size is for standard input")
         if self.hf_cache and not text.lower().startswith("hf://"):
             raise UsageError("--hf-cache is for hf:// addresses")
+        if self.kept.selection and (is_stream or _is_id(text)):
+            raise UsageError("--include and --exclude are for paths and addresses")
         file_name_in(self.file_name, text)
         if is_image_address(text):
             if self.stage or self.kept != PLAIN:
@@ -205,6 +207,7 @@ async def _imported(
         sha256=request.sha256,
         hf_cache=request.hf_cache,
         file_name=request.file_name or "",
+        selection=request.kept.selection,
     )
     with closing(out.progress()) as progress:
         while (artifact := read.artifact) is None:
@@ -244,7 +247,7 @@ async def _ingested(
             await check(tracker, name, path, 0, signatory)
             await stoppable(lambda step: spool(source, path, step, settings.keep_free))
             await stoppable(partial(_require_complete, path, request))
-        size_bytes = await in_detached_thread(size_of, path)
+        size_bytes = await in_detached_thread(size_of, path, kept.selection)
         if size_bytes is not None:
             checked = await check(tracker, name, path.absolute(), size_bytes, signatory)
             reads_newest = checked.manifest_format >= NEWEST_FORMAT

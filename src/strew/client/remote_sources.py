@@ -15,6 +15,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.paths import broken_name_rule, display_name
 from strew.content.reference import Name
+from strew.content.selection import EVERYTHING, Selection
 from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError, quoted
 from strew.tasks import in_thread
 
@@ -73,6 +74,7 @@ class Import:
         sha256: str = "",
         hf_cache: bool = False,
         file_name: str = "",
+        selection: Selection = EVERYTHING,
     ) -> None:
         scheme, _, rest = address.strip().partition("://")
         self.client = client
@@ -81,7 +83,9 @@ class Import:
         self._name = name
         self._shown = file_name or name_in(address)
         self._request = ImportRequest(
-            secrets.token_hex(16), f"{scheme.lower()}://{rest}", sha256, hf_cache, file_name
+            *(secrets.token_hex(16), f"{scheme.lower()}://{rest}", sha256, hf_cache, file_name),
+            include=selection.include,
+            exclude=selection.exclude,
         )
 
     @property

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -83,30 +82,6 @@ async def check(
     except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
         await client.node()
         return CheckReport(free_bytes=0)
-
-
-def size_of(path: Path) -> int | None:
-    """Size of a file, or of all files in a folder; None if it cannot be read, which fails later
-    with a better message."""
-    try:
-        if not path.is_dir():
-            return _stored_bytes(path.stat())
-        size_bytes, folders = 0, [os.fspath(path)]
-        while folders:
-            with os.scandir(folders.pop()) as entries:
-                for entry in entries:
-                    if entry.is_dir(follow_symlinks=False):
-                        folders.append(entry.path)
-                    elif entry.is_file(follow_symlinks=False):
-                        size_bytes += _stored_bytes(entry.stat(follow_symlinks=False))
-        return size_bytes
-    except OSError:
-        return None
-
-
-def _stored_bytes(status: os.stat_result) -> int:
-    """Without the holes of a sparse file."""
-    return min(status.st_size, status.st_blocks * 512)
 
 
 @asynccontextmanager

@@ -15,6 +15,7 @@ from strew.client.push import Push, is_path, run_push, times_of
 from strew.client.status import reference_in, transfer_status
 from strew.client.waves import parse_share, parse_waves
 from strew.content.reference import parse_name
+from strew.content.selection import Patterns, Selection
 from strew.library.calls import OnProgress, Operation, Reporter
 from strew.library.options import Options, StrPath, settings_of
 from strew.library.results import Activated, Fetched, Pushed, Status, result_of
@@ -50,6 +51,8 @@ def get(
     ref: str,
     into: StrPath | None = None,
     *,
+    include: Patterns = None,
+    exclude: Patterns = None,
     replace: bool = False,
     hf_cache: bool = False,
     progress: OnProgress | None = None,
@@ -60,7 +63,8 @@ def get(
 
     A folder becomes `into`. A file does too, unless that is an existing folder. If `into` ends with
     a slash, both go inside it. Files appear once all are verified; a call that fails or is
-    cancelled leaves nothing. `replace` allows to replace a folder with other content."""
+    cancelled leaves nothing. `replace` allows to replace a folder with other content. `include`
+    and `exclude` select files, each by one pattern or several."""
     settings = settings_of(options)
     output = os.fspath(into or "") or "./"
     request = Get(
@@ -68,6 +72,7 @@ def get(
         output=_absolute(output) + ("/" if output.endswith("/") else ""),
         replace=replace,
         hf_cache=hf_cache,
+        selection=Selection.of(include, exclude),
         is_embedded=True,
     )
 
@@ -85,6 +90,8 @@ def push(
     path: StrPath,
     name: str | None = None,
     *,
+    include: Patterns = None,
+    exclude: Patterns = None,
     wait: bool = False,
     expect: int | None = None,
     fail_if_away: bool = False,
@@ -122,7 +129,10 @@ def push(
         digest=digest,
         hf_cache=hf_cache,
         file_name=file_name,
-        kept=KeptAttributes(times_of(times), keep_owners, follow_links, any_name),
+        kept=KeptAttributes(
+            *(times_of(times), keep_owners, follow_links, any_name),
+            selection=Selection.of(include, exclude),
+        ),
         zone=options.get("zone") if is_image_address(source) else None,
         wave=str(wave) if wave is not None else None,
     )

@@ -7,6 +7,7 @@ from typing import Annotated
 
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
+    ALL_FILES,
     ClientFlags,
     ConfigFlags,
     DataFlags,
@@ -14,6 +15,7 @@ from strew.cli.inputs.flags import (
     PublishFlags,
     RateFlags,
     ReferenceArgument,
+    SelectionFlags,
     SiteFlags,
     Text,
     Texts,
@@ -68,6 +70,7 @@ async def get(
             short="-o",
         ),
     ] = None,
+    files: SelectionFlags = ALL_FILES,
     stay: Annotated[bool, flag("--stay", "Keep serving it to other nodes until stopped.")] = False,
     replace: Annotated[
         bool, flag("--replace", "Replace the target folder even if it has other content.")
@@ -106,6 +109,7 @@ async def get(
         output=output,
         replace=replace,
         hf_cache=hf_cache,
+        selection=files.selection(),
         sources=named,
         stays=stay,
     )

@@ -13,6 +13,7 @@ from strew.cli.inputs.flags import (
     ConfigFlags,
     PublishFlags,
     RateFlags,
+    SelectionFlags,
     SigningFlags,
     Text,
     configuration,
@@ -61,8 +62,8 @@ app = command_app(
 
 @Parameter(name="*")
 @dataclass(frozen=True, slots=True, kw_only=True)
-class FileFlags:
-    """What is published of files and links."""
+class FileFlags(SelectionFlags):
+    """Which files are published, and what of them."""
 
     times: Annotated[
         str,
@@ -93,7 +94,8 @@ class FileFlags:
     def kept(self) -> KeptAttributes:
         """These flags as the store takes them. Raises UsageError if one is invalid."""
         return KeptAttributes(
-            times_of(self.times), self.keep_owners, self.follow_links, self.any_name
+            *(times_of(self.times), self.keep_owners, self.follow_links, self.any_name),
+            selection=self.selection(),
         )
 
 

@@ -15,6 +15,7 @@ from cyclopts import Parameter
 
 from strew.cli.inputs.packaged import with_unit
 from strew.cli.inputs.process_list import hide_arguments
+from strew.content.selection import Selection
 from strew.errors import UsageError, without_credentials
 from strew.settings.config import Configuration, FlagValue, Role, load
 from strew.settings.keys import ANY_KEYS
@@ -47,12 +48,14 @@ _OWN_VALUES = {
     "--ca": "FOLDER",
     "--deadline": "TIME",
     "--digest": "DIGEST",
+    "--exclude": "PATTERN",
     "--expect": "NODES",
     "--file-name": "NAME",
     "--for": "TIME",
     "--from": "HOST:PORT",
     "--host": "HOST",
     "--hosts-dir": "FOLDER",
+    "--include": "PATTERN",
     "--into": "FOLDER",
     "--limit": "SIZE",
     "--max-failed": "SHARE",
@@ -161,6 +164,31 @@ def read_flag(flag: str, text: str | None, read: Callable[[str], Value], default
 def deadline_in(text: str | None) -> float | None:
     """The seconds of --deadline. Raises UsageError if it is not a valid duration."""
     return read_flag("--deadline", text, parse_duration, None)
+
+
+@Parameter(name="*")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SelectionFlags:
+    """The flags for commands that can take some files of a folder."""
+
+    include: Annotated[
+        Texts,
+        flag(
+            "--include",
+            "Only the files that match, such as '*.safetensors' or 'onnx/'. Can be repeated.",
+        ),
+    ] = None
+    exclude: Annotated[
+        Texts,
+        flag("--exclude", "Not the files that match, even if they are included. Can be repeated."),
+    ] = None
+
+    def selection(self) -> Selection:
+        """The files that these flags select. Raises UsageError if a pattern is invalid."""
+        return Selection.of(self.include, self.exclude)
+
+
+ALL_FILES = SelectionFlags()
 
 
 @Parameter(name="*", group=SETTINGS)

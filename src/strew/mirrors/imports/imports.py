@@ -24,6 +24,7 @@ from strew.api.mirror_values import PART_OF_MAX, ImportReport, ImportRequest
 from strew.api.responses import json_response
 from strew.api.values import DIRECT
 from strew.content.digest import ArtifactId
+from strew.content.selection import Selection
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import (
     DeniedError,
@@ -73,6 +74,7 @@ class _What(NamedTuple):
     sha256: str
     hf_cache: bool
     file_name: str
+    selection: Selection
     reference: str
     """The name that it is to get. Only with one are the credentials of this machine used."""
     is_direct: bool
@@ -137,12 +139,13 @@ class Imports:
         self, request: ImportRequest, *, reference: str = "", is_direct: bool = False
     ) -> ImportReport:
         """Begin a job, or tell how far it is. With `reference` the caller may publish under that
-        name. Raises UnavailableError if too many jobs run."""
+        name. Raises UnavailableError if too many jobs run, and UsageError for a bad pattern."""
         what = _What(
             request.address,
             request.sha256,
             request.hf_cache,
             request.file_name,
+            Selection.of(request.include, request.exclude),
             reference,
             is_direct,
         )
@@ -208,8 +211,13 @@ class Imports:
             job.update(digest=prefetch.digest)
             return remote
         remote = await self._sources.remote(
-            what.address, publishes=bool(what.reference), sha256=what.sha256, hf_cache=what.hf_cache
+            what.address,
+            publishes=bool(what.reference),
+            sha256=what.sha256,
+            hf_cache=what.hf_cache,
+            selection=what.selection,
         )
+        job.update(left_out=remote.left_out)
         return await _named(remote, what.file_name)
 
     async def _store(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
 from strew.mirrors.sources import buckets
 from strew.mirrors.sources.models import at_hub
@@ -15,6 +16,7 @@ from strew.mirrors.sources.stored_first import FindStored
 from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
 from strew.mirrors.sources.urls import Urls
 from strew.settings.settings import Settings
+from strew.tasks import in_thread
 
 _RATE_LIMITS_ONLY = Patience(1, LONG.limited_s)
 """Each request to a hub is retried already, but only as long as its clients would wait."""
@@ -50,18 +52,35 @@ class Sources:
         await self.upstream.close()
 
     async def remote(
-        self, address: str, *, publishes: bool, sha256: str = "", hf_cache: bool = False
+        self,
+        address: str,
+        *,
+        publishes: bool,
+        sha256: str = "",
+        hf_cache: bool = False,
+        selection: Selection = EVERYTHING,
     ) -> Remote:
         """What is at an address. Private repositories are read only for a caller that `publishes`.
-        Raises SourceRefused if the source refuses, or another StrewError if it cannot be read."""
+        Raises SourceRefused if the source refuses, NotFoundError if nothing is selected, or another
+        StrewError if it cannot be read."""
         scheme = address.partition("://")[0].lower()
         if hf_cache and scheme != "hf":
             raise UsageError("--hf-cache is for hf:// addresses")
         if scheme == "hf":
             caller = HubCaller(token_of_machine(), is_machine=True) if publishes else HubCaller()
             repositories = self._published if publishes else self.repositories
-            finding = partial(at_hub, repositories, address, caller, as_cache=hf_cache)
+            finding = partial(
+                at_hub, repositories, address, caller, as_cache=hf_cache, selection=selection
+            )
             return await retried(finding, _RATE_LIMITS_ONLY)
+        remote = await self._at_server(scheme, address, sha256)
+        try:
+            return await in_thread(remote.selected, selection)
+        except BaseException:
+            await remote.aclose()
+            raise
+
+    async def _at_server(self, scheme: str, address: str, sha256: str) -> Remote:
         if scheme == "s3":
             return await buckets.at_bucket(self.upstream, address, self._find_stored)
         if scheme not in ("http", "https"):

@@ -8,9 +8,10 @@ from dataclasses import replace
 from typing import NamedTuple
 from urllib.parse import unquote
 
+from strew.content.selection import EVERYTHING, Selection
 from strew.errors import NotFoundError, UsageError, quoted
 from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.remote import Inline, Remote, RemoteFile, check_count
+from strew.mirrors.sources.remote import Inline, Remote, RemoteFile, check_count, mark_of_part
 from strew.mirrors.sources.repositories import (
     COMMIT,
     KINDS,
@@ -24,6 +25,9 @@ from strew.mirrors.sources.repositories import (
 )
 from strew.mirrors.sources.retries import SourceRefused
 from strew.tasks import in_thread
+
+LEFT_OUT_MAX = 1000
+"""Names of files that were not selected which a caller is told; each report has them."""
 
 _ADDRESS = re.compile(
     rf"(?:(?P<kind>{'|'.join(KINDS)})/)?(?P<id>[^/@]+(?:/[^/@]+)?)"
@@ -56,17 +60,31 @@ def parse_address(text: str) -> HubAddress:
 
 
 async def at_hub(
-    repositories: Repositories, text: str, caller: HubCaller, *, as_cache: bool
+    repositories: Repositories,
+    text: str,
+    caller: HubCaller,
+    *,
+    as_cache: bool,
+    selection: Selection = EVERYTHING,
 ) -> Remote:
-    """A repository, or a folder or a file in it; `as_cache` as Hugging Face clients keep it."""
+    """A repository, or a folder or a file in it; `as_cache` as Hugging Face clients keep it.
+    Raises NotFoundError if nothing is selected."""
     snapshot, address = await _resolved(repositories, parse_address(text), caller)
     repository, path = address.repository, address.path
     # what was read with the machine's token is not for a caller without it
     rights = "" if snapshot.is_public or caller.token else "anonymous"
     mark = f"{repositories.base} {repository.name} {snapshot.commit} {rights} {path}"
     single = await snapshot.file(path) if path else None
-    files = [single] if single is not None else await _files_below(snapshot, path)
     name = (path or repository.id).rpartition("/")[2]
+    left_out: set[str] = set()
+    if single is not None:
+        files = [single] if selection.matcher()(name, False) else []
+    else:
+        files, left_out = await _files_below(snapshot, path, selection)
+    if selection and not files:
+        raise selection.nothing_in(name)
+    if left_out:
+        mark = await in_thread(mark_of_part, mark, (file.path for file in files))
     if as_cache:
         mark = f"cache {address.revision} {mark}"
         remote = await in_thread(_as_cache, mark, snapshot, address.revision, files)
@@ -75,7 +93,11 @@ async def at_hub(
     else:
         below = (_remote_file(snapshot, file, file.path[len(path) :].lstrip("/")) for file in files)
         remote = await in_thread(Remote.folder, mark, name, below)
-    return replace(remote, released_mark="" if rights else snapshot.commit)
+    return replace(
+        remote,
+        released_mark="" if rights else snapshot.commit,
+        left_out=tuple(sorted(left_out)),
+    )
 
 
 async def _resolved(
@@ -91,17 +113,31 @@ async def _resolved(
     return await repositories.snapshot(branch.repository, branch.revision, caller), branch
 
 
-async def _files_below(snapshot: CommitView, folder: str) -> list[HubFile]:
+async def _files_below(
+    snapshot: CommitView, folder: str, selection: Selection
+) -> tuple[list[HubFile], set[str]]:
+    """The selected files, and the first names in the paths of the others."""
     files: list[HubFile] = []
+    left_out: set[str] = set()
+    is_selected = selection.matcher()
+
+    def add(entries: list[TreeEntry]) -> None:
+        for file in filter(None, (entry.file() for entry in entries)):
+            inside = file.path[len(folder) :].lstrip("/")
+            if is_selected(inside, False):
+                files.append(file)
+            elif len(left_out) < LEFT_OUT_MAX:
+                left_out.add(inside.partition("/")[0])
+
     async with aclosing(snapshot.entries(folder)) as pages:
         async for entries in pages:
             if not snapshot.is_public:
                 await _explain_hidden_digests(snapshot, entries)
-            files += filter(None, (entry.file() for entry in entries))
+            await in_thread(add, entries)
             check_count(len(files))
-    if folder and not files:
+    if folder and not (files or left_out):
         raise NotFoundError(f"the repository has no {quoted(folder)}", hint="check the address")
-    return files
+    return files, left_out
 
 
 async def _explain_hidden_digests(snapshot: CommitView, entries: list[TreeEntry]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -11,6 +12,7 @@ from typing import NamedTuple, Protocol, Self
 from strew.content.listing import Entry, order_of
 from strew.content.manifest import MODE_MASK, rule_against_format_1
 from strew.content.paths import broken_linux_path_rule, hides_something
+from strew.content.selection import Selection
 from strew.errors import UsageError
 from strew.mirrors.sources.description import Expected
 from strew.mirrors.sources.prefetch import RANGES_AT_ONCE, Pieces, RangeTurns, Segment, in_order
@@ -66,7 +68,8 @@ class Remote:
     `root` and `entries` are those of the manifest of a `push` of these files, and `files` are in
     its order. Two Remotes with the same `mark` have the same content, and may be read by the same
     callers. Only a single file can be of unknown size; its entry then says 0.
-    `released_mark` is the mark under which earlier releases knew it; empty if that is of no use."""
+    `released_mark` is the mark under which earlier releases knew it; empty if that is of no use.
+    `left_out` has the first names in the paths of files that were not selected."""
 
     mark: str
     root: Entry
@@ -74,6 +77,7 @@ class Remote:
     files: list[RemoteFile]
     size_bytes: int | None
     released_mark: str = ""
+    left_out: tuple[str, ...] = ()
 
     @classmethod
     def file(cls, mark: str, file: RemoteFile) -> Self:
@@ -135,6 +139,25 @@ class Remote:
         folders = (entry.path for entry in self.entries if entry.kind == "dir")
         return self.folder(self.mark, name, self.files, links=links, folders=folders)
 
+    def selected(self, selection: Selection) -> Remote:
+        """The selected files of a content without links. Raises NotFoundError if there are none."""
+        if not selection:
+            return self
+        is_selected = selection.matcher()
+        parents = folders_above(entry.path for entry in self.entries)
+        leaves = [entry for entry in self.entries if entry.path not in parents]
+        paths = {entry.path for entry in leaves if is_selected(entry.path, entry.kind == "dir")}
+        if not paths:
+            raise selection.nothing_in(self.name)
+        if len(paths) == len(leaves):
+            return self
+        return self.folder(
+            mark_of_part(self.mark, paths),
+            self.name,
+            (file for file in self.files if file.path in paths),
+            folders=(entry.path for entry in leaves if entry.kind == "dir" and entry.path in paths),
+        )
+
     def read(self, offset: int = 0) -> Pieces:
         """The bytes of all files from this offset of the content on. Large files are read in
         several ranges at once, and small ones ahead. They must go through `verifier`."""
@@ -164,6 +187,12 @@ class Remote:
         """Close what was opened to describe it."""
         for file in self.files:
             await file.source.aclose()
+
+
+def mark_of_part(mark: str, paths: Iterable[str]) -> str:
+    """The mark of some files of a folder. Patterns that select the same files give the same."""
+    listed = "\0".join(sorted(paths)).encode(errors="surrogatepass")
+    return f"part {hashlib.sha256(listed).hexdigest()} {mark}"
 
 
 def folders_above(paths: Iterable[str]) -> set[str]:

@@ -11,7 +11,7 @@ import stat
 from array import array
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import chain, islice, pairwise
 from pathlib import Path
 
 import msgspec
@@ -36,6 +36,7 @@ from strew.content.manifest import (
     rule_against_format_1,
     unpublishable,
 )
+from strew.content.selection import EVERYTHING, Match, Selection
 from strew.errors import CallerError, InputChangedError, NotFoundError, UsageError
 from strew.store.chunks.placement import SIGNATURE_WORDS
 from strew.store.system import owners
@@ -62,7 +63,8 @@ class KeptAttributes:
     `times`: of the last modification, or one time for all files (in ns), or none. `owners`: owner,
     group, set-uid bits, capabilities and extended attributes. `follows_links`: what links lead to
     is published instead of them. `any_name`: also names with what no terminal shows, which are
-    mostly accidents. `format`: the newest that all machines read which will get it.
+    mostly accidents. `format`: the newest that all machines read which will get it. `selection`:
+    the files that are published; the others are not looked at.
     """
 
     times: bool | int = False
@@ -70,6 +72,7 @@ class KeptAttributes:
     follows_links: bool = False
     any_name: bool = False
     format: Format = 2
+    selection: Selection = EVERYTHING
 
 
 PLAIN = KeptAttributes()
@@ -180,8 +183,8 @@ def scan(path: Path, name: str | None, kept: KeptAttributes = PLAIN) -> ScannedI
     """Look at all that would be published, before anything is read.
 
     A link given as `path` itself is followed; links below are entries. Raises UsageError if
-    something cannot be published, NotFoundError if the path does not exist, and DiskError if it
-    cannot be read."""
+    something cannot be published, NotFoundError if the path does not exist or nothing in it is
+    selected, and DiskError if it cannot be read."""
     name = name if name is not None else Path(os.path.abspath(path)).name
     try:
         real = os.path.realpath(path, strict=True)
@@ -200,6 +203,9 @@ def scan(path: Path, name: str | None, kept: KeptAttributes = PLAIN) -> ScannedI
         root = looking.entry_of(name, real, status)
         blocks = list(pack(looking.entries())) if root.kind == "dir" else []
         looking.refuse()
+        is_single = root.kind == "file" and kept.selection.matcher()(name, False)
+        if kept.selection and not (blocks or is_single):
+            raise kept.selection.nothing_in(name)
         identities = looking.identities
         if root.kind == "file":
             identities = array("Q", _identity(status))
@@ -230,7 +236,7 @@ class _Looking:
     def entries(self) -> Iterator[Entry]:
         """All that is in the folder, in order."""
         rules = EntryRules()
-        for entry, status in self._walk("", self.root, ()):
+        for entry, status in self._walk("", self.root, (), self.kept.selection.top()):
             if len(self.identities) // _WORDS == ENTRIES_MAX:
                 raise UsageError(
                     f"cannot publish {self.root!r}: more than {ENTRIES_MAX} files",
@@ -283,11 +289,9 @@ class _Looking:
         return Entry(path, "file", mode, status.st_size, "", time_ns, extents, owner, attributes)
 
     def _walk(
-        self, path: str, real: str, above: tuple[tuple[int, int], ...]
+        self, path: str, real: str, above: tuple[tuple[int, int], ...], match: Match
     ) -> Iterator[tuple[Entry, os.stat_result]]:
-        with os.scandir(real) as found:
-            names = sorted((entry.name for entry in found), key=order_of)
-        for name in names:
+        for name, inner in _selected_in(real, match, follows_links=self.kept.follows_links):
             below, real_below = f"{path}/{name}" if path else name, f"{real}/{name}"
             if not self.kept.any_name and paths.hides_something(name):
                 self._refuse(_HIDES, below)
@@ -307,8 +311,11 @@ class _Looking:
                 if below.count("/") >= paths.LINUX_DEPTH_MAX:
                     self._refuse(f"more than {paths.LINUX_DEPTH_MAX} folders deep", below)
                     continue
-                yield self.entry_of(below, real_below, status), status
-                yield from self._walk(below, real_below, (*above, key))
+                inside = self._walk(below, real_below, (*above, key), inner)
+                first = list(islice(inside, 1))
+                if first or (inner.is_selected and not os.listdir(real_below)):
+                    yield self.entry_of(below, real_below, status), status
+                    yield from chain(first, inside)
             elif not stat.S_ISREG(status.st_mode) and not stat.S_ISLNK(status.st_mode):
                 self._refuse(_kind_name(status.st_mode), below)
             elif status.st_nlink > 1 and stat.S_ISREG(status.st_mode) and key in self.first_names:
@@ -329,6 +336,44 @@ class _Looking:
 
     def _refuse(self, rule: str, path: str) -> None:
         self.refused.setdefault(rule, []).append(path)
+
+
+def _selected_in(folder: str, match: Match, *, follows_links: bool) -> list[tuple[str, Match]]:
+    """The names in a folder that are selected or may contain something selected, in order."""
+    selected = []
+    with os.scandir(folder) as found:
+        for entry in found:
+            is_link = follows_links and entry.is_symlink()
+            is_folder = os.path.isdir(entry) if is_link else entry.is_dir(follow_symlinks=False)
+            inner = match.below(entry.name, is_folder=is_folder)
+            if inner.may_contain if is_folder else inner.is_selected:
+                selected.append((entry.name, inner))
+    return sorted(selected, key=lambda pair: order_of(pair[0]))
+
+
+def size_of(path: Path, selection: Selection = EVERYTHING) -> int | None:
+    """Size of a file, or of the selected files in a folder; None if it cannot be read, which fails
+    later with a better message."""
+    try:
+        if not path.is_dir():
+            return _stored_bytes(path.stat())
+        size_bytes, folders = 0, [(os.fspath(path), selection.top())]
+        while folders:
+            folder, match = folders.pop()
+            for name, inner in _selected_in(folder, match, follows_links=False):
+                status = os.lstat(f"{folder}/{name}")
+                if stat.S_ISDIR(status.st_mode):
+                    folders.append((f"{folder}/{name}", inner))
+                elif stat.S_ISREG(status.st_mode):
+                    size_bytes += _stored_bytes(status)
+        return size_bytes
+    except OSError:
+        return None
+
+
+def _stored_bytes(status: os.stat_result) -> int:
+    """Without the holes of a sparse file."""
+    return min(status.st_size, status.st_blocks * 512)
 
 
 _HIDES = "control characters, direction marks or bytes that are not UTF-8 in the name"

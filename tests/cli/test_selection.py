@@ -1,0 +1,133 @@
+"""--include and --exclude with a fleet."""
+
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import strew
+from strew.api.client import NodeClient
+from strew.content.manifest import Manifest
+from tests.cli.processes import call, environment
+from tests.members import Members, Process, make_file
+
+SIZES = {
+    "config.json": 100,
+    "model.bin": 3_000_000,
+    "model.safetensors": 3_000_000,
+    "onnx/config.json": 200,
+    "onnx/model.onnx": 3_000_000,
+}
+
+EDGE_BYTES = 4 * 100_000
+"""The chunks that selected files share with others."""
+
+
+@dataclass
+class Published:
+    """A fleet that has the folder `model` as model:1."""
+
+    fleet: Members
+    serve: Process
+    artifact: str
+
+    def call(self, *words: str, code: int = 0) -> dict[str, Any]:
+        done = self.fleet.call(*words, "--at", self.serve.at)
+        assert done.code == code, done.out + done.err
+        return done.final
+
+    def files(self, *paths: str) -> dict[str, bytes]:
+        return {path: (self.fleet.folder / "model" / path).read_bytes() for path in paths}
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Published]:
+    with Members(tmp_path_factory.mktemp("fleet")) as fleet:
+        serve = fleet.tracker("serve")
+        for seed, (path, size_bytes) in enumerate(SIZES.items()):
+            make_file(fleet.folder / "model" / path, size_bytes, seed)
+        yield Published(fleet, serve, fleet.publish(fleet.folder / "model", "model:1", serve))
+
+
+def files_in(folder: Path) -> dict[str, bytes]:
+    found = (path for path in folder.rglob("*") if path.is_file())
+    return {str(path.relative_to(folder)): path.read_bytes() for path in found}
+
+
+def test_each_get_leaves_its_selection_and_the_files_of_the_user(
+    model: Published, tmp_path: Path
+) -> None:
+    into = tmp_path / "model"
+    get = ("get", "model:1", "-o", str(into))
+    got = model.call(*get, "--include", "*.safetensors", "--include", "/*.json")
+    assert files_in(into) == model.files("config.json", "model.safetensors")
+    assert (got["artifact"], got["size_bytes"]) == (model.artifact, 3_000_100)
+
+    mine = {"notes.txt": b"mine", "config.json": b"edited"}
+    for name, content in mine.items():
+        (into / name).write_bytes(content)
+    model.call(*get, "--include", "onnx/")
+    assert files_in(into) == model.files("onnx/config.json", "onnx/model.onnx") | mine
+
+    got = model.call(*get)
+    mine["config.json.before-strew"] = mine.pop("config.json")
+    assert files_in(into) == model.files(*SIZES) | mine
+    assert got["reused_bytes"] > 3_000_000 - EDGE_BYTES
+
+    got = model.call(*get, "--exclude", "onnx", "--exclude", "*.bin")
+    assert files_in(into) == model.files("config.json", "model.safetensors") | mine
+    assert got["fetched_bytes"] < 2 * EDGE_BYTES and not (into / "onnx").exists()
+    assert os.listdir(tmp_path) == ["model"]
+
+
+def test_with_a_token_only_selected_chunks_travel(
+    model: Published, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    new = ("token", "new", "--role", "read", "--scope", "model:*", "--data", str(model.serve.data))
+    env = environment(tmp_path, STREW_TOKEN=model.call(*new)["token"], STREW_AT=model.serve.at)
+    requested: list[int] = []
+    request = NodeClient.chunk
+
+    async def counted(client: NodeClient, manifest: Manifest, index: int, token: str) -> bytes:
+        requested.append(manifest.length(index))
+        return await request(client, manifest, index, token)
+
+    monkeypatch.setattr(NodeClient, "chunk", counted)
+    done = call("get", "model:1", "--exclude", "*.{bin,onnx}", env=env, cwd=tmp_path)
+    assert done.code == 0, done.err
+    selected = ("config.json", "model.safetensors", "onnx/config.json")
+    assert files_in(tmp_path / "model") == model.files(*selected)
+    assert 3_000_000 < sum(requested) < 3_000_000 + EDGE_BYTES
+
+
+def test_machines_with_the_same_selection_share(model: Published, tmp_path: Path) -> None:
+    get = ("get", "model:1", "--include", "*.bin", "-o")
+    first = model.fleet.start(*get, str(tmp_path / "one"), "--stay", "--at", model.serve.at)
+    assert first.event("fetched")["from_origin_ratio"] == 1
+    second = model.call(*get, str(tmp_path / "two"), "--rate-down", "4MB")
+    first.stop()
+    assert files_in(tmp_path / "two") == model.files("model.bin")
+    assert second["from_origin_ratio"] < 0.7
+
+
+def test_from_python(model: Published, tmp_path: Path) -> None:
+    fleet: strew.Options = {
+        "at": model.serve.at,
+        "fleet_key": model.fleet.env["STREW_FLEET_KEY"],
+        "data": tmp_path / "data",
+    }
+    pushed = strew.push(model.fleet.folder / "model", "small:1", exclude="*.{bin,onnx}", **fleet)
+    assert pushed.size_bytes == 3_000_300
+    strew.get("small:1", tmp_path / "small", include=["*.json"], exclude="onnx/", **fleet)
+    assert files_in(tmp_path / "small") == model.files("config.json")
+
+
+def test_what_cannot_be_selected(model: Published, tmp_path: Path) -> None:
+    for words in (("get", "model:1", "-o", str(tmp_path / "none")), ("push", "model", "none:1")):
+        error = model.call(*words, "--include", "*.gguf", code=3)
+        assert error["message"] == "no file of 'model' is selected by --include '*.gguf'"
+    assert not os.listdir(tmp_path)
+    model.call("push", model.artifact, "none:1", "--include", "*.bin", code=2)
