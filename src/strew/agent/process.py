@@ -689,7 +689,7 @@ async def open_process(
     by default those of the settings, without any record on disk. `on_transfer` is called for each
     new transfer. `pages` are handlers of the dashboard.
     """
-    _raise_descriptor_limit()
+    raise_descriptor_limit()
     process = Process(
         settings,
         store,
@@ -721,7 +721,7 @@ def _note_failed_handshake(audit: AuditLog, host: str, error: StrewError) -> Non
     audit.refused(host, op="peer-wire", reason=error.message, role="none")
 
 
-def _raise_descriptor_limit() -> None:
+def raise_descriptor_limit() -> None:
     """Take as many descriptors as the machine allows: each peer needs two, each node of a tracker
     one or two. Where that is refused the limits of connections hold instead."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

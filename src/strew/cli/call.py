@@ -43,6 +43,7 @@ EXAMPLES: dict[str, str] = {
     "activate": "strew activate app:1.3 --waves canary,10%,100% --pause 5m",
     "completion": 'eval "$(strew completion bash)"',
     "config": "strew config explain rate-up",
+    "cp": "strew cp model 'gpu[1-16],db:/models'",
     "demo": "strew demo --nodes 16",
     "doctor": "strew doctor --join 10.0.0.1",
     "evict": "strew evict 10.0.0.7",
@@ -58,6 +59,7 @@ EXAMPLES: dict[str, str] = {
     "rm": "strew rm app:1.0",
     "rollback": "strew rollback app",
     "serve": "strew serve --listen 0.0.0.0",
+    "share": "strew share model",
     "show": "strew show app:1.0",
     "sim": "strew sim --nodes 1000 --size 5GB --rate 5Gbit",
     "state": "strew state copy /var/lib/strew-serve/data postgresql://strew@db/strew",
@@ -71,6 +73,7 @@ EXAMPLES: dict[str, str] = {
 OPTIONAL_ARGUMENTS: dict[str, str] = {
     "completion": "[SHELL]",
     "config explain": "[SETTING]",
+    "cp": "SOURCE HOSTS:FOLDER",
     "gc": "[ARTIFACTS...]",
     "key show": "[KEY]",
     "mirror remove": "[RUNTIME]",

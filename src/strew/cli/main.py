@@ -44,6 +44,10 @@ EXPERIMENTS = (
     Command("sim", "simulate a transfer to thousands of nodes, with failures"),
 )
 GROUPS: dict[str, tuple[Command, ...]] = {
+    "Without a fleet": (
+        Command("cp", "copy a file or a folder to many hosts, by ssh or srun"),
+        Command("share", "serve a file or a folder; prints the ticket for 'strew get'"),
+    ),
     "Run a fleet": (
         Command("serve", "tracker and origin in one process; prints the command to join"),
         Command("node", "downloads the names it follows, and uploads to other nodes"),

@@ -47,6 +47,19 @@ def hangup_signal() -> Iterator[asyncio.Event]:
         signal.signal(signal.SIGHUP, before)
 
 
+def end_with_terminal() -> None:
+    """Treat SIGHUP like SIGTERM from now on, so that the command cleans up when its terminal
+    closes. Under `nohup` it stays ignored."""
+    loop = asyncio.get_running_loop()
+
+    def end() -> None:
+        loop.add_signal_handler(signal.SIGHUP, lambda: None)  # the shell and the kernel send one
+        signal.raise_signal(signal.SIGTERM)
+
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
+        loop.add_signal_handler(signal.SIGHUP, end)
+
+
 @asynccontextmanager
 async def interruptible() -> AsyncIterator[None]:
     """Treat SIGTERM like Ctrl-C: cancel the task, then raise KeyboardInterrupt."""

@@ -6,7 +6,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    closing,
+    suppress,
+)
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -31,6 +37,7 @@ if TYPE_CHECKING:
     from strew.agent.artifacts.transfer import Transfer
     from strew.agent.process import Process
     from strew.client.excerpts import ExcerptSupply
+    from strew.client.tickets.fleet import TicketFleet
     from strew.store.disk import DiskStore
 
 POLL_S = 0.1
@@ -79,6 +86,8 @@ class Job:
     model: Import | None = None
     excerpt: ExcerptSupply | None = None
     """Gives the chunks if `manifest` has only the selected files of an artifact."""
+    fleet: TicketFleet | None = None
+    """The fleet of a ticket, of which the download's node is a member."""
     resumes: bool = True
     """Whether a download that fails or is cancelled leaves its data for the next attempt."""
     idle_s: float | None = None
@@ -91,8 +100,6 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
 
     Raises UnavailableError if no peer is found, IntegrityError if peers only send corrupt chunks,
     DiskError."""
-    from strew.agent.process import open_process
-    from strew.agent.trust.trusting import trust_nobody
     from strew.store.disk import DiskStore
 
     place = place_for(job.settings, job.target, job.manifest.id)
@@ -118,22 +125,7 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
 
                 yield await download_by_token(job, store, out)
                 return
-            settings = msgspec.structs.replace(
-                job.settings,
-                listen=listen_towards(*(job.sources or job.trackers)),
-                follow=(),
-                dht_open=await _speaks_openly(job),
-            )
-            async with open_process(
-                settings,
-                store,
-                job.key,
-                trackers=() if job.sources else job.trackers,
-                announces=not job.sources,
-                seeds=None if job.sources else job.trackers,
-                is_member=False,
-                trusting=trust_nobody(),
-            ) as agent:
+            async with await _node_for(job, store) as agent:
                 with closing(out.progress()) as progress:
                     wish, manifest = _fetch(agent, job, job.manifest), job.manifest
                     if manifest.is_provisional:
@@ -148,6 +140,32 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
                 yield _outcome(transfer, job, manifest, store.notes(manifest.id))
         finally:
             await uninterrupted(_close(store, job))
+
+
+async def _node_for(job: Job, store: DiskStore) -> AbstractAsyncContextManager[Process]:
+    """The node of a download. Outside the fleet of a ticket it is no member of gossip."""
+    from strew.agent.process import open_process
+    from strew.agent.trust.trusting import trust_nobody
+
+    if job.fleet is not None and job.excerpt is None:
+        return job.fleet.node(store)
+    assert job.key is not None
+    settings = msgspec.structs.replace(
+        job.settings,
+        listen=listen_towards(*(job.sources or job.trackers)),
+        follow=(),
+        dht_open=await _speaks_openly(job),
+    )
+    return open_process(
+        settings,
+        store,
+        job.key,
+        trackers=() if job.sources else job.trackers,
+        announces=not job.sources,
+        seeds=None if job.sources else job.trackers,
+        is_member=False,
+        trusting=trust_nobody(),
+    )
 
 
 async def _close(store: DiskStore, job: Job) -> None:
@@ -168,6 +186,8 @@ def _fetch(agent: Process, job: Job, manifest: Manifest, converts: Wish | None =
     if job.model is not None and not sources:
         sources = (job.model.client.address,)
         only_sources = is_local(sources[0])  # else all would come over the network twice
+    if job.fleet is not None and job.excerpt is None:
+        sources = job.trackers  # the sharer, which gossip may know by another address
     return agent.artifacts.want(
         manifest.id,
         HoldKind.PATH,
@@ -271,6 +291,11 @@ def _hopeless(agent: Process, job: Job) -> StrewError:
         return IntegrityError(
             f"{job.shown}: {refused} chunks did not match their digest, and no other node has them",
             hint="run 'strew verify --repair' on the nodes that sent them",
+        )
+    if job.fleet is not None:
+        return UnavailableError(
+            f"{job.shown}: no machine has sent any of it for {job.idle_s or NO_PEER_S:.0f} s",
+            hint=f"check that {job.fleet.sharer} still shares it",
         )
     if job.sources:
         named = ", ".join(map(str, job.sources))

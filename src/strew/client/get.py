@@ -3,7 +3,7 @@
 import os
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -23,6 +23,7 @@ from strew.client.fleetkey import fleet_key
 from strew.client.listener import Listener
 from strew.client.remote_sources import Import
 from strew.client.this_machine import node_with, remember_download
+from strew.client.tickets.ticket import is_ticket, parse_ticket
 from strew.content.manifest import Manifest
 from strew.content.reference import (
     Address,
@@ -49,18 +50,27 @@ OWN_NODE_S = 10.0
 """Time without a chunk from this machine's node until others are asked. It is longer than
 `chunk-stall`, within which that node replaces a dead peer."""
 
+TICKET_IDLE_S = 60.0
+"""Time without a chunk until the download of a ticket fails. Once its sharer has gone, the machines
+that are left may all lack the same chunks."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Get:
     """The flags of `strew get`. With STANDARD_OUTPUT the file is kept in the download folder."""
 
-    reference: str
+    reference: str = field(repr=False)
+    """It may be a ticket, which is secret."""
     output: str | None = None
     replace: bool = False
     hf_cache: bool = False
     selection: Selection = EVERYTHING
     sources: tuple[Address, ...] = ()
     stays: bool = False
+    port: int = 0
+    """The port of the node that fetches a ticket; 0 for any."""
+    leaves_nothing: bool = False
+    """If it fails, it keeps nothing for the next attempt."""
     is_embedded: bool = False
     """It is for a program: it copies from this machine's node if that has it, leaves nothing if it
     fails, and its files are found by strew.client.reading."""
@@ -80,13 +90,22 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
     is_model = request.reference.lower().startswith("hf://")
     if request.hf_cache and not is_model:
         raise UsageError("--hf-cache is for models: strew get hf://org/model --hf-cache")
-    wanted = None if is_model else parse_reference(request.reference)
-    key = _key_for(request, settings, wanted)
+    ticket = parse_ticket(request.reference) if is_ticket(request.reference) else None
+    wanted = None if is_model or ticket else parse_reference(request.reference)
+    key = ticket.key if ticket else _key_for(request, settings, wanted)
     async with AsyncExitStack() as running:
-        if request.is_embedded:
+        if request.is_embedded or request.leaves_nothing:
             running.enter_context(_without_new_folders(request.output))
-        model = None
-        if wanted is None:
+        model = fleet = None
+        if ticket is not None:
+            from strew.client.tickets.fleet import joined
+
+            fleet, manifest = await running.enter_async_context(
+                joined(ticket, settings, request.port)
+            )
+            settings = msgspec.structs.replace(fleet.settings, data=settings.data)
+            what = Found(manifest.id, manifest.name, None)
+        elif wanted is None:
             origin = await running.enter_async_context(connected(settings))
             model = Import(
                 origin, request.reference, hf_cache=request.hf_cache, selection=request.selection
@@ -110,13 +129,15 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
             sources=request.sources,
             stays=request.stays,
             model=model,
-            resumes=not request.is_embedded,
+            fleet=fleet,
+            resumes=not (request.is_embedded or request.leaves_nothing),
+            idle_s=TICKET_IDLE_S if ticket else None,
         )
         if request.selection and not is_model:
             from strew.client.excerpts import narrowed
 
             job = await running.enter_async_context(narrowed(job, request.selection, out))
-        outcome = await _from_own_node(job, out) if request.is_embedded and not is_model else None
+        outcome = await _from_own_node(job, out) if request.is_embedded and wanted else None
         if outcome is None:
             downloaded = await running.enter_async_context(download(job, out))
             outcome = downloaded
@@ -124,7 +145,7 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
             remember_download(settings, outcome.artifact, outcome.path)
         if job.excerpt is not None:  # the excerpt's own id is known to no tracker
             outcome = msgspec.structs.replace(outcome, artifact=manifest.id)
-        reference = "" if is_model else what.reference
+        reference = what.reference if wanted else ""
         yield Got(job, outcome, {"reference": reference, **msgspec.structs.asdict(outcome)})
 
 

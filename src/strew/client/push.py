@@ -98,8 +98,15 @@ class Push:
         return self.wait or self.expect is not None or self.fail_if_away
 
 
-async def run_push(request: Push, settings: Settings, out: Listener, limit: Deadline) -> int:
-    """Publish, wait, and give `out` the result. Returns the exit code. Raises StrewError."""
+async def run_push(
+    request: Push,
+    settings: Settings,
+    out: Listener,
+    limit: Deadline,
+    local: LocalInput | None = None,
+) -> int:
+    """Publish, wait, and give `out` the result. `local` is the source, if the caller has read it.
+    Returns the exit code. Raises StrewError."""
     source = request.source
     if isinstance(source, str) and is_image_address(source):
         return await _push_image(parse_image(source), request, settings, out, limit)
@@ -115,7 +122,7 @@ async def run_push(request: Push, settings: Settings, out: Listener, limit: Dead
         elif isinstance(source, str) and is_address(source):
             hand_over = partial(_imported, source, request, signatory, out)
         else:
-            ingest = await stack.enter_async_context(
+            ingest = local or await stack.enter_async_context(
                 _ingested(settings, tracker, request, name, signatory, out)
             )
             hand_over = partial(_uploaded, settings, ingest, out)
@@ -245,8 +252,7 @@ async def _ingested(
         else:
             path = folder / "input" / name.name.rpartition("/")[2]
             await check(tracker, name, path, 0, signatory)
-            await stoppable(lambda step: spool(source, path, step, settings.keep_free))
-            await stoppable(partial(_require_complete, path, request))
+            await spool_input(source, path, request, settings)
         size_bytes = await in_detached_thread(size_of, path, kept.selection)
         if size_bytes is not None:
             checked = await check(tracker, name, path.absolute(), size_bytes, signatory)
@@ -254,6 +260,12 @@ async def _ingested(
             kept = replace(kept, format=NEWEST_FORMAT if reads_newest else 1)
         async with ingested(path, folder / "store", out, kept) as ingest:
             yield ingest
+
+
+async def spool_input(source: BinaryIO, path: Path, request: Push, settings: Settings) -> None:
+    """Save standard input as a file. Raises DiskError, and IntegrityError if it is incomplete."""
+    await stoppable(lambda step: spool(source, path, step, settings.keep_free))
+    await stoppable(partial(_require_complete, path, request))
 
 
 def _require_complete(path: Path, request: Push, step: Step) -> None:

@@ -275,10 +275,15 @@ def first_host(listen: Address, seeds: Sequence[tuple[str, int]]) -> str:
     host = own_host(listen, seeds)
     if listen.host not in ALL_INTERFACES or not is_loopback(host):
         return host
+    return next(iter(local_hosts()), host)
+
+
+def local_hosts() -> list[str]:
+    """The IPv4 addresses of this machine, without those of loopback."""
     with contextlib.suppress(OSError):
         own = _LOCAL.findall(LOCAL_ADDRESSES.read_text("ascii"))
-        return next((address for address in own if not is_loopback(address)), host)
-    return host
+        return [address for address in dict.fromkeys(own) if not is_loopback(address)]
+    return []
 
 
 def next_incarnation(folder: Path, now_unix_s: float) -> int:

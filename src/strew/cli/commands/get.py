@@ -5,6 +5,8 @@ import sys
 from contextlib import AsyncExitStack
 from typing import Annotated
 
+from cyclopts import Parameter
+
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ALL_FILES,
@@ -14,7 +16,6 @@ from strew.cli.inputs.flags import (
     DiskFlags,
     PublishFlags,
     RateFlags,
-    ReferenceArgument,
     SelectionFlags,
     SiteFlags,
     Text,
@@ -25,18 +26,20 @@ from strew.cli.inputs.flags import (
     read_flag,
     setting,
 )
+from strew.cli.inputs.process_list import hide_arguments
 from strew.cli.signals import EXIT_BY_SIGNAL, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
 from strew.client.download import Downloaded, Job
 from strew.client.get import STANDARD_OUTPUT, Get, getting
+from strew.client.tickets.ticket import is_ticket
 from strew.content.reference import (
     NODE_PORT,
     Address,
     parse_address,
 )
-from strew.errors import UsageError
+from strew.errors import UsageError, quoted
 from strew.settings.quantity import format_duration, format_size
 from strew.tasks import in_detached_thread
 
@@ -49,6 +52,14 @@ app = command_app(
 )
 
 
+_REFERENCE = Parameter(
+    help="NAME:TAG, blake3:<64 hex digits>, strew://HOST:PORT/NAME:TAG, a ticket of 'strew share', "
+    "or - to read one of these from standard input.",
+    allow_leading_hyphen=True,
+)
+
+REFERENCE_CHARS_MAX = 4096
+
 _ITS_FILES = ("/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 """Other names of standard output."""
 
@@ -58,7 +69,7 @@ SOURCES_MAX = 64
 
 @app.default
 async def get(
-    reference: ReferenceArgument,
+    reference: Annotated[str, _REFERENCE],
     /,
     *,
     output: Annotated[
@@ -93,6 +104,7 @@ async def get(
     out: Output = Output(),
 ) -> int:
     """Download what the reference names."""
+    reference = _reference_in(reference)
     disks = DiskFlags(data=store.data, keep_free=keep_free)
     site = SiteFlags(background=background)
     found = configuration("client", file, client, access, rates, disks, site, transfers=True)
@@ -132,6 +144,17 @@ async def get(
                 number = await stopped
     out.result(**facts)
     return EXIT_BY_SIGNAL[number] if stay else 0
+
+
+def _reference_in(argument: str) -> str:
+    """The reference that an argument gives. Other users of the machine must not see a ticket."""
+    if argument == "-":
+        return sys.stdin.readline(REFERENCE_CHARS_MAX).strip()
+    if argument.startswith("-"):
+        raise UsageError(f"unknown flag {quoted(argument)}", hint="'strew get --help' lists all")
+    if is_ticket(argument):
+        hide_arguments([argument])
+    return argument
 
 
 def _addresses(texts: list[str]) -> tuple[Address, ...]:

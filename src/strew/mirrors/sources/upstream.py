@@ -119,7 +119,7 @@ class Allowed:
             return
         else:
             labels = name.split(".")
-            above = {"*." + ".".join(labels[at:]) for at in range(1, len(labels))}
+            above = {".".join(("*", *labels[at:])) for at in range(1, len(labels) + 1)}
             if name in self._names or above & self._names:
                 return
         raise DeniedError(

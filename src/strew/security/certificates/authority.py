@@ -82,7 +82,7 @@ class Issued:
 
 
 class Authority:
-    """The certificate authority in a folder. Use `make` or `open`."""
+    """The certificate authority in a folder. Use `make`, `open` or `derived`."""
 
     def __init__(
         self, key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate, folder: Path
@@ -102,29 +102,20 @@ class Authority:
                     hint="name another folder, or remove it if nothing trusts it any more",
                 )
         key = ec.generate_private_key(ec.SECP256R1())
-        subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, _common_name(name))])
-        own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-        certificate = (
-            x509.CertificateBuilder()
-            .subject_name(subject)
-            .issuer_name(subject)
-            .public_key(key.public_key())
-            .serial_number(x509.random_serial_number())
-            .not_valid_before(now - datetime.timedelta(seconds=CLOCK_SKEW_S))
-            .not_valid_after(now + datetime.timedelta(seconds=AUTHORITY_FOR_S))
-            .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-            .add_extension(_usage(signs_certificates=True), critical=True)
-            .add_extension(own, critical=False)
-            .add_extension(
-                x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own), critical=False
-            )
-            .sign(key, hashes.SHA256())
-        )
+        certificate = _root_certificate(key, name, now)
         write_private(folder / KEY_FILE, _key_pem(key))
         write_public(
             folder / CERTIFICATE_FILE, certificate.public_bytes(serialization.Encoding.PEM)
         )
         return cls(key, certificate, folder)
+
+    @classmethod
+    def derived(cls, secret: bytes, folder: Path, name: str, now: datetime.datetime) -> "Authority":
+        """An authority whose key follows from 32 random bytes, and is not saved. All machines that
+        derive it with the same name accept each other's certificates."""
+        number = int.from_bytes(secret[:31], "big") + 1  # below the order of the curve
+        key = ec.derive_private_key(number, ec.SECP256R1())
+        return cls(key, _root_certificate(key, name, now), folder)
 
     @classmethod
     def open(cls, folder: Path) -> "Authority":
@@ -306,6 +297,29 @@ class Authority:
             )
             .sign(self._key, hashes.SHA256())
         )
+
+
+def _root_certificate(
+    key: ec.EllipticCurvePrivateKey, name: str, now: datetime.datetime
+) -> x509.Certificate:
+    subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, _common_name(name))])
+    own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .issuer_name(subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - datetime.timedelta(seconds=CLOCK_SKEW_S))
+        .not_valid_after(now + datetime.timedelta(seconds=AUTHORITY_FOR_S))
+        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+        .add_extension(_usage(signs_certificates=True), critical=True)
+        .add_extension(own, critical=False)
+        .add_extension(
+            x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own), critical=False
+        )
+        .sign(key, hashes.SHA256())
+    )
 
 
 def peer_of(authority: x509.Certificate, name: str, *, is_user: bool = False) -> str:

@@ -1,0 +1,107 @@
+"""`strew cp`: copies a file or a folder to hosts that are reached by ssh or srun."""
+
+import os
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from strew.cli.call import command_app
+from strew.cli.inputs.flags import (
+    ClientFlags,
+    ConfigFlags,
+    RateFlags,
+    Text,
+    configuration,
+    deadline_in,
+    flag,
+)
+from strew.cli.inputs.sharing import AS_IT_IS, SOURCE, ShareFlags
+from strew.cli.signals import end_with_terminal, interruptible
+from strew.cli.terminal.logs import configure_logs
+from strew.cli.terminal.output import Output
+from strew.client.connection import deadline
+from strew.client.copy.copying import Copy, run_copy
+from strew.client.copy.hosts import parse_destination, read_hosts, unique
+from strew.client.copy.receiver import receive
+from strew.client.copy.shells import job_hosts, shell_for
+from strew.errors import UsageError
+from strew.store.system.textfile import expanded
+
+app = command_app(
+    "cp",
+    "Copy a file or a folder into a folder on many hosts, in about the time of one copy.\n\n"
+    "It starts strew on each host by ssh; the hosts then pass the chunks on to each other, "
+    "encrypted. Nothing has to be set up, and nothing but the files remains. Another run sends "
+    "only what has changed. The exit code is 8 if some hosts fail.\n\n"
+    "Inside a Slurm job, :FOLDER without hosts means all hosts of the job, by srun.",
+)
+
+_DESTINATION = Parameter(
+    name="HOSTS:FOLDER", help="Hosts, such as gpu[01-16],me@db, and the folder that gets it."
+)
+_HOSTS = Parameter(  # not by `flag`: a variable must not add hosts unnoticed
+    name="--hosts", help="File with more hosts, one on each line.", metavar="FILE"
+)
+_RSH = flag("--rsh", "Use this instead of ssh; it gets the host, then the remote command.")
+_REMOTE = flag("--remote-strew", "Command that runs strew on the hosts. [default: strew]")
+_RECEIVE = Parameter(name="--receive", show=False, negative="")
+
+
+@app.default
+async def cp(
+    source: Annotated[Text, SOURCE] = None,
+    destination: Annotated[Text, _DESTINATION] = None,
+    /,
+    *,
+    hosts: Annotated[Text, _HOSTS] = None,
+    rsh: Annotated[Text, _RSH] = None,
+    remote_strew: Annotated[Text, _REMOTE] = None,
+    replace: Annotated[
+        bool, flag("--replace", "Replace a folder of the same name even if it has other content.")
+    ] = False,
+    within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
+    how: ShareFlags = AS_IT_IS,
+    rates: RateFlags = RateFlags(),
+    client: ClientFlags = ClientFlags(),
+    file: ConfigFlags = ConfigFlags(),
+    is_receiver: Annotated[bool, _RECEIVE] = False,
+    out: Output = Output(),
+) -> int:
+    """Copy the source to all hosts; with --receive, be one of them."""
+    found = configuration("client", file, client, rates, transfers=True)
+    configure_logs(found, quiet=True)
+    end_with_terminal()
+    if is_receiver:
+        out.quiet = False  # its progress is for the command that has started it
+        async with interruptible():
+            await receive(found.settings, out)
+        return 0
+    if source is None or destination is None:
+        raise UsageError(
+            f"{'SOURCE' if source is None else 'HOSTS:FOLDER'} is missing",
+            hint="such as: strew cp model 'gpu[1-16]:/models'",
+        )
+    share = how.share(source)
+    named, folder = parse_destination(destination)
+    named = unique([*named, *(read_hosts(expanded(hosts)) if hosts is not None else ())])
+    request = Copy(
+        share=share,
+        hosts=tuple(named or _hosts_of_job()),
+        folder=folder,
+        shell=shell_for(rsh, remote_strew, is_job=not named),
+        replace=replace,
+    )
+    async with (
+        interruptible(),
+        deadline(deadline_in(within), "use a longer --deadline") as limit,
+    ):
+        return await run_copy(request, found.settings, out, limit)
+
+
+def _hosts_of_job() -> list[str]:
+    if hosts := job_hosts(os.environ):
+        return hosts
+    raise UsageError(
+        "no host is named, and this is not a Slurm job",
+        hint="write HOSTS:FOLDER, or give --hosts FILE",
+    )

@@ -1,0 +1,79 @@
+"""The argument and the flags that `strew share` and `strew cp` have in common."""
+
+import sys
+from dataclasses import dataclass
+from functools import partial
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from strew.cli.commands.push import STDIN, FileFlags
+from strew.cli.inputs.flags import Text, flag, read_flag
+from strew.client.push import Push
+from strew.client.tickets.share import ANY_PORT, Share
+from strew.errors import UsageError, quoted
+from strew.settings.quantity import parse_size
+from strew.settings.setting import parse_listen
+
+SOURCE = Parameter(
+    help="PATH of a file or folder, - for standard input, an address (https://, s3://, hf://), or "
+    "the id (blake3:...) of an artifact in the fleet at --at.",
+    allow_leading_hyphen=True,
+)
+
+_LISTEN = Parameter(  # not by `setting`: that one is the port of this machine's node
+    name="--listen",
+    help="Address or port (TCP and UDP) to share it on, such as :7311. [default: any free port on "
+    "all interfaces]",
+    metavar="HOST:PORT",
+)
+_PLAIN = Parameter(  # not by `flag`: no variable may turn encryption off unnoticed
+    name="--no-tls",
+    help="Do not encrypt the files on the network. That is faster on links beyond a few Gbit/s.",
+    negative="",
+    show_default=False,
+)
+
+
+@Parameter(name="*")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ShareFlags(FileFlags):
+    """How a source is read, and how it is offered."""
+
+    listen: Annotated[Text, _LISTEN] = None
+    no_tls: Annotated[bool, _PLAIN] = False
+    file_name: Annotated[
+        Text, flag("--file-name", "Name for standard input, or for what is at an address.")
+    ] = None
+    digest: Annotated[
+        Text, flag("--digest", "Expected sha256:HEX of an https:// file or of standard input.")
+    ] = None
+    size: Annotated[Text, flag("--size", "Expected size of standard input.")] = None
+    hf_cache: Annotated[
+        bool, flag("--hf-cache", "Arrange a model (hf://) as Hugging Face's clients keep it.")
+    ] = False
+
+    def share(self, source: str) -> Share:
+        """What these flags ask for. Raises UsageError if they do not fit the source."""
+        is_input = source == STDIN
+        if source.startswith("-") and not is_input:
+            raise UsageError(
+                f"unknown flag {quoted(source)}", hint="use ./-NAME for a file with this name"
+            )
+        push = Push(
+            source=sys.stdin.buffer if is_input else source,
+            digest=self.digest,
+            size_bytes=read_flag("--size", self.size, parse_size, None),
+            hf_cache=self.hf_cache,
+            file_name=None if is_input else self.file_name,
+            kept=self.kept(),
+        )
+        return Share(
+            push=push,
+            input_name=self.file_name,
+            listen=read_flag("--listen", self.listen, partial(parse_listen, port=0), ANY_PORT),
+            encrypts=not self.no_tls,
+        )
+
+
+AS_IT_IS = ShareFlags()

@@ -1,0 +1,285 @@
+"""Leads a copy: shares the source, has each host fetch the ticket, and tells how each one ended.
+
+Hosts log in while the source is read. One that has the files goes on serving until all have them.
+"""
+
+import asyncio
+import os
+import random
+import resource
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+
+from strew.agent.process import raise_descriptor_limit
+from strew.api.problem import error_kind
+from strew.client.connection import Deadline, Reached
+from strew.client.copy.receiver import Order
+from strew.client.copy.shells import BusyError, Session, Shell, session_with
+from strew.client.download import Downloaded
+from strew.client.listener import Listener, TransferListener, TransferState
+from strew.client.text import counted, first_few, one_line
+from strew.client.tickets.share import Share, Shared, shared
+from strew.errors import PartialError, ProtocolError, StrewError
+from strew.limits.backoff import Backoff
+from strew.settings.quantity import format_duration, format_size
+from strew.settings.settings import Settings
+from strew.tasks import Tasks, together
+
+LOGINS_MAX: Final = 8
+"""Logins under way at once. All may pass one jump host, whose sshd drops connections from 10 on
+(MaxStartups)."""
+
+LOGIN_COUNTS_S: Final = 3.0
+"""A login that takes longer no longer holds up the next one: its host is probably dead."""
+
+LOGIN_TRIES: Final = 8
+LOGIN_PAUSES: Final = Backoff(0.5, 8.0)
+"""How often, and after which pauses, a login is tried if sshd drops the connection."""
+
+DESCRIPTORS_OWN, DESCRIPTORS_EACH = 128, 4
+"""Descriptors for this process itself, and for each host: its shell, a link of two connections, and
+requests. With a lower limit than all hosts need, they take turns."""
+
+SHOW_EVERY_S: Final = 0.2
+HOSTS_NAMED: Final = 5
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Copy:
+    """What to copy, and to which folder of which hosts."""
+
+    share: Share
+    hosts: tuple[str, ...]
+    folder: str
+    shell: Shell
+    replace: bool = False
+
+
+@dataclass(slots=True)
+class _Host:
+    """How far one host is. It has ended once it has an `outcome` or an `error`."""
+
+    name: str
+    done_bytes: int = 0
+    outcome: Downloaded | None = None
+    error: StrewError | None = None
+    after_s: float = 0.0
+
+    def facts(self) -> dict[str, Any]:
+        """The fields for --json."""
+        if self.outcome is None:
+            error = self.error or StrewError("not finished")
+            return {
+                "host": self.name,
+                "code": error.code,
+                "message": error.message,
+                "hint": error.hint,
+            }
+        return {
+            "host": self.name,
+            "path": self.outcome.path,
+            "fetched_bytes": self.outcome.fetched_bytes,
+            "reused_bytes": self.outcome.reused_bytes,
+            "seconds": self.after_s,
+        }
+
+
+async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Deadline) -> int:
+    """Copy, and give `out` the result. Returns the exit code. Raises StrewError if the source
+    cannot be shared."""
+    copying = _Copying(request, out)
+    limit.reached = copying.reached
+    async with AsyncExitStack() as stack, Tasks() as tasks:  # the hosts leave before the sharer
+        visits = tasks.submit(together(map(copying.visit, copying.hosts)))
+        source = await stack.enter_async_context(shared(request.share, settings, out))
+        copying.begin(source)
+        with closing(out.progress()) as progress:
+            watch = tasks.submit(source.watch())
+            ends = (visits, watch, tasks.submit(copying.ended.wait()))
+            done: set[asyncio.Task[Any]] = set()
+            while not done:
+                done, _ = await asyncio.wait(
+                    ends, timeout=SHOW_EVERY_S, return_when=asyncio.FIRST_COMPLETED
+                )
+                copying.show(source, progress)
+            for task in done:
+                task.result()
+        sent_bytes = source.sent_bytes
+    return copying.report(source, sent_bytes)
+
+
+class _Copying:
+    """The hosts of one copy, and the limits that they share."""
+
+    def __init__(self, request: Copy, out: Listener) -> None:
+        self.hosts = [_Host(name) for name in request.hosts]
+        self.ended = asyncio.Event()
+        """Set when each host has the files or has failed."""
+        self._request = request
+        self._out = out
+        self._loop = asyncio.get_running_loop()
+        self._began_s = self._loop.time()
+        self._order: asyncio.Future[bytes] = self._loop.create_future()
+        self._logins = asyncio.Semaphore(LOGINS_MAX)
+        self._seats = asyncio.Semaphore(_hosts_at_once())
+        self._unseated = self._unfinished = len(self.hosts)
+        self._rng = random.Random()
+
+    def begin(self, source: Shared) -> None:
+        """Let the hosts fetch what is shared now."""
+        request = self._request
+        folder, port = os.fsencode(request.folder), request.share.listen.port
+        order = Order(source.ticket.text, folder, request.replace, port)
+        self._order.set_result(msgspec.json.encode(order) + b"\n")
+
+    async def visit(self, host: _Host) -> None:
+        """Have one host fetch the files. It then serves them until this is cancelled, unless
+        another host needs its seat."""
+        async with self._seats, AsyncExitStack() as stack:
+            self._unseated -= 1
+            try:
+                session = await self._log_in(host, stack)
+                host.outcome = await self._fetch(host, session)
+            except StrewError as error:
+                host.error = error
+            self._end(host)
+            while host.outcome is not None and not self._unseated:
+                try:
+                    await session.event()
+                except StrewError:
+                    return  # it has the files all the same
+
+    async def _log_in(self, host: _Host, stack: AsyncExitStack) -> Session:
+        failures = 0
+        while True:
+            try:
+                async with self._turn_to_log_in():
+                    return await stack.enter_async_context(
+                        session_with(self._request.shell, host.name)
+                    )
+            except BusyError:
+                failures += 1
+                if failures == LOGIN_TRIES:
+                    raise
+            await asyncio.sleep(LOGIN_PAUSES.pause_s(failures, self._rng))
+
+    @asynccontextmanager
+    async def _turn_to_log_in(self) -> AsyncIterator[None]:
+        await self._logins.acquire()
+        is_held = True
+
+        def release() -> None:
+            nonlocal is_held
+            if is_held:
+                is_held = False
+                self._logins.release()
+
+        timer = self._loop.call_later(LOGIN_COUNTS_S, release)
+        try:
+            yield
+        finally:
+            timer.cancel()
+            release()
+
+    async def _fetch(self, host: _Host, session: Session) -> Downloaded:
+        """Follow strew on a host until it has the files. Raises the error that it reports."""
+        async with Tasks() as tasks:
+            while True:
+                match await session.event():
+                    case {"type": "ready"}:
+                        tasks.start(self._send_order(session))
+                    case {"type": "progress", "done_bytes": int(done_bytes)}:
+                        host.done_bytes = done_bytes
+                    case {"type": "error", "code": str(code), "message": str(text)} as event:
+                        raise _error_of(code, text, str(event.get("hint", "")))
+                    case {"type": "fetched"} as event:
+                        try:
+                            return msgspec.convert(event, Downloaded)
+                        except msgspec.ValidationError:
+                            raise ProtocolError("cannot read its result", hint=_UPDATE) from None
+
+    async def _send_order(self, session: Session) -> None:
+        session.send(await asyncio.shield(self._order))
+
+    def _end(self, host: _Host) -> None:
+        host.after_s = self._loop.time() - self._began_s
+        self._out.event("copied" if host.outcome else "failed", **host.facts())
+        self._unfinished -= 1
+        if not self._unfinished:
+            self.ended.set()
+
+    def show(self, source: Shared, progress: TransferListener) -> None:
+        """Show the slowest host, as the copy ends with it."""
+        size_bytes = source.manifest.size_bytes
+        busy = [host for host in self.hosts if not (host.outcome or host.error)]
+        done = sum(host.outcome is not None for host in self.hosts)
+        note = f"{done} of {counted(len(self.hosts), 'host')} done"
+        if failed := [host.name for host in self.hosts if host.error]:
+            note += f", failed: {first_few(failed, 2)}"
+        done_bytes = size_bytes if done else 0
+        if busy:
+            slowest = min(busy, key=lambda host: host.done_bytes)
+            note, done_bytes = f"{note}, slowest: {slowest.name}", slowest.done_bytes
+        state = TransferState(done_bytes, size_bytes, note=note, stage="spreading")
+        progress.update(source.manifest.name, state)
+
+    def reached(self) -> Reached:
+        """How far the copy is."""
+        lacking = [host.name for host in self.hosts if host.outcome is None]
+        have = f"{len(self.hosts) - len(lacking)} of {counted(len(self.hosts), 'host')} have it"
+        return Reached(have, f"it is missing on {first_few(lacking, HOSTS_NAMED)}")
+
+    def report(self, source: Shared, sent_bytes: int) -> int:
+        """Give the result, and name each host that has failed. Returns the exit code."""
+        out, manifest = self._out, source.manifest
+        copied = [host for host in self.hosts if host.outcome is not None]
+        failed = [host for host in self.hosts if host.outcome is None]
+        for host in self.hosts:
+            for note in host.outcome.notes if host.outcome else [str(host.error)]:
+                out.warn(f"{host.name}: {one_line(note)}")
+        seconds = max((host.after_s for host in copied), default=0.0)
+        if copied:
+            out.line(
+                f"{manifest.name} ({format_size(manifest.size_bytes)}) is on {len(copied)} of "
+                f"{counted(len(self.hosts), 'host')} after {format_duration(seconds)}; "
+                f"this machine sent {format_size(sent_bytes)}"
+            )
+        out.result(
+            artifact=manifest.id,
+            size_bytes=manifest.size_bytes,
+            sent_bytes=sent_bytes,
+            seconds=seconds,
+            copied=[host.facts() for host in copied],
+            failed=[host.facts() for host in failed],
+        )
+        if not failed:
+            return 0
+        out.failure(
+            PartialError(
+                f"{len(failed)} of {counted(len(self.hosts), 'host')} failed: "
+                f"{first_few([host.name for host in failed], HOSTS_NAMED)}",
+                hint="after the remedy, run the same command again: it sends only what is missing",
+            )
+        )
+        return PartialError.exit_code
+
+
+_UPDATE: Final = "install the same version of strew on all hosts"
+
+
+def _error_of(code: str, message: str, hint: str) -> StrewError:
+    """The error that strew has reported on a host."""
+    if message.startswith("unknown command 'cp'"):
+        message, hint = "strew there is too old", _UPDATE
+    return error_kind(code)(message, hint=hint)
+
+
+def _hosts_at_once() -> int:
+    """As many as this process has descriptors for."""
+    raise_descriptor_limit()
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return max(2, (limit - DESCRIPTORS_OWN) // DESCRIPTORS_EACH)

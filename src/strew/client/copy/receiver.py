@@ -1,0 +1,98 @@
+"""The side of `strew cp` on each host: `strew get` for the ticket that comes on standard input.
+
+It reports by the events of `--json`, and serves the other hosts until its input ends. It keeps
+nothing but the finished files, whatever ends it.
+"""
+
+import asyncio
+import os
+import socket
+from typing import Final, Never
+
+import msgspec
+
+from strew.client.get import Get, getting
+from strew.client.listener import Listener
+from strew.errors import UsageError
+from strew.settings.settings import Settings
+from strew.tasks import Tasks
+
+ALIVE_EVERY_S: Final = 5.0
+"""Well within strew.client.copy.shells.SILENT_S."""
+
+ORDER_BYTES_MAX: Final = 64 << 10
+
+
+class Order(msgspec.Struct, frozen=True):
+    """What a host is to do; one line of JSON. Secret."""
+
+    ticket: str
+    folder: bytes
+    replace: bool = False
+    port: int = 0
+    """The port that the user has opened in the firewalls; 0 for any."""
+
+
+async def receive(settings: Settings, out: Listener) -> None:
+    """Carry out the order on standard input. Raises StrewError if the download fails."""
+    reader = asyncio.StreamReader(ORDER_BYTES_MAX)
+    with os.fdopen(0, "rb", buffering=0, closefd=False) as source:
+        try:
+            transport, _ = await asyncio.get_running_loop().connect_read_pipe(
+                lambda: asyncio.StreamReaderProtocol(reader), source
+            )
+        except ValueError:
+            raise UsageError("--receive is for the hosts that 'strew cp' starts") from None
+        try:
+            async with Tasks() as tasks:
+                out.event("ready")
+                saying = tasks.submit(_say_alive(out))
+                if line := await reader.readline():
+                    fetching = tasks.submit(_fetch(_order_in(line), settings, out))
+                    ends = (saying, fetching, tasks.submit(reader.read(1)))
+                    done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+                    for task in done:
+                        task.result()
+        finally:
+            transport.close()
+
+
+def _order_in(line: bytes) -> Order:
+    try:
+        return msgspec.json.decode(line, type=Order)
+    except msgspec.DecodeError:
+        raise UsageError(
+            "cannot read the order of 'strew cp'", hint="install the same version on all hosts"
+        ) from None
+
+
+async def _say_alive(out: Listener) -> Never:
+    """Raises BrokenPipeError once the connection is found dead."""
+    while True:
+        await asyncio.sleep(ALIVE_EVERY_S)
+        out.event("alive")
+
+
+async def _fetch(order: Order, settings: Settings, out: Listener) -> None:
+    """Download, and serve the other hosts until cancelled."""
+    request = Get(
+        reference=order.ticket,
+        output=os.fsdecode(order.folder).rstrip("/") + "/",
+        replace=order.replace,
+        stays=True,
+        leaves_nothing=True,
+        port=order.port if _is_free(order.port) else 0,
+    )
+    # without a data folder, its state is in a temporary one
+    async with getting(request, msgspec.structs.replace(settings, data=None), out) as got:
+        out.event("fetched", **got.facts)
+        await asyncio.Event().wait()
+
+
+def _is_free(port: int) -> bool:
+    """False on the sharer's own machine, which may be one of the hosts."""
+    try:
+        socket.create_server(("", port)).close()
+    except OSError:
+        return False
+    return True
