@@ -9,6 +9,7 @@ import random
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -337,8 +338,9 @@ async def test_the_cache_leaves_room_on_its_disk_and_gives_way_to_releases(
         artifacts = cache(node, 4)
         monkeypatch.setattr(os, "statvfs", small_disk)
         assert await node.space.room_bytes() == size_bytes
-        with pytest.raises(NoRoomError, match="keep-free"):
+        with pytest.raises(NoRoomError, match="249 KiB that the cache leaves free") as refusal:
             await node.space.admit_cached(int(size_bytes * (1.01 - 0.05)))
+        assert "keep-free" not in str(refusal.value)
         assert all(still_here(node, artifacts))
         await node.space.admit_cached(1_000_000)
         assert still_here(node, artifacts) == [False, True, True, True]
@@ -356,6 +358,13 @@ async def test_the_cache_leaves_room_on_its_disk_and_gives_way_to_releases(
             with node.artifacts.hold(read):
                 assert await make_room(node, HoldKind.NAME, tmp_path, 4_000_000)
             assert still_here(node, [read, feed.manifest.id]) == [False, False]
+
+
+async def test_a_refusal_of_the_cache_names_keep_free_if_it_is_set(tmp_path: Path) -> None:
+    store = partial(DiskStore, keep_free=1 << 20)
+    async with nodes(tmp_path, 1, store=store, keep_free=1 << 20) as (node,):
+        with pytest.raises(NoRoomError, match=r"1.00 MiB for keep-free .*lower --keep-free"):
+            await node.space.admit_cached(1 << 60)
 
 
 async def test_a_damaged_content_is_deleted_when_it_is_read(tmp_path: Path) -> None:

@@ -139,9 +139,13 @@ class Space:
             error = no_room_error(os.path.join(self._folder, "cache"), need_bytes, free_bytes)
             if not left_bytes:
                 raise error
+            if self._settings.keep_free is None:
+                purpose, hint = "that the cache leaves free", error.hint
+            else:
+                purpose, hint = "for keep-free", "free some space, or lower --keep-free"
             raise NoRoomError(
-                f"{error.message}; the need includes {format_size(left_bytes)} for keep-free",
-                hint="free some space, or lower --keep-free",
+                f"{error.message}; the need includes {format_size(left_bytes)} {purpose}",
+                hint=hint,
                 need_bytes=need_bytes,
                 folder=self._folder,
             )
