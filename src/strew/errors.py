@@ -13,7 +13,7 @@ somebody typed, also what may be a key or a token.
 """
 
 import re
-from typing import ClassVar, Final
+from typing import Any, ClassVar, Final
 
 HIDDEN: Final = "***"
 
@@ -31,7 +31,8 @@ _CREDENTIALS = re.compile(
     r"(?P<url>//|\w:/(?!/))"
     r"(?:[^\s/?#]{12,500}@|[^\s/?#:]{0,255}:[^\s/?#]{0,500}@|"
     r"(?![^\s:/]{0,255}:[0-9]{1,5}/)[^\s:/]{0,255}:\S{0,500}@)"
-    r"|(?P<label>(?:password|passwd|token|secret|signature|api[_-]?key)=|authorization: *\w+ +)"
+    r"|(?P<label>(?:password|passwd|token|secret|signature|api[_-]?key)=|authorization: *\w+ +"
+    r"|ticket\+(?=[\w-]{16}))"
     r"[^\s&'\"]+",
     re.IGNORECASE,
 )
@@ -45,8 +46,10 @@ _PADDING = "\ufeff \t\r\n"
 
 
 def without_credentials(text: str) -> str:
-    """Hide the user and password of URLs, and parameters such as `password=`, in any text."""
-    return _CREDENTIALS.sub(_hidden, text) if "@" in text or "=" in text or ": " in text else text
+    """Hide the user and password of URLs, parameters such as `password=`, and tickets, in any
+    text."""
+    may_have_one = "@" in text or "=" in text or ": " in text or "+" in text
+    return _CREDENTIALS.sub(_hidden, text) if may_have_one else text
 
 
 def _hidden(found: re.Match[str]) -> str:
@@ -112,6 +115,16 @@ class StrewError(Exception):
 
     def __str__(self) -> str:
         return f"{self.message} ({self.hint})" if self.hint else self.message
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle it without a call of `__init__`, whose arguments differ between subclasses."""
+        return _unpickled, (type(self), self.args), vars(self)
+
+
+def _unpickled(kind: type[StrewError], args: tuple[object, ...]) -> StrewError:
+    error = kind.__new__(kind)
+    error.args = args
+    return error
 
 
 class CallerError(StrewError):

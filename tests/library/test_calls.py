@@ -16,6 +16,7 @@ import pytest
 
 import strew
 from strew.client import get as getting
+from strew.library import calls
 from strew.security.key_files import publisher_key
 from strew.security.trust.policy import Anchor
 from tests.library.conftest import WEIGHTS, write_model
@@ -23,10 +24,9 @@ from tests.machines import Fleet
 
 
 def leftovers(here: Path) -> list[object]:
-    """Files, temporary folders, stores of downloads and threads."""
-    threads = [t.name for t in threading.enumerate() if t.name.startswith("strew")]
+    """Files, temporary folders, stores of downloads and calls that still run."""
     stores = here.parent.glob("home/.local/share/strew/client/fetch/*")
-    return [*here.iterdir(), *(here.parent / "tmp").iterdir(), *stores, *threads]
+    return [*here.iterdir(), *(here.parent / "tmp").iterdir(), *stores, *calls._running]
 
 
 def test_push_get_and_status(here: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -114,7 +114,6 @@ async def test_a_cancelled_task_leaves_nothing(here: Path) -> None:
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-    await asyncio.to_thread(lambda: [t.join() for t in threading.enumerate() if t.name == "strew"])
     assert not leftovers(here)
     with pytest.raises(strew.NotFoundError):
         strew.status("large:1")  # blocking, inside a running loop

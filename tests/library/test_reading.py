@@ -6,7 +6,6 @@ import os
 import pickle
 import random
 import socket
-import threading
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -65,7 +64,6 @@ def test_it_behaves_like_a_file(
     with strew.open("model:1", "empty") as empty:
         assert empty.read() == b""
     assert bool(requests) == (machine == "far")
-    assert "strew" not in [thread.name for thread in threading.enumerate()]
 
 
 def test_wrong_paths_are_named(here: Path) -> None:

@@ -1,17 +1,18 @@
 """Runs the work of the Python API for programs with and without an event loop.
 
-Each call has a thread and an event loop of its own, which end with it. So it neither needs nor
-delays the program's loop, installs no signal handler, and leaves nothing that a fork could break.
+All calls are tasks of one event loop (strew.library.loop). The caller waits for its task, and gets
+the progress in its own thread or loop.
 """
 
 import asyncio
 import contextlib
 import inspect
 import math
-import queue
+import os
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine
 from concurrent.futures import Future
 from dataclasses import dataclass
@@ -22,6 +23,7 @@ from strew.client.connection import Deadline, deadline
 from strew.client.listener import TransferState, Watch
 from strew.client.text import one_line
 from strew.errors import StrewError, UsageError
+from strew.library.loop import process_loop
 from strew.library.results import Progress
 from strew.logs import Logger
 
@@ -36,45 +38,55 @@ OnProgress = Callable[[Progress], object]
 _log = Logger("strew")
 
 _running: set[object] = set()
-"""In a forked process these stay for ever: finalizing a loop would change the parent's epoll."""
+"""The calls that have not ended. In a forked process those of the parent stay for ever, so that
+their cleanup does not run there."""
 
 
 class Call(Generic[_T]):
-    """A coroutine in a thread. `ended` is set once its loop is closed."""
+    """A coroutine as a task of the process's loop, for other threads. `ended` is set once the task
+    has ended, also after a cancellation."""
 
     def __init__(self, work: Coroutine[Any, Any, _T]) -> None:
-        self.loop = asyncio.SelectorEventLoop()
+        self.loop = process_loop()
         self.ended: Future[None] = Future()
         self.ended.set_running_or_notify_cancel()
-        self._task = self.loop.create_task(work)
+        self._work = work
+        self._task: asyncio.Task[_T] | None = None
         self._is_cancelled = False
-        self._thread = threading.Thread(target=self._run, name="strew", daemon=True)
+        self._pid = os.getpid()
 
     def start(self) -> None:
-        _running.add(self)
-        self._thread.start()
+        self.loop.call_soon_threadsafe(self._begin)
 
-    def _run(self) -> None:
-        try:
-            with asyncio.Runner(loop_factory=lambda: self.loop) as runner:
-                runner.run(asyncio.wait({self._task}))
-        finally:
-            _running.discard(self)
-            self.ended.set_result(None)
+    def _begin(self) -> None:
+        if self._task is None:
+            _running.add(self)
+            self._task = self.loop.create_task(self._work)
+            self._task.add_done_callback(self._end)
+
+    def _end(self, task: asyncio.Task[_T]) -> None:
+        if not task.cancelled():
+            task.exception()  # the caller may have left, and asyncio would log the error
+        _running.discard(self)
+        self.ended.set_result(None)
 
     def cancel(self) -> None:
-        """Only once: a second cancellation would interrupt the cleanup."""
-        if not self._is_cancelled:
+        """Cancel it, but only once: a second cancellation would interrupt the cleanup."""
+        if not self._is_cancelled and not self.ended.done() and self._pid == os.getpid():
             self._is_cancelled = True
-            with contextlib.suppress(RuntimeError):  # it has ended
-                self.loop.call_soon_threadsafe(self._task.cancel)
+            self.loop.call_soon_threadsafe(self._cancel)
+
+    def _cancel(self) -> None:
+        self._begin()  # Ctrl-C may have come before `start`
+        assert self._task is not None
+        self._task.cancel()
 
     def stop(self) -> None:
-        """Cancel it, and wait for its end."""
+        """Cancel it, and wait for its end, unless the loop cannot run while this thread waits."""
         self.cancel()
-        is_other = self._thread is not threading.current_thread()
-        if is_other and self._thread.is_alive() and not sys.is_finalizing():
-            self._thread.join()
+        is_loop = asyncio._get_running_loop() is self.loop
+        if self._pid == os.getpid() and not is_loop and not sys.is_finalizing():
+            self.ended.result()
 
     async def stopped(self) -> None:
         """The same in an event loop."""
@@ -82,6 +94,8 @@ class Call(Generic[_T]):
         await asyncio.wrap_future(self.ended)
 
     def result(self) -> _T:
+        """What the coroutine returned or raised, once it has ended."""
+        assert self._task is not None
         return self._task.result()
 
 
@@ -162,12 +176,19 @@ class Operation(Generic[_T]):
 
     def run(self) -> _T:
         """Block until it ends. Any exception in this thread cancels it, and waits for that."""
-        reports: queue.SimpleQueue[Progress | None] = queue.SimpleQueue()
-        call = self.call(reports.put)
-        call.ended.add_done_callback(lambda _: reports.put(None))
+        reports: deque[Progress | None] = deque()
+        waiting = threading.Semaphore(0)  # under gevent, queues do not work between threads
+
+        def put(report: Progress | None) -> None:
+            reports.append(report)
+            waiting.release()
+
+        call = self.call(put)
+        call.ended.add_done_callback(lambda _: put(None))
         try:
             call.start()
-            while (report := reports.get()) is not None and self.progress is not None:
+            while waiting.acquire() and (report := reports.popleft()) is not None:
+                assert self.progress is not None
                 self.progress(report)
         finally:
             call.stop()

@@ -3,10 +3,12 @@
 import os
 from collections import deque
 from collections.abc import Callable, Generator, Iterable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from functools import cache
 from pathlib import Path
 from typing import TypeVar
+
+from strew.store.system.threads import ThreadPool
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -57,7 +59,7 @@ def in_order(work: Callable[[T], R], items: Iterable[T], threads: int) -> Genera
     if threads < 2:
         yield from map(work, items)
         return
-    executor = ThreadPoolExecutor(threads, thread_name_prefix="strew-hash")
+    executor = ThreadPool(threads, "strew-hash")
     pending: deque[Future[R]] = deque()
     try:
         for task in items:
