@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from time import perf_counter
@@ -32,8 +33,12 @@ PART_WITHIN_S: Final = 30.0
 FULL_COLLECTION_AFTER: Final = 5000
 """Python searches all objects for cyclic garbage after so many searches among younger ones, by
 default after 10. With 2,000 members that takes 0.1 s, with 100,000 nodes 1 s, and nobody is
-answered meanwhile. Lower: that; higher: such garbage takes memory for longer, 2 kB for each old
-connection that has ended."""
+answered meanwhile. Lower: that; higher: such garbage takes memory for longer."""
+
+FULL_COLLECTION_GROWTH: Final = 2
+"""Python searches earlier if it has so many times as many blocks of memory as after the last
+search. Each connection that has ended leaves 2 kB of garbage, and each closed swarm 20 kB or more.
+Lower: more searches while a fleet grows; higher: more garbage."""
 
 _encoder = msgspec.json.Encoder(enc_hook=str)
 
@@ -73,12 +78,25 @@ class Turns:
 
 @contextmanager
 def rare_full_collections() -> Iterator[None]:
-    """Have Python search all objects for garbage rarely while the context lasts."""
-    thresholds = gc.get_threshold()
+    """Have Python search all objects for garbage rarely while the context lasts, unless its memory
+    has grown."""
+    thresholds, blocks_after_search = gc.get_threshold(), sys.getallocatedblocks()
+
+    def on_collection(phase: str, info: dict[str, int]) -> None:
+        nonlocal blocks_after_search
+        if phase == "stop" and info["generation"] > 0:
+            blocks = sys.getallocatedblocks()
+            if info["generation"] == 2:
+                blocks_after_search = blocks
+            has_grown = blocks > FULL_COLLECTION_GROWTH * blocks_after_search
+            gc.set_threshold(*thresholds[:2], 0 if has_grown else FULL_COLLECTION_AFTER)
+
     gc.set_threshold(*thresholds[:2], FULL_COLLECTION_AFTER)
+    gc.callbacks.append(on_collection)
     try:
         yield
     finally:
+        gc.callbacks.remove(on_collection)
         gc.set_threshold(*thresholds)
 
 
