@@ -219,6 +219,23 @@ async def test_a_node_keeps_so_many_versions_too(tmp_path: Path) -> None:
         assert sorted(copy.kind for copy in stored(node).values()) == ["held", "installed"]
 
 
+async def test_the_transfers_of_replaced_versions_are_forgotten_after_a_while(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    into, published = tmp_path / "into", []
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into) as node,
+    ):
+        for number in (1, 2, 3):
+            published.append(publish(origin, version(tmp_path, number), "app:now"))
+            await until(lambda: placed(node, published[-1]) == into / "app")
+        await node.retention.check()
+        assert set(node.artifacts.transfers) == artifacts(published)
+        monkeypatch.setattr(retention, "ENDED_S", 0.0)
+        await until(lambda: set(node.artifacts.transfers) == {published[-1].artifact})
+
+
 def placed(agent: Process, publication: Publication) -> Path | None:
     found = stored(agent).get(publication.artifact)
     return found.path if found is not None and found.state == "complete" else None

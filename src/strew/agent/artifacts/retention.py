@@ -66,6 +66,11 @@ USES_S = 3.0
 """How long one look at /proc counts for all versions. Lower: many take longer to delete; higher: a
 program that has just begun to use one is not seen."""
 
+ENDED_S = 600.0
+"""How long the record of an ended transfer is kept for an artifact that is not in the store. Lower:
+a command that asks late does not learn how it ended; higher: its manifest takes memory for
+longer."""
+
 _log = Logger(__name__)
 
 
@@ -186,6 +191,7 @@ class Retention:
             self._used = {key: self._used[key] for key in self._used.keys() & by_id}
             partial = {stored.artifact for stored in listed if stored.state == "partial"}
             self._unfinished_s = {k: s for k, s in self._unfinished_s.items() if k in partial}
+            self._forget_transfers(by_id, seen_s)
             await self._end_overdue_pushes(by_id, seen_s)
             turns = LoopTurns()
             for stored in listed:
@@ -238,6 +244,17 @@ class Retention:
                 await self._deleter.delete(stored, seen_s, "its files were deleted")
             elif stored.kind == "held":  # installed ones are restored only by a followed name
                 self._repairs.fetch_again(stored)
+
+    def _forget_transfers(self, listed: Collection[ArtifactId], seen_s: float) -> None:
+        """Drop the old transfers of artifacts that are gone. The follower needs those of the
+        artifacts that it still wants, to pause between its attempts."""
+        transfers = self._artifacts.transfers
+        for artifact in transfers.keys() - listed:
+            transfer = transfers[artifact]
+            if transfer.is_running or transfer.ended_s is None or self._folder.wants(artifact):
+                continue
+            if seen_s - transfer.ended_s >= ENDED_S:
+                del transfers[artifact]
 
     async def _end_overdue_pushes(
         self, listed: Mapping[ArtifactId, StoredArtifact], seen_s: float
