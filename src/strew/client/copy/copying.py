@@ -40,9 +40,9 @@ LOGIN_TRIES: Final = 8
 LOGIN_PAUSES: Final = Backoff(0.5, 8.0)
 """How often, and after which pauses, a login is tried if sshd drops the connection."""
 
-DESCRIPTORS_OWN, DESCRIPTORS_EACH = 128, 4
-"""Descriptors for this process itself, and for each host: its shell, a link of two connections, and
-requests. With a lower limit than all hosts need, they take turns."""
+DESCRIPTORS_OWN, DESCRIPTORS_EACH = 128, 5
+"""Descriptors for this process itself, and for each host: two for its shell, two for a link, and
+one for requests. With a lower limit than all hosts need, they take turns."""
 
 SHOW_EVERY_S: Final = 0.2
 HOSTS_NAMED: Final = 5

@@ -12,7 +12,6 @@ import os
 import shlex
 import shutil
 import signal
-import socket
 import stat
 import subprocess
 import sysconfig
@@ -132,22 +131,46 @@ def shell_for(rsh: str | None, strew: str | None, *, is_job: bool) -> Shell:
 
 
 class Session:
-    """A running remote shell. Its three streams are one socket, so it costs one descriptor."""
+    """A running remote shell, which costs two descriptors. It is a plain Popen, because asyncio
+    would take a thread or another descriptor to wait for each.
 
-    def __init__(
-        self,
-        command: list[str],
-        process: subprocess.Popen[bytes],
-        streams: tuple[asyncio.StreamReader, asyncio.StreamWriter],
-    ) -> None:
+    Its streams are pipes. One socket would not do for all: srun reads a byte from it whenever it
+    writes a message."""
+
+    def __init__(self, command: list[str]) -> None:
+        """Start it. Raises UnavailableError if this machine cannot."""
         self._command = command
-        self._process = process
-        self._reader, self._writer = streams
+        try:
+            self._process = subprocess.Popen(
+                command,
+                bufsize=0,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,  # Ctrl-C must not end it before the host has cleaned up
+            )
+        except OSError as error:
+            raise UnavailableError(
+                f"cannot start {command[0]} on this machine: {error.strerror}",
+                hint="check the program, and the limits of 'ulimit -n' and 'ulimit -u'",
+            ) from None
+        assert self._process.stdin is not None
+        self._input = self._process.stdin
+        os.set_blocking(self._input.fileno(), False)
+        self._reader = asyncio.StreamReader(LINE_BYTES_MAX)
+        self._output: asyncio.BaseTransport | None = None
         self._words: deque[str] = deque(maxlen=WORDS_KEPT)
 
+    async def listen(self) -> None:
+        """Begin to read its output."""
+        self._output, _ = await asyncio.get_running_loop().connect_read_pipe(
+            lambda: asyncio.StreamReaderProtocol(self._reader), self._process.stdout
+        )
+
     def send(self, line: bytes) -> None:
-        """Write to its standard input. If it has ended, `event` tells why."""
-        self._writer.write(line)
+        """Write a line, which fits into the pipe. If the shell has ended, `event` tells why."""
+        with suppress(OSError):
+            self._input.write(line)
 
     async def event(self) -> dict[str, Any]:
         """The next line of strew. Raises UnavailableError, with the remedy, if the shell ends or
@@ -202,8 +225,7 @@ class Session:
 
     async def close(self, *, has_started: bool) -> None:
         """End the shell. strew there is given time to clean up, if it `has_started`."""
-        with suppress(OSError):
-            self._writer.write_eof()
+        self._input.close()
         with suppress(TimeoutError):
             async with asyncio.timeout(END_WITHIN_S if has_started else 0):
                 while await self._line():
@@ -216,51 +238,20 @@ class Session:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(LOOK_EVERY_S):
                         await self._ended()
-        self._writer.close()
-
-
-class _Lines(asyncio.StreamReaderProtocol):
-    """A shell that ends without reading its input resets the socket. Its last words must still be
-    read then."""
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        super().connection_lost(None)
+        if self._output is not None:
+            self._output.close()
 
 
 @asynccontextmanager
 async def session_with(shell: Shell, host: str) -> AsyncIterator[Session]:
-    """Log in at a host and start strew there. Raises UnavailableError if that fails."""
-    loop, command = asyncio.get_running_loop(), shell.command(host)
+    """Log in at a host, and start strew there. Raises UnavailableError if that fails, and
+    ConfigurationError if the host has no `sh`."""
+    session, has_started = Session(shell.command(host)), False
     try:
-        ours, theirs = socket.socketpair()
-    except OSError as error:
-        raise _not_started(command, error) from None
-    with ours, theirs:
-        ours.sendall(shell.script())  # now, as it cannot fail before the shell is started
-        reader = asyncio.StreamReader(LINE_BYTES_MAX)
-        transport, protocol = await loop.create_unix_connection(lambda: _Lines(reader), sock=ours)
-        writer = asyncio.StreamWriter(transport, protocol, reader, loop)
-        try:
-            # in a session of its own, so that Ctrl-C does not end it before the host has cleaned up
-            fd = theirs.fileno()
-            process = subprocess.Popen(  # noqa: ASYNC220  # asyncio takes a thread for each
-                command, stdin=fd, stdout=fd, stderr=fd, start_new_session=True
-            )
-        except OSError as error:
-            writer.close()
-            raise _not_started(command, error) from None
-        theirs.close()
-        session, has_started = Session(command, process, (reader, writer)), False
-        try:
-            await session.event()
-            has_started = True
-            yield session
-        finally:
-            await uninterrupted(session.close(has_started=has_started))
-
-
-def _not_started(command: list[str], error: OSError) -> StrewError:
-    return UnavailableError(
-        f"cannot start {command[0]} on this machine: {error.strerror}",
-        hint="check the program, and the limits of 'ulimit -n' and 'ulimit -u'",
-    )
+        await session.listen()
+        session.send(shell.script())
+        await session.event()
+        has_started = True
+        yield session
+    finally:
+        await uninterrupted(session.close(has_started=has_started))
