@@ -41,7 +41,7 @@ from strew_experiments.lab.config import (
     Slow,
 )
 from strew_experiments.lab.contender import Contender
-from strew_experiments.lab.contenders import CONTENDERS, DEFAULT
+from strew_experiments.lab.contenders import CONTENDERS, DEFAULT, OVER_SSH
 from strew_experiments.lab.disks import copies_bytes, fits_in_memory
 from strew_experiments.lab.links import TOLERANCE, LinksCheck, check_links
 from strew_experiments.lab.result import LabResult
@@ -80,6 +80,11 @@ class LabFlags:
         ),
         Parameter(metavar="SHARE:TIME"),
     ] = None
+    apart: Annotated[
+        Text,
+        flag("--apart", "Start the nodes one by one, this long after each other."),
+        Parameter(metavar="TIME"),
+    ] = None
     kill: Annotated[
         Text,
         flag(
@@ -106,7 +111,7 @@ class LabFlags:
     ] = None
     push_flags: Annotated[
         Text,
-        flag("--push-flags", "Further flags of 'strew push'."),
+        flag("--push-flags", "Further flags of 'strew push', or of 'strew cp'."),
         Parameter(metavar="FLAGS", allow_leading_hyphen=True),
     ] = None
 
@@ -246,6 +251,8 @@ async def lab(
         if check:
             return _print_links(await check_links(config, source.path.parent / "links"), out)
         out.note(report.words_of(config))
+        if over_ssh := [entry.name for entry in contenders if entry in OVER_SSH]:
+            out.note(f"for {', '.join(over_ssh)} it starts with the command")
         for number in range(1, repeat + 1):
             for entry in contenders:
                 if shown.strips is not None:
@@ -283,7 +290,7 @@ def _config(
         if machines.unshaped
         else read_flag("--rate", rate, RATE_BOTH.read, config.rate_bytes_per_s),
         slow=read_flag("--slow", machines.slow, _slow, None),
-        late=read_flag("--late", machines.late, _late, None),
+        late=_lateness(machines, nodes),
         kill=None if kills_reader else read_flag("--kill", machines.kill, _kill, None),
         kills_reader=kills_reader,
         way=WAYS[ways[0]],
@@ -295,6 +302,15 @@ def _config(
     )
     config.check()
     return config
+
+
+def _lateness(machines: LabFlags, nodes: int) -> Late | None:
+    """Parse --late or --apart. UsageError names an invalid one."""
+    if machines.apart is None:
+        return read_flag("--late", machines.late, _late, None)
+    if machines.late is not None or nodes < 2:
+        raise UsageError("--apart needs two nodes or more, and no --late")
+    return Late(1 - 1 / nodes, read_flag("--apart", machines.apart, parse_duration, 0.0), True)
 
 
 def _for_check(config: LabConfig) -> LabConfig:

@@ -49,10 +49,12 @@ class Slow:
 
 @dataclass(frozen=True, slots=True)
 class Late:
-    """A share of the machines is started `after_s` after the clock starts."""
+    """A share of the machines is started `after_s` after the clock starts. `in_turn`: each of them
+    that long after the one before."""
 
     fraction: float
     after_s: float
+    in_turn: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,7 +163,9 @@ class LabConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     def late_s_of(self, number: int) -> float:
         """How long after the clock a machine is started; 0 if it is started before the clock."""
-        return self.late.after_s if self.late is not None and number in self.late_numbers else 0.0
+        if self.late is None or number not in self.late_numbers:
+            return 0.0
+        return self.late.after_s * (1 + self.late_numbers.index(number) if self.late.in_turn else 1)
 
     @property
     def slow_numbers(self) -> range:

@@ -42,6 +42,8 @@ class FinishedTransfer:
     first_bytes: dict[int, FirstByte] = field(default_factory=dict)
     killed_reader: int | None = None
     """This machine has no time and no copy."""
+    is_from_command: bool = False
+    """Whether the clock has started with a command, whatever the way."""
     recording: Recording | None = None
     """Where the time went, with `config.recorded` and a contender that records it."""
 

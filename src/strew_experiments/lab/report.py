@@ -182,7 +182,8 @@ def words_of(config: LabConfig) -> str:
         slow = format_rate_both(config.slow.rate_bytes_per_s)
         words.append(f"{len(config.slow_numbers)} of them {slow}")
     if config.late is not None:
-        words.append(f"{len(config.late_numbers)} of them {config.late.after_s:g} s late")
+        how = "after the one before" if config.late.in_turn else "late"
+        words.append(f"{len(config.late_numbers)} of them {config.late.after_s:g} s {how}")
     if config.kill is not None:
         words.append(f"node {config.kill.number} killed after {config.kill.after_s:g} s")
     if config.kills_reader:

@@ -109,7 +109,7 @@ def lab_result(
         classes=tuple(_classes(config, transfer)),
         report=_report(transfer.recording, bound_s),
         way=config.way.name,
-        clock="publication" if config.way == PUBLISHED else "command",
+        clock="command" if config.way != PUBLISHED or transfer.is_from_command else "publication",
         median_ratio_to_line=plain["seconds_median"] / line_s if line_s else None,
         source_sent_ratio=None if source_bytes is None else source_bytes / config.size_bytes,
         source_api_requests=transfer.source_api_requests,

@@ -167,8 +167,7 @@ async def _transfer(contender: Contender, bench: Bench, source: SourceFile) -> F
 def _limit_s(config: LabConfig) -> float:
     """Timeout of a run, with its start."""
     start_s = START_WITHIN_S + START_EACH_S * config.nodes
-    if config.late is not None:
-        start_s += config.late.after_s
+    start_s += config.late_s_of(config.nodes)
     if config.kill is not None:
         start_s += config.kill.after_s
     rates = [config.rate_of(number) for number in range(config.nodes + 1)]

@@ -13,4 +13,5 @@ def test_every_contender_goes_by_its_own_name() -> None:
 
 def test_all_are_strew_as_usual_and_the_other_programs() -> None:
     assert DEFAULT[0] == "strew"
-    assert set(CONTENDERS) - set(DEFAULT) == {"trackerless", "beside", "orphaned", "curl"}
+    variants = {"trackerless", "beside", "orphaned", "curl"}
+    assert set(CONTENDERS) - set(DEFAULT) == variants | {"cp", "rsync", "clush", "sharing"}
