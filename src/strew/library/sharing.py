@@ -1,0 +1,165 @@
+"""`strew.share` and `strew.sharing`: work that lasts for as long as a `with` block."""
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from typing import Generic, TypeVar, Unpack
+
+from strew.client.connection import Deadline
+from strew.client.get import Get, getting
+from strew.client.push import Push, is_path, times_of
+from strew.content.selection import Patterns, Selection
+from strew.library.calls import Call, OnProgress, Operation, Reporter
+from strew.library.operations import _absolute, _keeping_working_folder
+from strew.library.options import Options, StrPath, settings_of
+from strew.library.results import Fetched, result_of
+from strew.settings.setting import parse_listen
+from strew.store.ingest.scanning import KeptAttributes
+from strew.tasks import Tasks
+
+_T = TypeVar("_T")
+
+
+class Serving(Generic[_T]):
+    """Serves other machines during a `with` or `async with` block, whatever the program does in it.
+    `progress` and `timeout` apply to entering the block."""
+
+    def __init__(
+        self,
+        context: Callable[[Reporter], AbstractAsyncContextManager[_T]],
+        progress: OnProgress | None,
+        timeout_s: float | None,
+    ) -> None:
+        self._context = context
+        self._opening = Operation(self._open, progress, timeout_s)
+        self._call: Call[None] | None = None
+        self._is_over = asyncio.Event()
+        self._pid = os.getpid()
+
+    async def _open(self, out: Reporter, _limit: Deadline) -> _T:
+        """Start the task that is in the context, and wait until it has entered."""
+        entered: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
+        self._is_over, self._pid = asyncio.Event(), os.getpid()
+        self._call = call = Call(self._stay(out, entered))
+        call.start()
+        ends = (entered, asyncio.wrap_future(call.ended))
+        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        if not entered.done():
+            call.result()
+        return entered.result()
+
+    async def _stay(self, out: Reporter, entered: asyncio.Future[_T]) -> None:
+        async with self._context(out) as value:
+            entered.set_result(value)
+            await self._is_over.wait()
+
+    async def _close(self, _out: Reporter, _limit: Deadline) -> None:
+        assert self._call is not None
+        self._is_over.set()
+        await asyncio.wrap_future(self._call.ended)
+        self._call.result()
+
+    def __enter__(self) -> _T:
+        try:
+            return self._opening.run()
+        except BaseException:
+            if self._call is not None:
+                self._call.stop()
+            raise
+
+    def __exit__(self, *error: object) -> None:
+        if self._pid == os.getpid():  # a forked process does not serve
+            Operation(self._close).run()
+
+    async def __aenter__(self) -> _T:
+        try:
+            return await self._opening.run_async()
+        except BaseException:
+            if self._call is not None:
+                await self._call.stopped()
+            raise
+
+    async def __aexit__(self, *error: object) -> None:
+        try:
+            await Operation(self._close).run_async()
+        finally:
+            assert self._call is not None
+            await self._call.stopped()
+
+
+def share(
+    path: StrPath,
+    *,
+    include: Patterns = None,
+    exclude: Patterns = None,
+    listen: str = ":0",
+    tls: bool = True,
+    times: str = "",
+    follow_links: bool = False,
+    any_name: bool = False,
+    progress: OnProgress | None = None,
+    timeout: float | None = None,
+    **options: Unpack[Options],
+) -> Serving[str]:
+    """Serve a file, a folder or what is at an address during a `with` block, as `strew share` does.
+    The block gets the ticket, a secret string for `get` and `sharing` on any machine.
+
+    `listen` is an address or a port such as ":7311"; by default any free port. Leaving the block
+    raises InputChangedError if the files were modified while machines fetched them."""
+    from strew.client.tickets.share import Share, shared  # a node takes long to import
+
+    settings, source = settings_of(options), os.fspath(path)
+    kept = KeptAttributes(
+        times=times_of(times),
+        follows_links=follow_links,
+        any_name=any_name,
+        selection=Selection.of(include, exclude),
+    )
+    request = Share(
+        push=Push(source=_absolute(source) if is_path(source) else source, kept=kept),
+        listen=parse_listen(listen, port=0),
+        encrypts=tls,
+    )
+
+    @asynccontextmanager
+    async def context(out: Reporter) -> AsyncIterator[str]:
+        async with shared(request, settings, out) as offer, Tasks() as tasks:
+            watch = tasks.submit(offer.watch())
+            yield offer.ticket.text
+            if watch.done():
+                watch.result()
+
+    return Serving(context, progress, timeout)
+
+
+def sharing(
+    ref: str,
+    into: StrPath | None = None,
+    *,
+    replace: bool = False,
+    progress: OnProgress | None = None,
+    timeout: float | None = None,
+    **options: Unpack[Options],
+) -> Serving[Fetched]:
+    """Download a ticket or a name as `get` does, and serve it to other machines during a `with`
+    block. Machines that come later then fetch it from this one too."""
+    settings, output = settings_of(options), os.fspath(into or "") or "./"
+    request = Get(
+        reference=ref,
+        output=_absolute(output) + ("/" if output.endswith("/") else ""),
+        replace=replace,
+        stays=True,
+        is_embedded=True,
+    )
+
+    @asynccontextmanager
+    async def context(out: Reporter) -> AsyncIterator[Fetched]:
+        async with AsyncExitStack() as stack:
+            with _keeping_working_folder():
+                got = await stack.enter_async_context(getting(request, settings, out))
+            for note in got.outcome.notes:
+                out.warn(note)
+            yield result_of(got.facts, Fetched)
+
+    return Serving(context, progress, timeout)

@@ -1,0 +1,220 @@
+"""`strew cp`, with a script as the remote shell. tests/experiments/lab has it with a real sshd."""
+
+import os
+import random
+import shlex
+import signal
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+import pytest
+
+from tests.cli.processes import Done, Running, call, environment, run, until
+from tests.machines import Fleet
+from tests.mirrors.sources import Source
+
+WEIGHTS = random.Random(1).randbytes(2 << 20)
+
+RSH = """#!/bin/sh
+echo "$*" >> commands
+host=$1; shift
+case $host in
+  dead*) echo "ssh: connect to host $host port 22: No route to host" >&2; exit 255;;
+  locked) printf 'Welcome\\n%s: Permission denied (publickey).\\r\\n' $host >&2; exit 255;;
+  odd) exit 3;;
+  mute) exec sleep 600;;
+  old) read line; echo '{"type":"shell"}'
+    echo '{"type":"error","code":"usage","message":"unknown command '"'cp'"'"}'; exit 2;;
+  busy) [ -e dropped ] || { touch dropped
+    echo "kex_exchange_identification: read: Connection reset by peer" >&2; exit 255; };;
+  slow*) export STREW_RATE_DOWN=100kB;;
+esac
+mkdir -p hosts/$host; cd hosts/$host
+printf 'a greeting without the end of its line'
+HOME=$PWD exec "$@"
+"""
+"""Runs the command in a folder for each host. The names of some hosts say what is wrong there."""
+
+
+class Hosts:
+    """A folder with the source `m`, and all that the command and its hosts can write to."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        for name in ("m/sub", "tmp", "bin", "home", "hosts"):
+            (folder / name).mkdir(parents=True)
+        (folder / "m/w.bin").write_bytes(WEIGHTS)
+        (folder / "m/sub/notes").write_text("text")
+        self.program("rsh", RSH)
+        self.program("strew", f'#!/bin/sh\nexec {sys.executable} -m strew "$@"\n')
+        path = f"{folder}/bin:/usr/bin:/bin"
+        self.env = environment(folder / "home", TMPDIR=str(folder / "tmp"), PATH=path)
+        self.flags = ["--rsh", str(folder / "bin/rsh"), "--listen", "127.0.0.1"]
+
+    def program(self, name: str, text: str) -> None:
+        (self.folder / "bin" / name).write_text(text)
+        (self.folder / "bin" / name).chmod(0o755)
+
+    def cp(self, *words: str, wrapped: Sequence[str] = ()) -> Done:
+        return run("cp", *words, *self.flags, env=self.env, cwd=self.folder, wrapped=wrapped)
+
+    def files(self, host: str) -> list[str]:
+        top = self.folder / "hosts" / host
+        return sorted(str(path.relative_to(top)) for path in top.rglob("*"))
+
+    def processes(self) -> list[str]:
+        """The command lines of all processes that work in the folder."""
+        found = []
+        for entry in Path("/proc").glob("[0-9]*"):
+            try:
+                if (entry / "cwd").readlink().is_relative_to(self.folder):
+                    found.append((entry / "cmdline").read_text().replace("\0", " "))
+            except OSError:
+                continue  # it has ended
+        return found
+
+    def is_clean(self) -> bool:
+        return not (self.processes() or [*self.folder.glob("tmp/*"), *self.folder.glob("home/*")])
+
+
+@pytest.fixture
+def hosts(tmp_path: Path) -> Hosts:
+    return Hosts(tmp_path)
+
+
+def test_hosts_that_fail_are_named_and_the_others_finish(hosts: Hosts) -> None:
+    (hosts.folder / "list").write_bytes(b"busy\r\nold\r\n")
+    done = hosts.cp("m", "a,dead,locked,odd:~/in here", "--hosts", "list", "--json")
+    assert done.code == 8
+    assert [host["host"] for host in done.final["copied"]] == ["a", "busy"]
+    for host in ("a", "busy"):
+        assert hosts.files(host) == [
+            f"in here{path}" for path in ("", "/m", "/m/sub", "/m/sub/notes", "/m/w.bin")
+        ]
+        assert (hosts.folder / "hosts" / host / "in here/m/w.bin").read_bytes() == WEIGHTS
+    failed = {host["host"]: f"{host['message']}; {host['hint']}" for host in done.final["failed"]}
+    assert "No route to host; check that the host is up" in failed["dead"]
+    assert "(publickey).; ssh must log in without a prompt" in failed["locked"]
+    assert "exit code 3; check that this works: " in failed["odd"]
+    assert "too old; install the same version" in failed["old"]
+    assert {line.split(" ", 1)[1] for line in (hosts.folder / "commands").open()} == {"sh\n"}
+    assert hosts.is_clean()
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "message"),
+    [
+        ("m", 2, "HOSTS:FOLDER is missing"),
+        ("m :/x", 2, "this is not a Slurm job"),
+        ("- a:/x", 2, "standard input needs a name"),
+        ("oci://alpine a:/x", 2, "a container image is not a file"),
+        ("m a:/x --rsh nowhere", 9, "cannot find the program 'nowhere'"),
+        ("m a:/x --rsh ''", 2, "--rsh is not a command"),
+        ("missing mute:/x --rsh rsh --listen 127.0.0.1", 3, "missing"),
+    ],
+)
+def test_mistakes(hosts: Hosts, words: str, code: int, message: str) -> None:
+    done = call("cp", *shlex.split(words), "--json", env=hosts.env, cwd=hosts.folder)
+    assert done.code == code and message in done.final["message"]
+    assert not hosts.processes()
+
+
+@pytest.mark.long
+def test_a_second_run_sends_only_what_changed(hosts: Hosts) -> None:
+    first = hosts.cp("m", "a[1-2]:")
+    assert first.code == 0 and first.out.startswith("m (2.00 MiB) is on 2 of 2 hosts after ")
+    assert hosts.cp("m", "a[1-2]:", "--json").final["sent_bytes"] == 0
+    changed = WEIGHTS[:1000] + b"new" + WEIGHTS[1000:]
+    (hosts.folder / "m/w.bin").write_bytes(changed)
+    (hosts.folder / "m/sub/notes").unlink()
+    (hosts.folder / "hosts/a1/m/mine").touch()
+    done = hosts.cp("m", "a[1-2]:", "--json", "--no-tls")
+    assert all(0 < host["fetched_bytes"] < len(WEIGHTS) / 4 for host in done.final["copied"])
+    assert hosts.files("a1") == ["m", "m/mine", "m/sub", "m/w.bin"]
+    assert (hosts.folder / "hosts/a2/m/w.bin").read_bytes() == changed
+    assert hosts.is_clean()
+
+
+@pytest.mark.long
+def test_all_kinds_of_sources(hosts: Hosts, tmp_path_factory: pytest.TempPathFactory) -> None:
+    assert hosts.cp("m", "a:some", "--include", "sub/").code == 0
+    piped = ["sh", "-c", 'cat m/w.bin | "$@"', "sh"]
+    assert hosts.cp("-", "a:", "--file-name", "piped", wrapped=piped).code == 0
+    with Source({"/read": WEIGHTS}) as source:
+        assert hosts.cp(source.url("/read"), "a:").code == 0
+    with Fleet(tmp_path_factory.mktemp("fleet")) as fleet:
+        at = ("--at", fleet.at, "--fleet-key", fleet.key.text)
+        pushed = run("push", "m/w.bin", "--json", *at, env=hosts.env, cwd=hosts.folder)
+        assert hosts.cp(pushed.final["artifact"], "a:", *at).code == 0
+    for name in ("piped", "read", "w.bin"):
+        assert (hosts.folder / "hosts/a" / name).read_bytes() == WEIGHTS
+    assert hosts.files("a/some") == ["m", "m/sub", "m/sub/notes"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
+def test_nothing_remains_after_a_signal(hosts: Hosts, number: int) -> None:
+    named = "slow[1-2]" if number == signal.SIGKILL else "slow[1-2],mute"
+    words = ("cp", "m", f"{named}:new/folder", *hosts.flags)
+    running = Running(*words, env=hosts.env, cwd=hosts.folder)
+    try:
+        until(lambda: len(list(hosts.folder.glob("hosts/*/new/folder/.*"))) >= 2, "downloads")
+        assert not [line for line in hosts.processes() if "ticket" in line]
+    finally:
+        code = running.stop(number)
+    if number == signal.SIGKILL:  # the next command deletes the sharer's folder
+        until(lambda: not hosts.processes(), "the end of the hosts")
+        assert len(os.listdir(hosts.folder / "tmp")) == 1
+    else:
+        assert code == 130 and hosts.is_clean()
+    assert hosts.files("slow1") == hosts.files("slow2") == []
+
+
+@pytest.mark.long
+def test_the_deadline_names_the_hosts_that_lack_it(hosts: Hosts) -> None:
+    done = hosts.cp("m", "mute:", "--deadline", "3s", "--json")
+    assert done.code == 10 and "it is missing on mute" in done.final["hint"]
+    assert hosts.is_clean()
+
+
+@pytest.mark.long
+def test_a_host_without_strew(hosts: Hosts) -> None:
+    done = hosts.cp("m", "a:", "--remote-strew", "/nowhere/strew")
+    assert done.code == 8
+    assert "a: strew is not installed, or not on the PATH (install it there" in done.err
+
+
+@pytest.mark.long
+def test_a_job_uses_srun_for_its_hosts(hosts: Hosts) -> None:
+    last_two = 'while [ $# -gt 2 ]; do shift; done; exec rsh "${1#--nodelist=}" "$2"'
+    hosts.program("srun", f"#!/bin/sh\n{last_two}\n")
+    env = hosts.env | {"SLURM_JOB_NODELIST": "n[09-10]"}
+    assert run("cp", "m/w.bin", ":x", "--listen", "127.0.0.1", env=env, cwd=hosts.folder).code == 0
+    assert hosts.files("n09") == hosts.files("n10") == ["x", "x/w.bin"]
+
+
+CROWD = """#!/bin/sh
+touch logins/$1; ls logins | wc -l >> counts; rm logins/$1
+read script; echo '{"type":"shell"}'; echo '{"type":"ready"}'; read order
+echo '{"type":"fetched","artifact":"","path":"","size_bytes":1,"fetched_bytes":1,"reused_bytes":0,'\\
+'"seconds":1,"from_origin_ratio":1}'
+read end
+"""
+"""A host that has the files at once, as no machine can run a thousand nodes."""
+
+
+@pytest.mark.long
+def test_a_thousand_hosts_with_few_descriptors(hosts: Hosts) -> None:
+    hosts.program("rsh", CROWD)
+    (hosts.folder / "logins").mkdir()
+    done = hosts.cp("m", "n[1-1000]:", "--json", wrapped=["prlimit", "--nofile=256"])
+    assert done.code == 0 and len(done.final["copied"]) == 1000
+    assert max(map(int, (hosts.folder / "counts").read_text().split())) < 10
+    assert hosts.is_clean()
+
+
+@pytest.mark.long
+def test_hosts_that_take_turns_all_get_the_files(hosts: Hosts) -> None:
+    assert hosts.cp("m", "n[1-5]:", wrapped=["prlimit", "--nofile=138"]).code == 0
+    assert [path.read_bytes() for path in hosts.folder.glob("hosts/*/m/w.bin")] == 5 * [WEIGHTS]

@@ -1,0 +1,93 @@
+"""The text of tickets, and `strew share` with `strew get`."""
+
+import random
+from pathlib import Path
+
+import pytest
+
+from strew.client.tickets.ticket import PREFIX, Ticket, parse_ticket
+from strew.content.digest import ArtifactId
+from strew.errors import UsageError, quoted, without_credentials
+from strew.fleet import FleetKey
+from tests.cli.processes import Running, environment, run, until
+
+TICKET = Ticket(
+    FleetKey(random.Random(1).randbytes(32)),
+    ArtifactId("blake3:" + "ab" * 32),
+    ("10.0.0.1", "fd00::1"),
+    7311,
+    encrypts=True,
+)
+
+
+def test_a_ticket_is_one_short_word_and_survives_wrapping() -> None:
+    text = TICKET.text
+    assert len(text) < 140 and text.split() == [text]
+    assert parse_ticket(text) == parse_ticket(f" {text[:80]}\r\n{text[80:]}\n") == TICKET
+
+
+def test_a_ticket_that_is_cut_or_mistyped_is_refused_and_not_repeated() -> None:
+    text = TICKET.text
+    places = range(len(PREFIX), len(text) - 1)
+    mistyped = [text[:at] + "AB"[text[at] == "A"] + text[at + 1 :] for at in places]
+    for wrong in [*mistyped, *(text[:at] for at in places), f"{PREFIX}é"]:
+        with pytest.raises(UsageError, match=r"^the ticket is incomplete or damaged"):
+            parse_ticket(wrong)
+
+
+def test_messages_and_logs_hide_a_ticket() -> None:
+    assert without_credentials(f"cannot get {TICKET.text} now") == "cannot get ticket+*** now"
+    assert TICKET.text[10:30] not in quoted(TICKET.text) + quoted(f"--x={TICKET.text}")
+    assert TICKET.key.text not in repr(TICKET)
+
+
+@pytest.mark.long
+def test_share_and_get(tmp_path: Path) -> None:
+    for folder in ("m", "tmp"):
+        (tmp_path / folder).mkdir()
+    weights = random.Random(2).randbytes(1 << 20)
+    (tmp_path / "m/w.bin").write_bytes(weights)
+    (tmp_path / "m/notes").write_text("text")
+    env = environment(tmp_path / "home", TMPDIR=str(tmp_path / "tmp"), STREW_LOG_LEVEL="debug")
+    sharer = Running("share", "m", "--listen", "127.0.0.1", env=env, cwd=tmp_path)
+    try:
+        ticket = sharer.event("shared")["ticket"]
+        (tmp_path / "ticket").write_text(f"{ticket}\n")
+        piped = ["sh", "-c", '"$@" < ticket', "sh"]
+        done = run("get", "-", "-o", "one", "--json", env=env, cwd=tmp_path, wrapped=piped)
+        assert (done.final["reference"], done.final["fetched_bytes"]) == ("", len(weights) + 4)
+        assert (
+            run("get", ticket, "-o", "few", "--exclude", "*.bin", env=env, cwd=tmp_path).code == 0
+        )
+        stays = Running(
+            "get", ticket, "-o", "two", "--stay", env=env, cwd=tmp_path, wrapped=["env"]
+        )
+        stays.event("fetched")
+        shown = Path(f"/proc/{stays.process.pid}/cmdline").read_text()
+        assert stays.stop() == 0
+    finally:
+        assert sharer.stop() == 0
+    assert (tmp_path / "one/w.bin").read_bytes() == (tmp_path / "two/w.bin").read_bytes() == weights
+    assert [path.name for path in (tmp_path / "few").iterdir()] == ["notes"]
+    for text in (shown, sharer.errors, done.out, done.err, stays.errors):
+        assert ticket[10:40] not in text and parse_ticket(ticket).key.text not in text
+    assert not list((tmp_path / "tmp").iterdir())
+    late = run("get", ticket, "-o", "late", "--json", env=env, cwd=tmp_path)
+    assert late.code == 5 and "cannot reach the machine that shares it" in late.final["message"]
+
+
+@pytest.mark.long
+def test_a_sharer_ends_when_its_file_has_changed(tmp_path: Path) -> None:
+    (tmp_path / "w").write_bytes(random.Random(3).randbytes(1 << 20))
+    env = environment(tmp_path / "home")
+    sharer = Running("share", "w", "--listen", "127.0.0.1", env=env, cwd=tmp_path)
+    ticket = sharer.event("shared")["ticket"]
+    (tmp_path / "w").write_bytes(random.Random(4).randbytes(1 << 20))
+    getter = Running("get", ticket, "-o", "copy", env=env, cwd=tmp_path)
+    try:
+        assert sharer.event("error")["code"] == "changed"
+        until(lambda: sharer.process.poll() is not None, "the end of the sharer")
+    finally:
+        getter.stop()
+        sharer.stop()
+    assert not (tmp_path / "copy").exists()

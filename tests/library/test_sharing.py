@@ -1,0 +1,107 @@
+"""Tickets in Python: `share`, `sharing`, and `get` of a ticket."""
+
+import asyncio
+import importlib.util
+import os
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from unittest import mock
+
+import pytest
+
+import strew
+from strew.client.connection import member_clients
+from strew.client.tickets.fleet import NAME, joined
+from strew.client.tickets.ticket import parse_ticket
+from strew.content.digest import ArtifactId
+from strew.settings.config import load
+from tests.cli.processes import environment
+from tests.library.conftest import WEIGHTS, write_model
+
+LOCAL = "127.0.0.1"
+
+
+@pytest.fixture(autouse=True)
+def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """A program with the folder `m`, on a machine without a fleet. It leaves no temporary file."""
+    write_model(tmp_path / "m")
+    (tmp_path / "tmp").mkdir()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "tmp"))
+    with mock.patch.dict(os.environ, environment(tmp_path / "home"), clear=True):
+        yield
+    assert not os.listdir(tmp_path / "tmp")
+
+
+def test_a_later_machine_fetches_from_one_that_is_sharing() -> None:
+    stages = set()
+    with strew.share("m", listen=LOCAL, progress=lambda at: stages.add(at.stage)) as ticket:
+        with strew.sharing(ticket, "one") as one:
+            two = strew.get(ticket, "two")
+        assert one.from_origin_ratio == 1 and two.from_origin_ratio < 0.9
+    assert Path("one/w.bin").read_bytes() == Path("two/w.bin").read_bytes() == WEIGHTS
+    assert stages == {"reading"}
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(parse_ticket(ticket).addresses[0])
+
+
+async def test_a_ticket_needs_tls_and_does_not_allow_to_publish() -> None:
+    async with strew.aio.share("m/empty", listen=LOCAL) as text:
+        ticket = parse_ticket(text)
+        reader, writer = await asyncio.open_connection(*ticket.addresses[0])
+        writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        assert b"TLS 1.3 with client certificates only" in await reader.read()
+        writer.close()
+        async with (
+            joined(ticket, load().settings) as (fleet, manifest),
+            member_clients(fleet.settings, fleet.key) as clients,
+        ):
+            sharer = clients.at(ticket.addresses[0])
+            assert (await sharer.resolve(NAME)).artifact == manifest.id
+            with pytest.raises(strew.DeniedError):
+                await sharer.publish(NAME, ArtifactId(manifest.id))
+
+
+def test_errors_come_when_the_block_is_entered() -> None:
+    with pytest.raises(strew.NotFoundError), strew.share("missing", listen=LOCAL):
+        pass
+    with pytest.raises(strew.UsageError, match="damaged"), strew.sharing("ticket+abc"):
+        pass
+    with pytest.raises(strew.DeadlineExceededError), strew.share("m", listen=LOCAL, timeout=0):
+        pass
+
+
+@pytest.mark.long
+async def test_without_tls_in_an_event_loop_and_with_ranks_that_share_a_folder() -> None:
+    async with strew.aio.share("m", listen=LOCAL, tls=False, exclude="empty") as ticket:
+        async with (
+            strew.aio.sharing(ticket, "one") as first,
+            strew.aio.sharing(ticket, "one") as second,
+        ):
+            assert (first.fetched_bytes > len(WEIGHTS), second.fetched_bytes) == (True, 0)
+        assert not parse_ticket(ticket).encrypts
+    assert sorted(os.listdir("one")) == ["sub dir", "w.bin"]
+
+
+@pytest.mark.long
+def test_the_example_for_torch() -> None:
+    if importlib.util.find_spec("torch") is None:
+        pytest.skip("torch is not installed")
+    example = Path(__file__).parents[2] / "examples/distributed.py"
+    with socket.create_server((LOCAL, 0)) as free:
+        job = {"MASTER_ADDR": LOCAL, "MASTER_PORT": str(free.getsockname()[1]), "WORLD_SIZE": "2"}
+    ranks = [
+        subprocess.Popen(
+            [sys.executable, example, "m", f"machine-{rank}"],
+            env=os.environ | job | {"RANK": str(rank), "LOCAL_RANK": "0"},
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        for rank in range(2)
+    ]
+    for rank, process in enumerate(ranks):
+        assert process.communicate(timeout=200)[0].endswith(f"rank {rank} has 4 files\n")
+        assert Path(f"machine-{rank}/w.bin").read_bytes() == WEIGHTS
