@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 from strew.agent.links.arrivals import Arrivals
+from strew.agent.packs.packs import Packs
+from strew.agent.packs.receiving import Unpacking
 from strew.errors import DiskError, ProtocolError
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import (
@@ -97,7 +99,7 @@ class Parts:
             chunk_received=lambda artifact, index, source, size: self.sampled.append(source),
         )
         metrics: Any = SimpleNamespace(
-            chunk_received=lambda source, size: self.counted.append(source),
+            chunk_received=lambda source, size, saved: self.counted.append(source),
             verify_failures=SimpleNamespace(inc=lambda: None),
         )
         thread: Any = SimpleNamespace(submit=self._run)
@@ -109,6 +111,7 @@ class Parts:
             {self.key: self.manifest},
             sampler,
             metrics,
+            Unpacking(Packs("auto", driver, self.store.records, {}, None), self.store),
             lambda artifact, error: self.disk_errors.append(error),
         )
 

@@ -58,6 +58,8 @@ from strew.agent.observe.metrics import AgentMetrics, Readings, watch_event_loop
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
 from strew.agent.observe.this_machine import ThisMachine
 from strew.agent.observe.tracing import tracing_of
+from strew.agent.packs.packs import Packs
+from strew.agent.packs.predecessors import Predecessors
 from strew.agent.rates import RateKeeper, Rates, rates_now
 from strew.agent.requests.node import NodeRequests
 from strew.agent.requests.notices import Notices
@@ -260,6 +262,8 @@ class Process:
         """What talks to peers and trackers."""
         settings, tracker = self.settings, self.tracker
         pacer = Pacer(self.identity.node, rates.site, settings.background)
+        records, running = self.store.records, self.artifacts.running
+        self.packs = Packs(settings.pack, self.driver, records, running, self.buckets.down)
         self._links = Links(
             self.identity,
             self.key,
@@ -274,6 +278,7 @@ class Process:
             self.security,
             payload_threads=threads_for(settings.payload_threads),
             pacer=pacer,
+            packs=self.packs,
             saves_in=settings.data_folder if self.saved_names is not None else None,
         )
         self.port, self.sampler = self._links.port, self._links.sampler
@@ -324,6 +329,7 @@ class Process:
             space=self.space,
             deleter=self._deleter,
             reports=reports,
+            predecessors=Predecessors(self.packs, self.store, self.names),
         )
         self.artifacts.connect(steps, reports, self._links.addresses_in)
 

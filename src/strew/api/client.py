@@ -421,11 +421,13 @@ class NodeClient(Connection):
         body = await self._exchange("PUT", path, self._publisher, data=msgspec.json.encode(request))
         return self._decode(body, Publication)
 
-    async def set_priority(self, artifact: ArtifactId, name: Name, *, background: bool) -> None:
-        """Say whether an artifact that is pushed under this name yields to other traffic.
+    async def set_priority(
+        self, artifact: ArtifactId, name: Name, request: PriorityRequest
+    ) -> None:
+        """Say whether an artifact of this name yields to other traffic, and is packed.
         NotFoundError, ProtocolError or UsageError from a version without this route."""
         path = f"/api/v1/priorities/{artifact}?name={quote(str(name))}"
-        body = msgspec.json.encode(PriorityRequest(background))
+        body = msgspec.json.encode(request)
         await self._exchange("PUT", path, self._publisher, data=body)
 
     async def publish(self, name: Name, artifact: ArtifactId, upload_s: float = 0.0) -> Publication:

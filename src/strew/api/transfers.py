@@ -37,8 +37,9 @@ class Transfers(Protocol):
     async def fetch(self, request: FetchRequest) -> Report:
         """Begin to download an artifact. Raises DeniedError or UsageError."""
 
-    def receive(self, manifest: Manifest, source: Address) -> Report:
-        """Download a published artifact from its publisher at `source`, to be its origin."""
+    def receive(self, manifest: Manifest, source: Address, reference: str) -> Report:
+        """Download a published artifact from its publisher at `source`, to be its origin.
+        `reference` is the name that it is going to get, or empty."""
 
     async def give_notice(self, reference: str, request: NoticeRequest) -> Publication:
         """Have the machines that follow a name download an artifact that this process is receiving
@@ -46,7 +47,7 @@ class Transfers(Protocol):
         is not trusted here."""
 
     async def set_priority(self, artifact: ArtifactId, request: PriorityRequest) -> None:
-        """Tell the fleet whether an artifact is sent in the background."""
+        """Tell the fleet whether an artifact is sent in the background, and packed."""
 
     def transfer(self, artifact: ArtifactId) -> Report:
         """The progress of a transfer. Raises NotFoundError."""
@@ -128,11 +129,12 @@ class TransferHandlers:
             raise UsageError(f"the uploaded manifest is not that of {artifact}")
         require_final(manifest)
         source = Address(str(request.remote), port_of(request))
-        report = self._transfers.receive(manifest, source)
+        reference = named_in(request) or ""
+        report = self._transfers.receive(manifest, source, reference)
         now = self._clock()
         known = self._uploads.pop(artifact, None)
         begun_s = known.begun_s if known is not None else now
-        self._uploads[artifact] = Upload(manifest, named_in(request) or "", begun_s, now)
+        self._uploads[artifact] = Upload(manifest, reference, begun_s, now)
         self._drop_old_uploads()
         return json_response(report)
 

@@ -11,6 +11,7 @@ import msgspec
 from strew.content.digest import ArtifactId
 from strew.content.listing import Kind
 from strew.discovery.announce.protocol import MachineFacts
+from strew.protocol.packing import PackMode
 from strew.protocol.publication import (
     PATTERN_CHARS_MAX,
     SIGNATURES_MAX,
@@ -181,11 +182,12 @@ class NoticeRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A notice that was signed elsewhere; without it, the process that gets the request signs."""
 
 
-class PriorityRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class PriorityRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """Body of PUT /api/v1/priorities/{id}: whether transfers of an artifact yield to other
-    traffic."""
+    traffic, and whether they are packed."""
 
     background: bool
+    pack: PackMode = "auto"
 
 
 class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -426,8 +428,8 @@ class FetchRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class TransferReport(msgspec.Struct, frozen=True, kw_only=True):
     """A transfer of another process. `stage` as strew.agent.artifacts.transfer.Stage; `code` and
-    `reason` say why it is `paused` or `failed`; `fetched_bytes` is counted when all of it is
-    there."""
+    `reason` say why it is `paused` or `failed`; `saved_bytes` is the part of `fetched_bytes` that
+    packing kept off the links. Earlier releases count both only when all of it is there."""
 
     artifact: ArtifactId
     stage: str
@@ -435,6 +437,7 @@ class TransferReport(msgspec.Struct, frozen=True, kw_only=True):
     code: str = ""
     reused_bytes: int = 0
     fetched_bytes: int = 0
+    saved_bytes: int = 0
     have_chunks: int = 0
     chunk_count: int = 0
     neighbours: int = 0

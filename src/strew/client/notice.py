@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from strew.api.client import NodeClient
 from strew.api.failover import MovedError
-from strew.api.values import NoticeRequest
+from strew.api.values import NoticeRequest, PriorityRequest
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Name
@@ -30,15 +30,22 @@ Lower: each machine announces itself once more, for a gain of milliseconds."""
 RENEW_EVERY_S = NOTICE_LIFE_S / 3
 
 
+USUAL = PriorityRequest(background=False)
+
+
 class UploadNotice:
-    """That of one upload to one process. With `signatory` it is signed here, otherwise there."""
+    """Announces one upload to one process. With `signatory` it is signed here, otherwise there."""
 
     def __init__(
-        self, client: NodeClient, name: Name, signatory: Signatory | None, background: bool = False
+        self,
+        client: NodeClient,
+        name: Name,
+        signatory: Signatory | None,
+        priority: PriorityRequest = USUAL,
     ) -> None:
         self.name = name
         self.is_priority_refused = False
-        self._background = background
+        self._priority = priority
         self._prioritised: set[ArtifactId] = set()
         self.given_s: float | None = None
         """When the process first took it, by the event loop's clock."""
@@ -58,19 +65,20 @@ class UploadNotice:
         return is_version and is_worth_it and now - self._sent_s >= RENEW_EVERY_S
 
     async def give_priority(self, artifact: ArtifactId) -> None:
-        """Say once whether an artifact is pushed in the background. Raises MovedError."""
+        """Say once whether an artifact is pushed in the background, and packed. Raises
+        MovedError."""
         if artifact in self._prioritised:
             return
         self._prioritised.add(artifact)
         try:
-            await self._client.set_priority(artifact, self.name, background=self._background)
+            await self._client.set_priority(artifact, self.name, self._priority)
         except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
             self.is_priority_refused = True
 
     async def before_sending(self, artifact: ArtifactId) -> None:
-        """A background artifact must be known as such before its first chunk. Any other need not
-        wait for that request. Raises MovedError."""
-        if self._background:
+        """An unusual priority must be known before the first chunk. The usual one need not wait
+        for that request. Raises MovedError."""
+        if self._priority != USUAL:
             await self.give_priority(artifact)
 
     async def give(self, manifest: Manifest) -> None:

@@ -15,6 +15,7 @@ from typing import Any, BinaryIO
 from strew.api.client import NodeClient
 from strew.client.connection import Deadline, connected
 from strew.client.images import name_for, withdraw_outdated
+from strew.client.last_push import last_push
 from strew.client.listener import Listener
 from strew.client.naming import PublishedName, own_signatory
 from strew.client.notice import UploadNotice
@@ -22,7 +23,7 @@ from strew.client.pushing import HandedOver, Pushing
 from strew.client.remote_sources import Import, digest_in, file_name_in, is_address, name_in
 from strew.client.rollout import require_staging
 from strew.client.temp_folder import BLOCK_BYTES, size_of_input, spool, temporary_folder
-from strew.client.text import counted, one_line
+from strew.client.text import counted, one_line, savings
 from strew.client.upload import LocalInput, check, ingested, upload
 from strew.client.waves import WaveRule
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
@@ -62,6 +63,7 @@ class Push:
     kept: KeptAttributes = PLAIN
     zone: str | None = None
     wave: str | None = None
+    base: str | None = None
 
     def __post_init__(self) -> None:
         if self.expect is not None and self.expect < 1:
@@ -72,6 +74,8 @@ class Push:
             raise UsageError("--digest is for https:// addresses and standard input")
         if self.size_bytes is not None and not is_stream:
             raise UsageError("--size is for standard input")
+        if self.base is not None and not (is_stream or is_path(text)):
+            raise UsageError("--base is for paths and standard input")
         if self.hf_cache and not text.lower().startswith("hf://"):
             raise UsageError("--hf-cache is for hf:// addresses")
         if self.kept.selection and (is_stream or _is_id(text)):
@@ -122,15 +126,15 @@ async def run_push(
         elif isinstance(source, str) and is_address(source):
             hand_over = partial(_imported, source, request, signatory, out)
         else:
-            ingest = local or await stack.enter_async_context(
-                _ingested(settings, tracker, request, name, signatory, out)
-            )
-            hand_over = partial(_uploaded, settings, ingest, out)
+            if local is None:
+                ingesting = _ingested(settings, tracker, request, name, signatory, out)
+                local = await stack.enter_async_context(ingesting)
+            hand_over = partial(_uploaded, settings, local, out)
         pushing = Pushing(tracker, settings, name, signatory, hand_over, out)
         pushing.activates, pushing.waits = not request.stage, request.waits
         pushing.background = request.background
         published = await pushing.run()
-        facts = _report_published(published.publication, pushing.new_bytes, out)
+        facts = _report_published(published.publication, pushing, out)
         if pushing.waits and len(settings.at) == 1:  # nothing can be sent again
             await stack.aclose()
         return await _finish(pushing, published, request, facts, limit)
@@ -163,7 +167,7 @@ async def _push_image(
         pushing.activates, pushing.waits = False, request.waits
         published = await pushing.run()
         record = published.publication
-        facts = _facts_of(record, 0) | {"image": str(image), "digest": digest}
+        facts = _facts_of(record, pushing) | {"image": str(image), "digest": digest}
         facts["reference"] = str(given or name)
         out.event("published", **facts)
         out.line(f"{facts['reference']} {record.artifact}")
@@ -230,8 +234,8 @@ async def _uploaded(
     settings: Settings, source: LocalInput, out: Listener, tracker: NodeClient, notice: UploadNotice
 ) -> HandedOver:
     """Upload the artifact from this machine."""
-    new_bytes = await upload(settings, tracker, source, out, notice)
-    return HandedOver(source.manifest.id, source.manifest.raw, new_bytes)
+    uploaded = await upload(settings, tracker, source, out, notice)
+    return HandedOver(source.manifest.id, source.manifest.raw, *uploaded)
 
 
 @asynccontextmanager
@@ -258,8 +262,11 @@ async def _ingested(
             checked = await check(tracker, name, path.absolute(), size_bytes, signatory)
             reads_newest = checked.manifest_format >= NEWEST_FORMAT
             kept = replace(kept, format=NEWEST_FORMAT if reads_newest else 1)
-        async with ingested(path, folder / "store", out, kept) as ingest:
-            yield ingest
+        async with (
+            ingested(path, folder / "store", out, kept) as ingest,
+            last_push(settings, name.name, ingest, request.base, kept) as last,
+        ):
+            yield replace(ingest, last=last)
 
 
 async def spool_input(source: BinaryIO, path: Path, request: Push, settings: Settings) -> None:
@@ -314,25 +321,28 @@ def _artifact(text: str) -> ArtifactId:
     return ArtifactId(reference)
 
 
-def _facts_of(publication: Publication, new_bytes: int) -> dict[str, Any]:
+def _facts_of(publication: Publication, pushing: Pushing) -> dict[str, Any]:
     """The fields for --json."""
     return {
         "artifact": publication.artifact,
         "reference": publication.reference,
         "size_bytes": publication.size_bytes,
         "chunks": publication.chunk_count,
-        "new_bytes": new_bytes,
+        "new_bytes": pushing.new_bytes,
+        "saved_bytes": pushing.saved_bytes,
     }
 
 
-def _report_published(publication: Publication, new_bytes: int, out: Listener) -> dict[str, Any]:
+def _report_published(publication: Publication, pushing: Pushing, out: Listener) -> dict[str, Any]:
     """Print the publication; returns the fields of the result."""
-    facts = _facts_of(publication, new_bytes)
+    facts = _facts_of(publication, pushing)
     out.event("published", **facts)
     out.line(f"{publication.reference} {publication.artifact}")
+    sent = format_size(pushing.new_bytes - pushing.saved_bytes)
     out.note(
         f"published {format_size(publication.size_bytes)} in "
-        f"{counted(publication.chunk_count, 'chunk')}, {format_size(new_bytes)} uploaded"
+        f"{counted(publication.chunk_count, 'chunk')}, {sent} uploaded"
+        f"{savings(publication.size_bytes - pushing.new_bytes, pushing.saved_bytes)}"
     )
     return facts
 

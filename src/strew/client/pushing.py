@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeVar
 
 from strew.api.client import NodeClient
 from strew.api.failover import MovedError, bound
-from strew.api.values import SwarmNode
+from strew.api.values import PriorityRequest, SwarmNode
 from strew.client.listener import Listener
 from strew.client.naming import PublishedName, keep_published, publish
 from strew.client.notice import UploadNotice
@@ -24,12 +24,14 @@ _T = TypeVar("_T")
 
 
 class HandedOver(NamedTuple):
-    """What a tracker stores now. `new_bytes` were sent to it, or read by it."""
+    """What a tracker stores now. `new_bytes` were sent to it, or read by it, and packing kept
+    `saved_bytes` of them off the link."""
 
     artifact: ArtifactId
     raw: bytes
     """Its manifest."""
     new_bytes: int
+    saved_bytes: int = 0
 
 
 @dataclass(slots=True)
@@ -52,6 +54,7 @@ class Pushing:
     published: PublishedName | None = None
     activation: Activation | None = None
     new_bytes: int = 0
+    saved_bytes: int = 0
     origin: Address | None = None
     """The tracker at which it was first published."""
     earlier_bytes: int = 0
@@ -90,9 +93,10 @@ class Pushing:
         self.out.warn(f"{moved.message}: continuing at {self.tracker.address}")
 
     async def _run_at(self, tracker: NodeClient) -> PublishedName:
-        notice = UploadNotice(tracker, self.name, self.signatory, self.background)
+        priority = PriorityRequest(self.background, self.settings.pack)
+        notice = UploadNotice(tracker, self.name, self.signatory, priority)
         try:
-            artifact, raw, new_bytes = await self.hand_over(tracker, notice)
+            artifact, raw, new_bytes, saved_bytes = await self.hand_over(tracker, notice)
         finally:
             self.begun_s = self.begun_s or notice.given_s
         await notice.before_sending(artifact)
@@ -111,7 +115,7 @@ class Pushing:
             published = await publish(
                 tracker, self.name, artifact, raw, self.signatory, self.out, begun_s
             )
-            self.published, self.new_bytes = published, new_bytes
+            self.published, self.new_bytes, self.saved_bytes = published, new_bytes, saved_bytes
         await notice.give_priority(artifact)  # it may have been pushed in the background before
         if self.activates:
             # asked again: a machine that came during the upload would activate no version by itself

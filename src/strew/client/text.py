@@ -8,6 +8,8 @@ for people therefore passes through `clean`.
 import re
 from collections.abc import Sequence
 
+from strew.settings.quantity import format_size
+
 _UNSAFE = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 
 
@@ -44,3 +46,11 @@ def first_few(texts: Sequence[str], most: int, separator: str = ", ") -> str:
     before = separator if ";" in separator else " "
     more = f"{before}and {len(texts) - most} more" if len(texts) > most else ""
     return separator.join(texts[:most]) + more
+
+
+def savings(reused_bytes: int, saved_bytes: int) -> str:
+    """Why fewer bytes travelled than the content has, in brackets; empty if all did."""
+    reasons = [f"{format_size(reused_bytes)} were there"] if reused_bytes > 0 else []
+    if saved_bytes > 0:
+        reasons.append(f"packing saved {format_size(saved_bytes)}")
+    return f" ({', '.join(reasons)})" if reasons else ""

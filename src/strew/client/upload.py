@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
@@ -21,6 +21,7 @@ from strew.api.values import CheckReport, CheckRequest, ProbeRequest, TransferRe
 from strew.client import waiting
 from strew.client.connection import listen_towards
 from strew.client.fleetkey import fleet_key
+from strew.client.last_push import LastPush
 from strew.client.listener import Listener, TransferListener, TransferState, run_with_progress
 from strew.client.loading import without_collection
 from strew.client.notice import UploadNotice
@@ -68,6 +69,14 @@ class LocalInput:
 
     manifest: Manifest
     store: DiskStore
+    last: LastPush | None = None
+
+
+class Uploaded(NamedTuple):
+    """The size of the chunks that an origin downloaded, and what packing saved of it."""
+
+    new_bytes: int = 0
+    saved_bytes: int = 0
 
 
 async def check(
@@ -114,9 +123,8 @@ async def ingested(
 
 async def upload(
     settings: Settings, client: NodeClient, source: LocalInput, out: Listener, notice: UploadNotice
-) -> int:
-    """Let the origin download the chunks it lacks. Returns their size in bytes. `notice` is given
-    if it is worth it.
+) -> Uploaded:
+    """Let the origin download the chunks it lacks. `notice` is given if it is worth it.
 
     Raises UnavailableError if it cannot connect to this machine; DiskError if it has no space;
     InputChangedError.
@@ -124,7 +132,7 @@ async def upload(
     manifest = source.manifest
     known = (await client.node()).swarms.get(manifest.id, {})
     if known.get("origin") and known.get("complete") and known.get("state") != "fetching":
-        return 0
+        return Uploaded()
     await notice.before_sending(manifest.id)
     with without_collection():
         from strew.agent.process import open_process
@@ -144,10 +152,17 @@ async def upload(
         ) as agent:
             # if the origin is elsewhere, nodes of this machine download from this process
             agent.port.exempts_own_machine = await _is_elsewhere(client.address, agent)
-            report = await client.upload(manifest, agent.address[1], notice.name)
+            if source.last is not None:
+                source.last.attach(agent.packs)
+            first = await client.upload(manifest, agent.address[1], notice.name)
             # the origin connects to this machine; if a firewall prevents it, use this connection
             agent.driver.carry_out([Dial(*client.address)])
-            return await _wait_for_origin(client, source, report, progress, agent, notice)
+            last = await _wait_for_origin(client, source, first, progress, agent, notice)
+            # the origin's transfer may have begun with a push that was interrupted
+            return Uploaded(
+                max(0, last.fetched_bytes - first.fetched_bytes),
+                max(0, last.saved_bytes - first.saved_bytes),
+            )
     finally:
         progress.close()
 
@@ -170,8 +185,8 @@ async def _wait_for_origin(
     progress: TransferListener,
     agent: Process,
     notice: UploadNotice,
-) -> int:
-    """Poll until the transfer is done. Returns the number of bytes downloaded by the origin.
+) -> TransferReport:
+    """Poll until the transfer is done. Returns its last report.
 
     Raises InputChangedError if the file was modified, as the origin can never complete it then.
     """
@@ -204,7 +219,7 @@ async def _wait_for_origin(
         manifest.size_bytes, manifest.size_bytes, note="at the origin", stage="uploading"
     )
     progress.update(manifest.name, whole)
-    return report.fetched_bytes
+    return report
 
 
 def _pauses(report: TransferReport) -> Backoff:

@@ -27,6 +27,7 @@ class Options(TypedDict, total=False):
     rate: str | int | None
     rate_up: str | int | None
     rate_down: str | int | None
+    pack: str | None
     data: StrPath | None
     zone: str | None
     profile: str | None

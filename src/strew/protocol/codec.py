@@ -5,7 +5,7 @@ messages are msgpack arrays, so later versions can append fields. Unknown types 
 are sent on the data connection in slices, each with a fixed header:
 
     length u32 · type u8 = 0x40 · swarm u64 · index u32 · offset u32 · total u32 · role u8 ·
-    plan u8 · 5 bytes of zeros, reserved        then (length - 28) bytes of payload
+    plan u8 · form u8 · 4 bytes of zeros, reserved        then (length - 28) bytes of payload
 
 docs/protocol.md describes the protocol for other implementations.
 """
@@ -41,6 +41,7 @@ from strew.protocol.messages import (
     ZoneText,
 )
 from strew.protocol.pacing import Claims, Echo, Pace, Priority
+from strew.protocol.packing import Unpacks
 
 PREFACE = b"\x00strew\r\n"
 """First bytes of a peer connection. No HTTP request begins with a zero byte."""
@@ -96,19 +97,21 @@ _TYPES: dict[int, type[Wire]] = {
     0x29: Pace,
     0x2A: Echo,
     0x2B: Claims,
+    0x2C: Unpacks,
 }
 _NUMBERS = {kind: number for number, kind in _TYPES.items()}
 _DECODERS = {number: msgspec.msgpack.Decoder(kind) for number, kind in _TYPES.items()}
 _ENCODER = msgspec.msgpack.Encoder()
 _FRAME = struct.Struct("!IB")
-_CHUNK = struct.Struct("!IBQIIIBB5x")
+_CHUNK = struct.Struct("!IBQIIIBBB4x")
 CHUNK_HEADER_BYTES = _CHUNK.size
 _CHUNK_BODY_BYTES = CHUNK_HEADER_BYTES - 4
 
 
 class ChunkHeader(NamedTuple):
-    """Header of a slice. `total` is the length of the chunk in bytes. `plan` is sent as 0 and
-    ignored; earlier versions name a plan there."""
+    """Header of a slice. `total` is the length of the chunk or its record in bytes. `plan` is sent
+    as 0 and ignored; earlier versions name a plan there. `form` has the bits of
+    strew.protocol.packing.Form."""
 
     kind: int
     swarm: int
@@ -118,6 +121,7 @@ class ChunkHeader(NamedTuple):
     role: int
     plan: int
     slice_bytes: int
+    form: int = 0
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
@@ -201,12 +205,13 @@ def pack_chunk_header(header: ChunkHeader) -> bytes:
         header.total,
         header.role,
         header.plan,
+        header.form,
     )
 
 
 def unpack_chunk_header(data: bytes | bytearray | memoryview) -> ChunkHeader:
     """Decode a slice header. Raises ProtocolError if its lengths are too large or inconsistent."""
-    length, kind, swarm, index, offset, total, role, plan = _CHUNK.unpack(data)
+    length, kind, swarm, index, offset, total, role, plan, form = _CHUNK.unpack(data)
     slice_bytes = length - _CHUNK_BODY_BYTES
     if kind not in (TYPE_CHUNK, TYPE_BREAK):
         raise ProtocolError(
@@ -216,7 +221,7 @@ def unpack_chunk_header(data: bytes | bytearray | memoryview) -> ChunkHeader:
         raise ProtocolError(f"slice of {slice_bytes} bytes of a chunk of {total}: too large")
     if offset + slice_bytes > total or (kind == TYPE_CHUNK) != (slice_bytes > 0):
         raise ProtocolError(f"slice of {slice_bytes} bytes at {offset} in a chunk of {total}")
-    return ChunkHeader(kind, swarm, index, offset, total, role, plan, slice_bytes)
+    return ChunkHeader(kind, swarm, index, offset, total, role, plan, slice_bytes, form)
 
 
 class FrameReader:

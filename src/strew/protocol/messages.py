@@ -285,11 +285,13 @@ class ChunkArriving(Event, frozen=True, gc=False):
 
 
 class ChunkStored(Event, frozen=True, gc=False):
-    """A chunk was verified and stored. From now on this node *has* it."""
+    """A chunk was verified and stored. From now on this node *has* it. If it was packed, it
+    took `saved_bytes` fewer on the link than it has."""
 
     peer: PeerId
     swarm: int
     index: int
+    saved_bytes: int = 0
 
 
 class ChunkCorrupt(Event, frozen=True, gc=False):
@@ -336,11 +338,13 @@ class ChunkRotten(Event, frozen=True, gc=False):
 
 
 class ChunkSent(Event, frozen=True, gc=False):
-    """Nearly all of a chunk has left this machine: the next one may start."""
+    """Nearly all of a chunk has left this machine: the next one may start. For `saved_bytes`
+    see `ChunkStored`."""
 
     peer: PeerId
     swarm: int
     index: int
+    saved_bytes: int = 0
 
 
 class ChunkNotSent(Event, frozen=True, gc=False):

@@ -10,18 +10,18 @@ from typing import Annotated
 import msgspec
 
 from strew.protocol.messages import Wire
+from strew.protocol.packing import Number, PackMode
 
 CLAIMS_MAX = 4096
 """Machines of one site that move chunks between sites at the same time."""
-
-Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 UNBOUNDED = 1 << 60
 """The demand of a machine that could use more than it has."""
 
 
 class Priority(Wire, frozen=True, array_like=True, gc=False):
-    """Whether the artifact of this swarm is sent in the background. The highest `version` holds.
+    """Whether the artifact of this swarm is sent in the background, and whether it is packed. The
+    highest `version` holds.
 
     With swarm 0 it follows the first `Distance` of a link, and says whether all chunks on that link
     yield, in both directions.
@@ -29,6 +29,7 @@ class Priority(Wire, frozen=True, array_like=True, gc=False):
 
     is_background: bool
     version: Number = 0
+    pack: PackMode = "auto"
 
 
 class Pace(Wire, frozen=True, array_like=True, gc=False):

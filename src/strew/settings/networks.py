@@ -1,7 +1,10 @@
-"""The settings for traffic between sites, which are fields of strew.settings.settings.Settings."""
+"""The settings for traffic on slow links, which are fields of strew.settings.settings.Settings."""
 
+from typing import get_args
+
+from strew.protocol.packing import PackMode
 from strew.settings.quantity import UNLIMITED
-from strew.settings.setting import Setting, parse_yes_or_no
+from strew.settings.setting import Setting, parse_choice, parse_yes_or_no
 from strew.settings.timetable import parse_rate_or_timetable
 
 SITE_RATE = Setting(
@@ -25,4 +28,13 @@ BACKGROUND = Setting(
     unit="yes|no",
     raising="transfers nearly stop while others fill the link",
     lowering="only what was pushed with --background yields",
+)
+
+PACK = Setting(
+    "pack",
+    parse_choice(get_args(PackMode)),
+    "send chunks compressed, or as patches against an earlier version; auto: on links that are "
+    "slower than packing",
+    default="auto",
+    unit="auto|always|never",
 )

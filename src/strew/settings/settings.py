@@ -15,12 +15,13 @@ from strew.content.reference import Address, parse_address
 from strew.content.sizes import DiskShare
 from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import ConfigurationError
+from strew.protocol.packing import PackMode
 from strew.protocol.releases import LABELS_MAX
 from strew.security.access.tokens import parse_token
 from strew.security.trust.policy import Anchor
 from strew.security.trust_file import parse_anchor
 from strew.settings.command import HookCommand, parse_command
-from strew.settings.networks import BACKGROUND, SITE_RATE
+from strew.settings.networks import BACKGROUND, PACK, SITE_RATE
 from strew.settings.quantity import (
     MIB,
     UNLIMITED,
@@ -396,6 +397,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ]
     site_rate_bytes_per_s: Annotated[Rate, SITE_RATE]
     background: Annotated[bool, BACKGROUND]
+    pack: Annotated[PackMode, PACK]
     upload_slots: Annotated[
         int,
         Setting(

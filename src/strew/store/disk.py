@@ -24,7 +24,8 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, InUseError, NotFoundError, StrewError, UsageError
 from strew.store.cache.cache import Cache, promote
-from strew.store.chunks.copy import LocalCopy, OldVersion
+from strew.store.cache.records import RecordFiles
+from strew.store.chunks.copy import LocalCopy, OldVersion, SpareWriter
 from strew.store.chunks.intake import ProvisionalWriter
 from strew.store.chunks.placement import Placement
 from strew.store.chunks.provisional import ProvisionalCopy
@@ -41,7 +42,7 @@ from strew.store.install import installing, recovery
 from strew.store.ranges import Ranges
 from strew.store.reuse.borrowing import Repayment
 from strew.store.reuse.conversion import Conversion, converting
-from strew.store.reuse.copying import reuse
+from strew.store.reuse.copying import OnContent, reuse
 from strew.store.system import reserve, temporary
 from strew.store.system.folders import folder_of, kind_at, remove
 from strew.store.system.posix import as_disk_errors, disk_error, free_bytes_at
@@ -93,6 +94,8 @@ class DiskStore:
                 self.cache = Cache(self._catalogue)
                 """The cached artifacts and their keys. Methods that take an id work for these
                 too, but `artifacts`, `artifacts_below`, `ids` and `lost_places` leave them out."""
+                self.records = RecordFiles(str(self.folder), self._catalogue.room)
+                """The records of packed chunks."""
                 self._ranges = Ranges(self._catalogue)
                 self._repayment = Repayment(self._catalogue)
                 if any(self.folder.glob(f"{temporary.PREFIX}*")):
@@ -290,12 +293,18 @@ class DiskStore:
             installing.install(self._catalogue, copy)
 
     def reuse(
-        self, artifact: ArtifactId, on_chunk: Callable[[int], None], *, borrows: bool = False
+        self,
+        artifact: ArtifactId,
+        on_chunk: Callable[[int], None],
+        *,
+        borrows: bool = False,
+        on_content: OnContent = lambda manifest, path: None,
     ) -> int:
         """Copy missing chunks from other complete artifacts and from the old content of the target.
 
         All are verified. Calls `on_chunk` with each index, in the same thread; what it raises ends
-        the work. Returns the number of bytes; 0 for a provisional artifact.
+        the work. Returns the number of bytes; 0 for a provisional artifact. Old content that had to
+        be cut is given to `on_content`, with its path.
 
         `borrows`: nobody is going to open the artifact by its path, so the store may copy chunks
         after `finish` (strew.store.reuse.borrowing)."""
@@ -308,8 +317,15 @@ class DiskStore:
             catalogue.index,
             lambda source: catalogue.places(source)[0],
             on_chunk,
+            on_content,
             borrows=borrows,
         )
+
+    def predecessors(self, artifact: ArtifactId) -> tuple[list[ArtifactId], list[ArtifactId]]:
+        """The artifacts at the place of a download, and those with its file name, newest first."""
+        copy, index = self._catalogue.places(artifact)[-1], self._catalogue.index
+        replaced, alike = index.rooted_at(copy.root), index.named(copy.manifest.name)
+        return [row.artifact for row in replaced[::-1]], [row.artifact for row in alike[::-1]]
 
     def put(self, artifact: ArtifactId, index: int, data: bytes | bytearray | memoryview) -> bool:
         """Verify and write a chunk. Returns False if the store already had it. For a provisional
@@ -324,6 +340,13 @@ class DiskStore:
         """A writer for a chunk that arrives in slices. Several writers for one chunk are
         allowed."""
         return self._catalogue.places(artifact)[-1].open_writer(index, str(self.folder))
+
+    def open_collector(
+        self, artifact: ArtifactId, index: int, size_bytes: int, put: Callable[[bytes], bool]
+    ) -> ChunkWriter:
+        """A writer for the record of a chunk that arrives in slices. Its `commit` calls `put`."""
+        copy = self._catalogue.places(artifact)[-1]
+        return SpareWriter(copy, index, size_bytes, put, str(self.folder))
 
     def reader(self, artifact: ArtifactId, index: int) -> FileReader:
         """Open the descriptors for sending a chunk. Raises NotFoundError if the store does not have
@@ -641,6 +664,7 @@ class DiskStore:
 
         Waits until replaced versions are deleted, at most `within_s`; the next process continues.
         Deleting 20,000 files can take half a minute."""
+        self.records.clear()
         self._repayment.close()
         self._catalogue.close(within_s)
         try:
@@ -795,6 +819,12 @@ def _lock_folder(folder: Path) -> int:
     except BlockingIOError:
         os.close(fd)
         raise in_use(folder) from None
+    except OSError as error:
+        os.close(fd)
+        raise DiskError(
+            f"cannot lock store folder {str(folder)!r}: {error.strerror}",
+            hint="set --data or STREW_DATA to a folder on a local disk",
+        ) from None
     keep_private(fd, folder)
     return fd
 

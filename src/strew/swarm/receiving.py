@@ -154,6 +154,7 @@ class Receiving:
             state.duplicate_bytes += length_bytes
             return
         state.received_bytes += length_bytes
+        state.received_saved_bytes += event.saved_bytes
         if sender is not None:
             sender.duplicates = 0
             if sender.publishes:

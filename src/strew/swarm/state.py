@@ -120,6 +120,8 @@ class SwarmState:
         self.received_bytes = 0
         self.received_origin_bytes = 0
         self.sent_bytes = 0
+        self.received_saved_bytes = 0
+        self.sent_saved_bytes = 0
 
     @property
     def is_gateway(self) -> bool:

@@ -283,6 +283,8 @@ class Swarm:
             "received_origin_bytes": state.received_origin_bytes,
             "duplicate_bytes": state.duplicate_bytes,
             "sent_bytes": state.sent_bytes,
+            "received_saved_bytes": state.received_saved_bytes,
+            "sent_saved_bytes": state.sent_saved_bytes,
         }
         return {name: count + self.earlier_traffic.get(name, 0) for name, count in counters.items()}
 
@@ -558,7 +560,7 @@ class Swarm:
         self._state.actions.append(CancelSend(neighbour.id, self.key, message.index))
 
     def _on_sent(self, event: ChunkSent, now: float) -> None:
-        neighbour = self._state.neighbours.get(event.peer)
+        neighbour, counted_bytes = self._state.neighbours.get(event.peer), self._state.sent_bytes
         if neighbour is not None:
             self._state.end_send(neighbour, event.index, now, done=True)
             self._push.backlog.on_sent(event.peer)
@@ -566,6 +568,8 @@ class Swarm:
             self._handover.on_sent(event.index, now)
         elif (far := self._state.far.get(event.peer)) is not None:
             self._border.exporting.on_sent(far, event.index, now, done=True)
+        if self._state.sent_bytes > counted_bytes:  # a send that was cancelled is not counted
+            self._state.sent_saved_bytes += event.saved_bytes
 
     def _on_not_sent(self, event: ChunkNotSent, now: float) -> None:
         neighbour = self._state.neighbours.get(event.peer)

@@ -24,6 +24,9 @@ class Traffic(msgspec.Struct, frozen=True):
     sent_bytes: Count = 0
     entered_bytes: Count = 0
     """Received from other sites, duplicates included. The agent counts it, not the swarm."""
+    received_saved_bytes: Count = 0
+    sent_saved_bytes: Count = 0
+    """The parts of `received_bytes` and `sent_bytes` that packing kept off the links."""
 
 
 NO_TRAFFIC: Final = Traffic()

@@ -43,15 +43,31 @@ _MIN_RTT = struct.Struct("=148xI")
 """From TCP_INFO: tcpi_min_rtt in us, with all bits set before the first sample."""
 
 
+def _counter(sock: socket.socket, field: struct.Struct) -> int:
+    """One field of TCP_INFO; 0 if the connection is closed or the kernel lacks the field."""
+    try:
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, field.size)
+    except OSError:
+        return 0
+    value: int = field.unpack(info)[0] if len(info) == field.size else 0
+    return value
+
+
 def min_rtt_s(sock: socket.socket) -> float:
     """The shortest round trip that the kernel has measured, which a busy process does not lengthen.
     0 if there is none: for a closed connection, and on Linux before 4.6."""
-    try:
-        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _MIN_RTT.size)
-    except OSError:
-        return 0.0
-    rtt_us: int = _MIN_RTT.unpack(info)[0] if len(info) == _MIN_RTT.size else 0
+    rtt_us = _counter(sock, _MIN_RTT)
     return 0.0 if rtt_us == 0xFFFF_FFFF else 1e-6 * rtt_us
+
+
+_DELIVERY_RATE = struct.Struct("=160xQ")
+"""From TCP_INFO: tcpi_delivery_rate in bytes/s."""
+
+
+def delivery_rate(sock: socket.socket) -> int:
+    """The rate at which the last data was acknowledged, in bytes/s. 0 if there is none: for a
+    closed connection, and on Linux before 4.9."""
+    return _counter(sock, _DELIVERY_RATE)
 
 
 _BYTES_RECEIVED = struct.Struct("=128xQ")
@@ -60,12 +76,7 @@ _BYTES_RECEIVED = struct.Struct("=128xQ")
 
 def arrived_bytes(sock: socket.socket) -> int:
     """Bytes that have arrived in order, read or not. 0 for a closed connection."""
-    try:
-        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_RECEIVED.size)
-    except OSError:
-        return 0
-    count: int = _BYTES_RECEIVED.unpack(info)[0] if len(info) == _BYTES_RECEIVED.size else 0
-    return count
+    return _counter(sock, _BYTES_RECEIVED)
 
 
 class SendStatistics(NamedTuple):

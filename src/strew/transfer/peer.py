@@ -28,6 +28,7 @@ from strew.transfer.paths import (
     PASSED_BYTES,
     RETRIES_MIN,
     arrived_bytes,
+    delivery_rate,
     loses_large,
     min_rtt_s,
     sent_on,
@@ -154,6 +155,8 @@ class PeerLink:
         self.is_filling = False
         self.rtt_s = 0.0
         """The shortest round trip, as last reported to the owner; 0 if the kernel tells none."""
+        self.rate_limit: float | None = None
+        """The limit of this link for all chunks that are sent, in bytes/s."""
         self._is_far = False
         self._congestion_control: CongestionControl | None = None
         self._encoder = encoder
@@ -219,6 +222,11 @@ class PeerLink:
     def sent_bytes(self) -> int:
         """Payload bytes that were handed to the kernel."""
         return self._data.sent_bytes if self._data is not None else 0
+
+    @property
+    def delivery_rate(self) -> int:
+        """The kernel's last measure of the data connection's rate in bytes/s, or 0."""
+        return delivery_rate(self.sockets[1]) if self.sockets and not self.closed else 0
 
     def measure_round_trip(self) -> None:
         """To be called repeatedly: the first packets of a link may have waited in a queue."""
@@ -291,6 +299,7 @@ class PeerLink:
 
     def set_rates(self, rates: RateLimits) -> None:
         """Limit the rate at which chunks are sent."""
+        self.rate_limit = rates.any_chunk
         if self._data is not None and not self.closed:
             self._data.set_rates(rates)
 

@@ -1,4 +1,4 @@
-"""Which artifacts were pushed in the background.
+"""Which artifacts were pushed in the background, or with `--pack`.
 
 The process that takes a push sets the artifact's `Priority`. A node passes a new one on over all
 its links, and repeats it before each `Join`, so that it reaches machines that come later. It is not
@@ -18,6 +18,7 @@ from strew.content.digest import ArtifactId
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.pacing import Priority
+from strew.protocol.packing import PackMode
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
 from strew.transfer.peer import PeerLink
@@ -25,7 +26,7 @@ from strew.transfer.peer import PeerLink
 PRIORITIES_FILE = "priorities.json"
 
 PRIORITIES_MAX = 4096
-"""The artifacts that were last pushed in the background. Older ones are sent as any other."""
+"""The artifacts that were last pushed with these flags. Older ones are sent as any other."""
 
 
 class Priorities:
@@ -52,14 +53,19 @@ class Priorities:
         for priority in await in_thread(self._file.load) or ():
             self._keep(priority)
 
-    async def set(self, artifact: ArtifactId, *, is_background: bool) -> None:
+    async def set(self, artifact: ArtifactId, *, is_background: bool, pack: PackMode) -> None:
         """An artifact is pushed. A later push of it replaces this."""
         swarm = swarm_key_of(artifact)
         known = self._known.get(swarm, Priority(swarm, False))
-        if known.is_background != is_background:
+        if (known.is_background, known.pack) != (is_background, pack):
             version = max(time.time_ns() // 1_000_000, known.version + 1)
-            self._spread(Priority(swarm, is_background, version), None)
+            self._spread(Priority(swarm, is_background, version, pack), None)
             await self._save()
+
+    def pack_mode(self, swarm: int) -> PackMode:
+        """The value of `--pack` with which the artifact of a swarm was pushed."""
+        known = self._known.get(swarm)
+        return known.pack if known is not None else "auto"
 
     def on_message(self, link: PeerLink, priority: Priority) -> None:
         """A peer passes a priority on. One that is out of date is answered with the newer one."""
@@ -104,5 +110,5 @@ class Priorities:
                 await in_thread(self._file.save, list(self._known.values()))
 
 
-def _rank(priority: Priority) -> tuple[int, bool]:
-    return priority.version, priority.is_background
+def _rank(priority: Priority) -> tuple[int, bool, str]:
+    return priority.version, priority.is_background, priority.pack

@@ -495,13 +495,18 @@ class Artifacts:
         if owned.artifact in self.running and owned.artifact in self._swarms:
             owned.carried = self._swarms.counters(owned.artifact)
 
+    def count(self, transfer: Transfer) -> None:
+        """Bring the counts of bytes in a transfer up to date."""
+        if transfer.state is LifeState.FILLING and self.running.get(transfer.artifact) is transfer:
+            self._count(self._owned[transfer.artifact])
+
     def _count(self, owned: Owned) -> None:
         """Record in the transfer what its swarms have received."""
         transfer = self.running[owned.artifact]
         counters = self._swarms.counters(owned.artifact) or owned.carried
-        transfer.fetched_bytes, transfer.fetched_origin_bytes = (
+        transfer.fetched_bytes, transfer.fetched_origin_bytes, transfer.saved_bytes = (
             max(0, counters.get(key, 0) - owned.counted.get(key, 0))
-            for key in ("received_bytes", "received_origin_bytes")
+            for key in ("received_bytes", "received_origin_bytes", "received_saved_bytes")
         )
 
     def carry_over(self, provisional: ArtifactId, final: Owned) -> None:

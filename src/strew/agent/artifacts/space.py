@@ -188,6 +188,12 @@ class Space:
 
         `unpin` lets go of the artifacts that have just lost their names.
         """
+        if not self._store.records.is_empty and await in_thread(
+            _same_disk, self._folder, error.folder
+        ):
+            await in_thread(self._store.records.clear)
+            if await self._has_room(error.need_bytes):
+                return True
         if wish.place is Inside.CACHE:
             return False
         if wish.kind is HoldKind.NOTICE:

@@ -22,6 +22,7 @@ from strew.agent.artifacts.targets import Followed, GivenPath
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.trackers import Trackers
+from strew.agent.packs.predecessors import Predecessors
 from strew.api.parsing import parse_manifest
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
@@ -69,6 +70,7 @@ class Steps:
         space: Space,
         deleter: Deleter,
         reports: Reports,
+        predecessors: Predecessors,
     ) -> None:
         self._driver = driver
         self._store = store
@@ -79,6 +81,7 @@ class Steps:
         self._space = space
         self._deleter = deleter
         self._reports = reports
+        self._predecessors = predecessors
 
     async def run(self, owned: Owned, work: Work) -> WorkResult:
         """Do one piece of work. Raises StrewError if another attempt would fail too."""
@@ -151,6 +154,8 @@ class Steps:
         transfer.wake()
         for key in transfer.reader_keys:
             self._store.accept_reader(manifest.id, key)
+        if not have.complete:
+            await self._predecessors.offer_stored(transfer, manifest)
         if have.complete or manifest.is_provisional or provisional is not None:
             self._reports.has_chunks(transfer, have)
         return Prepared(have.complete)
@@ -178,13 +183,20 @@ class Steps:
             plan.is_filling and plan.lead.place is Inside.STORE
         )  # it is read by the store only
 
+        unknown: dict[Manifest, Path] = {}
+
         def reuse(step: Step) -> int:
-            return self._store.reuse(artifact, lambda index: step(), borrows=borrows)
+            return self._store.reuse(
+                artifact, lambda index: step(), borrows=borrows, on_content=unknown.__setitem__
+            )
 
         async with Tasks() as tasks:
             if plan.is_filling:
                 tasks.start(self._offer_reused(artifact))
             transfer.reused_bytes += await stoppable(reuse)
+        assert transfer.manifest is not None
+        for old, path in unknown.items():
+            await self._predecessors.offer_unknown(transfer.manifest, old, path)
         have = self._store.bitfield(artifact)
         self._reports.has_chunks(transfer, have)
         return Prepared(have.complete)

@@ -73,6 +73,8 @@ class Transfer:
     reference: str = ""
     version: int = 0
     """The name by which it is fetched and the version of that name, if there is one."""
+    uploaded_as: str = ""
+    """The name that its publisher is going to give it, if it is an upload."""
 
     holder: HostPort | None = None
     """A machine to ask for the manifest before any tracker."""
@@ -101,6 +103,7 @@ class Transfer:
     reused_bytes: int = 0
     fetched_bytes: int = 0
     fetched_origin_bytes: int = 0
+    saved_bytes: int = 0
     bytes_by_source: dict[str, int] = field(default_factory=dict)
     """Payload received, without duplicates, by source. It is set when the transfer ends."""
 

@@ -13,6 +13,7 @@ from strew.agent.driver import Driver
 from strew.agent.links.storing import SLOW_BESIDE_S, StoreThread, Work
 from strew.agent.observe.metrics import AgentMetrics
 from strew.agent.observe.sampling import Sampler
+from strew.agent.packs.receiving import UnfitPatchError, Unpacking
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, ProtocolError
@@ -26,6 +27,7 @@ from strew.protocol.messages import (
     PeerId,
     Role,
 )
+from strew.protocol.packing import Form
 from strew.store.chunks.seals import UnknownReaderError
 from strew.store.disk import DiskStore
 from strew.store.values import ChunkWriter
@@ -52,18 +54,22 @@ class Arrival:
     __slots__ = (
         "artifact",
         "done_bytes",
+        "form",
         "index",
         "is_claimed",
         "is_unwanted",
+        "manifest",
         "store_s",
         "swarm",
         "writer",
     )
 
-    def __init__(self, artifact: ArtifactId, swarm: int, index: int) -> None:
-        self.artifact = artifact
-        self.swarm = swarm
-        self.index = index
+    def __init__(self, manifest: Manifest, header: ChunkHeader) -> None:
+        self.manifest = manifest
+        self.artifact = manifest.id
+        self.swarm = header.swarm
+        self.index = header.chunk
+        self.form = header.form
         self.done_bytes = 0
         self.store_s = 0.0
         """Time that the store worked for it and that was not reported to the sampler yet."""
@@ -121,6 +127,7 @@ class Arrivals:
         manifests: Mapping[int, Manifest],
         sampler: Sampler,
         metrics: AgentMetrics,
+        unpacking: Unpacking,
         on_disk_error: Callable[[ArtifactId, DiskError], None],
         on_stored: Callable[[ArtifactId], None] = lambda artifact: None,
         on_unknown_seal: Callable[[ArtifactId], None] = lambda artifact: None,
@@ -134,6 +141,7 @@ class Arrivals:
         self._sampler = sampler
         self._on_unknown_seal = on_unknown_seal
         self._metrics = metrics
+        self._unpacking = unpacking
         self._on_disk_error = on_disk_error
         self._on_stored = on_stored
         self._by_link: dict[PeerLink, dict[int, Arrival]] = {}
@@ -180,16 +188,16 @@ class Arrivals:
             return False  # the swarm was closed meanwhile
         if index >= manifest.chunk_count:
             raise ProtocolError(f"chunk {index} of {manifest.chunk_count}")
-        if header.total != manifest.wire_length(index):
-            raise ProtocolError(
-                f"chunk of {header.total} bytes, expected {manifest.wire_length(index)}"
-            )
+        length_bytes = manifest.wire_length(index)
+        is_record = header.form & Form.RECORD and header.total < length_bytes
+        if not is_record and (header.form & Form.RECORD or header.total != length_bytes):
+            raise ProtocolError(f"chunk of {header.total} bytes, expected {length_bytes}")
         if link.is_far:
             count = self._sampler.entered.on_chunk
             link.data_loop.run_on_main(count, link, manifest.id, link.received_bytes)
         event = ChunkArriving(link.peer, header.swarm, index, header.role)
         self._drop(link, header.swarm)
-        arrival = Arrival(manifest.id, header.swarm, index)
+        arrival = Arrival(manifest, header)
         if link.data_loop.is_main:
             self._keep(link, arrival)  # `wants` may close the link
             is_wanted = self._driver.wants(event)
@@ -260,6 +268,8 @@ class Arrivals:
         work: Work = partial(self._store_slice, arrival, data, last, header.total)
         done = partial(self._written, link, arrival, buffer, last, header.total)
         apart = header.slice_bytes >= APART_BYTES_MIN and link.data_loop.has_spare_core
+        if last and arrival.form & Form.RECORD:  # decoding a long chunk would hold up the loop
+            apart = arrival.manifest.lengths[arrival.index] >= APART_BYTES_MIN
         self._thread_of(link).submit(work, done, apart=apart)
 
     def broken(self, link: PeerLink, header: ChunkHeader) -> None:
@@ -275,17 +285,25 @@ class Arrivals:
         began_s = time.perf_counter()
         try:
             with self._chunk_locks[arrival.index % CHUNK_LOCKS]:
-                if len(data) == total_bytes:
-                    self._store.put(arrival.artifact, arrival.index, data)
+                if len(data) < total_bytes:
+                    self._write_slice(arrival, data, last, total_bytes)
+                elif arrival.form & Form.RECORD:
+                    self._unpacking.put(arrival.manifest, arrival.index, data)
                 else:
-                    self._write_slice(arrival, data, last)
+                    self._store.put(arrival.artifact, arrival.index, data)
         finally:
             arrival.store_s += time.perf_counter() - began_s
 
-    def _write_slice(self, arrival: Arrival, data: memoryview, last: bool) -> None:
+    def _write_slice(
+        self, arrival: Arrival, data: memoryview, last: bool, total_bytes: int
+    ) -> None:
         """Write one slice of a chunk that has several."""
-        if arrival.writer is None:
-            arrival.writer = self._store.open_writer(arrival.artifact, arrival.index)
+        artifact, index = arrival.artifact, arrival.index
+        if arrival.writer is None and arrival.form & Form.RECORD:
+            put = partial(self._unpacking.put, arrival.manifest, index)
+            arrival.writer = self._store.open_collector(artifact, index, total_bytes, put)
+        elif arrival.writer is None:
+            arrival.writer = self._store.open_writer(artifact, index)
         arrival.writer.write(data)
         if last:
             arrival.writer.commit()
@@ -323,9 +341,16 @@ class Arrivals:
         """A chunk is stored, or was refused."""
         self._sampler.add_work_time(arrival.artifact, spent_s)
         if error is None:
-            self._count(arrival, peer, total_bytes)
-            self._driver.tell(ChunkStored(peer, arrival.swarm, arrival.index))
+            saved_bytes = arrival.manifest.wire_length(arrival.index) - total_bytes
+            self._count(arrival, peer, total_bytes, saved_bytes)
+            if arrival.form:
+                self._unpacking.on_stored(arrival.manifest, arrival.index, arrival.form)
+            self._driver.tell(ChunkStored(peer, arrival.swarm, arrival.index, saved_bytes))
             self._on_stored(arrival.artifact)
+        elif isinstance(error, UnfitPatchError):
+            _log.debug("patch refused", peer=peer, index=arrival.index, reason=str(error))
+            self._unpacking.on_unfit(arrival.swarm, arrival.index)
+            self._aborted(peer, arrival)
         elif isinstance(error, IntegrityError):
             self._metrics.verify_failures.inc()
             self._sampler.bad_chunk(arrival.artifact)
@@ -345,13 +370,14 @@ class Arrivals:
         if not arrival.is_unwanted:
             self._driver.tell(ChunkAborted(peer, arrival.swarm, arrival.index))
 
-    def _count(self, arrival: Arrival, peer: PeerId, total_bytes: int) -> None:
+    def _count(self, arrival: Arrival, peer: PeerId, total_bytes: int, saved_bytes: int) -> None:
         """Count a stored chunk by its source; the sampler leaves duplicates out."""
         part = self._driver.participation(arrival.swarm)
         neighbour = part.swarm.neighbours.get(peer) if part is not None else None
         source = ChunkSource.FAR
         if neighbour is not None and (neighbour.publishes or neighbour.near):
             source = ChunkSource.ORIGIN if neighbour.publishes else ChunkSource.NEAR
-        self._metrics.chunk_received(source, total_bytes)
+        self._metrics.chunk_received(source, total_bytes, saved_bytes)
         if part is None or arrival.index not in part.swarm.have:
-            self._sampler.chunk_received(arrival.artifact, arrival.index, source, total_bytes)
+            length_bytes = total_bytes + saved_bytes
+            self._sampler.chunk_received(arrival.artifact, arrival.index, source, length_bytes)

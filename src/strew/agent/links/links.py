@@ -4,7 +4,6 @@ on them."""
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,13 +17,16 @@ from strew.agent.links.manifests import LinkManifests
 from strew.agent.links.storing import StoreThread
 from strew.agent.observe.metrics import AgentMetrics
 from strew.agent.observe.sampling import Sampler
+from strew.agent.packs.packs import Packs
+from strew.agent.packs.receiving import Unpacking
+from strew.agent.packs.sending import PackedSending
 from strew.agent.trust.securing import Security
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError, StrewError
 from strew.fleet import FleetKey
 from strew.logs import Logger
 from strew.node.sites import NEAR_S
-from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
+from strew.protocol.codec import ChunkHeader
 from strew.protocol.hidden import ManifestPart, ManifestWanted
 from strew.protocol.messages import (
     Banned,
@@ -51,6 +53,7 @@ from strew.protocol.messages import (
     Wire,
 )
 from strew.protocol.pacing import PACING_MESSAGES, Priority
+from strew.protocol.packing import Unpacks
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 from strew.transfer.limits import Buckets
@@ -82,6 +85,7 @@ class Links:
         *,
         payload_threads: Threads,
         pacer: Pacer,
+        packs: Packs,
         saves_in: Path | None,
     ) -> None:
         self._driver = driver
@@ -99,6 +103,16 @@ class Links:
         self.sampler = Sampler(
             identity.node, driver, self.port, buckets, store, artifacts.transfers
         )
+        self._packs = packs
+        self._sending = PackedSending(
+            packs,
+            driver,
+            store,
+            self.port.links,
+            buckets.up,
+            self.priorities.pack_mode,
+            pacer.chunk_queued,
+        )
         self._arrivals = Arrivals(
             driver,
             store,
@@ -106,6 +120,7 @@ class Links:
             swarms.manifests,
             self.sampler,
             metrics,
+            Unpacking(packs, store),
             artifacts.on_write_failed,
             self._on_stored,
             self._on_unknown_seal,
@@ -128,6 +143,7 @@ class Links:
     async def close(self) -> None:
         """End all links, and the threads that moved their payload."""
         self._pacer.stop()
+        self._packs.close()
         await self.port.close()
         await in_thread(self._arrivals.stop)
 
@@ -143,6 +159,7 @@ class Links:
         if link is not None:
             if type(action.message) is Join:
                 self.priorities.before_join(link, action.message.swarm)
+                self._packs.before_join(link, action.message.swarm)
             link.send(action.message)
 
     def _send_chunk(self, action: SendChunk) -> None:
@@ -151,16 +168,12 @@ class Links:
         if link is None or manifest is None:
             self._driver.tell(ChunkNotSent(action.peer, action.swarm, action.index))
             return
-        total = manifest.wire_length(action.index)
-        header = ChunkHeader(TYPE_CHUNK, action.swarm, action.index, 0, total, action.role, 0, 0)
-        opener = partial(self._store.reader, manifest.id, action.index)
-        self._pacer.chunk_queued(link)
-        link.send_chunk(header, opener)
+        self._sending.send(link, manifest, action)
 
     def _cancel_send(self, action: CancelSend) -> None:
         link = self.port.links.get(action.peer)
         if link is not None:
-            link.cancel_chunk(action.swarm, action.index)
+            self._sending.cancel(link, action.swarm, action.index)
 
     def _dial(self, action: Dial) -> None:
         self._driver.spawn(self._dial_out(action.host, action.port))
@@ -206,6 +219,7 @@ class Links:
         manifest = self._swarms.manifests.get(action.swarm)
         if manifest is None:
             return
+        self._sending.on_doubted(action.swarm, action.index)
 
         def look() -> tuple[bool, bool]:
             """Whether the chunk is good, and whether somebody has edited the installed files."""
@@ -246,6 +260,8 @@ class Links:
     def link_lost(self, link: PeerLink, reason: str, fault: PeerFault) -> None:
         self.sampler.links.on_close(link)
         self._pacer.link_lost(link)
+        self._packs.link_lost(link)
+        self._sending.link_lost(link)
         self.sampler.entered.update()
         if self._arrivals.give_up(link):
             self.sampler.events.note(f"{link.host} lost in the middle of a chunk: {reason}")
@@ -254,6 +270,8 @@ class Links:
     def on_message(self, link: PeerLink, message: Wire) -> None:
         if type(message) is ManifestWanted or type(message) is ManifestPart:
             self.link_manifests.on_message(link, message)
+        elif type(message) is Unpacks:
+            self._packs.on_message(link, message)
         elif type(message) not in PACING_MESSAGES:
             self._driver.tell(MessageReceived(link.peer, message))
         elif type(message) is Priority and message.swarm:
@@ -283,12 +301,15 @@ class Links:
         self._arrivals.broken(link, header)
 
     def chunk_sent(self, link: PeerLink, header: ChunkHeader, done: bool) -> None:
+        self._sending.on_sent(link, header, is_done=done)
         if done:
             self._metrics.sent_bytes.inc(header.total)
             sent = self._swarms.manifests.get(header.swarm)
+            length_bytes = sent.wire_length(header.chunk) if sent is not None else header.total
             if sent is not None and sent.id not in self._swarms.unlisted:
-                self.sampler.chunk_sent(sent.id, header.total)
-            self._driver.tell(ChunkSent(link.peer, header.swarm, header.chunk))
+                self.sampler.chunk_sent(sent.id, length_bytes)
+            saved_bytes = length_bytes - header.total
+            self._driver.tell(ChunkSent(link.peer, header.swarm, header.chunk, saved_bytes))
             return
         self._driver.tell(ChunkNotSent(link.peer, header.swarm, header.chunk))
         manifest = self._swarms.manifests.get(header.swarm)

@@ -67,13 +67,18 @@ class AgentMetrics:
         info.labels(__version__).set(1)
         received_bytes = Counter(
             "strew_chunk_bytes_received",
-            "Verified payload bytes received, by source",
+            "Bytes of verified chunks as they arrived on links, by source",
             ["source"],
             registry=registry,
         )
         self._received = {source: received_bytes.labels(source.name.lower()) for source in SOURCES}
         self.sent_bytes = Counter(
-            "strew_chunk_bytes_sent", "Payload bytes sent to other nodes", registry=registry
+            "strew_chunk_bytes_sent", "Bytes of chunks as they left on links", registry=registry
+        )
+        self._saved_bytes = Counter(
+            "strew_chunk_bytes_saved",
+            "Bytes of received chunks that packing kept off the links",
+            registry=registry,
         )
         self.source_bytes = Counter(
             "strew_door_source_bytes",
@@ -142,9 +147,11 @@ class AgentMetrics:
         )
         self._ended = {result: ended.labels(result) for result in get_args(Outcome)}
 
-    def chunk_received(self, source: ChunkSource, length_bytes: int) -> None:
-        """Count one stored chunk."""
+    def chunk_received(self, source: ChunkSource, length_bytes: int, saved_bytes: int) -> None:
+        """Count one stored chunk, which took `length_bytes` on its link."""
         self._received[source].inc(length_bytes)
+        if saved_bytes:
+            self._saved_bytes.inc(saved_bytes)
 
     def watch_tracker(self, tracker: Tracker) -> None:
         """Add the metrics that only a tracker has."""

@@ -69,14 +69,16 @@ class TransferRequests:
             ).transfer
         return self._report(transfer)
 
-    def receive(self, manifest: Manifest, source: Address) -> Report:
-        return self._report(self._artifacts.receive(manifest, source).transfer)
+    def receive(self, manifest: Manifest, source: Address, reference: str) -> Report:
+        transfer = self._artifacts.receive(manifest, source).transfer
+        transfer.uploaded_as = reference
+        return self._report(transfer)
 
     async def give_notice(self, reference: str, request: NoticeRequest) -> Publication:
         return await self._notices.give(reference, request)
 
     async def set_priority(self, artifact: ArtifactId, request: PriorityRequest) -> None:
-        await self._priorities.set(artifact, is_background=request.background)
+        await self._priorities.set(artifact, is_background=request.background, pack=request.pack)
 
     def transfer(self, artifact: ArtifactId) -> Report:
         transfer = self._artifacts.transfers.get(artifact)
@@ -85,6 +87,7 @@ class TransferRequests:
         return self._report(transfer)
 
     def _report(self, transfer: Transfer) -> Report:
+        self._artifacts.count(transfer)
         traffic = self._swarms.traffic(transfer.artifact)
         if traffic and transfer.is_upload:  # its publisher asks whether the two are connected
             linked = self._artifacts.linked(transfer.artifact)
@@ -96,6 +99,7 @@ class TransferRequests:
             "code": transfer.failure_code,
             "reused_bytes": transfer.reused_bytes,
             "fetched_bytes": transfer.fetched_bytes,
+            "saved_bytes": transfer.saved_bytes,
             "seconds": (transfer.ended_s or self._driver.now()) - transfer.started_s,
             **traffic,
             "telemetry": self._sampler.timeline(transfer.artifact),

@@ -45,6 +45,11 @@ _BACKGROUND = Parameter(  # not by `flag`: STREW_BACKGROUND is the setting of th
     negative="",
     show_default=False,
 )
+_BASE = flag(
+    "--base",
+    "The version that the origin has, to upload only a patch against it. [default: a copy of the "
+    "last push of NAME, if that was packed]",
+)
 _WAVE = flag("--wave", "Fetch an image only on this wave: a label such as canary, or 10%.")
 
 app = command_app(
@@ -146,6 +151,7 @@ async def push(
         ),
     ] = False,
     background: Annotated[bool, _BACKGROUND] = False,
+    base: Annotated[Text, _BASE] = None,
     digest: Annotated[Text, _DIGEST] = None,
     size: Annotated[Text, _SIZE] = None,
     hf_cache: Annotated[bool, _HF_CACHE] = False,
@@ -181,6 +187,7 @@ async def push(
         kept=files.kept(),
         zone=zone,
         wave=wave,
+        base=base,
     )
     found = configuration("client", file, client, publisher, rates, signing, transfers=True)
     configure_logs(found, quiet=True)

@@ -212,6 +212,7 @@ class RateFlags:
     rate: Annotated[Text, setting("rate")] = None
     rate_up: Annotated[Text, setting("rate-up")] = None
     rate_down: Annotated[Text, setting("rate-down")] = None
+    pack: Annotated[Text, setting("pack")] = None
 
 
 @Parameter(name="*", group=SETTINGS)

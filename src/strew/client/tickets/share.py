@@ -23,6 +23,7 @@ from strew.api.gate import Guard
 from strew.client.connection import Deadline
 from strew.client.datafolders import from_this_machine
 from strew.client.get import Get, getting
+from strew.client.last_push import last_push
 from strew.client.listener import Listener
 from strew.client.push import Push, is_path, run_push, spool_input
 from strew.client.remote_sources import is_address
@@ -130,6 +131,9 @@ async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[
         process = await stack.enter_async_context(
             _first_node(TicketFleet(key, settings), store, vault, reads_addresses=local is None)
         )
+        if local is not None:
+            last = last_push(own, f"/{local.manifest.name}", local, request.push.base, push.kept)
+            (await stack.enter_async_context(last)).attach(process.packs)
         artifact = await _publish(push, local, process, vault, out)
         ticket = Ticket(key, artifact, hosts, process.address[1], request.encrypts)
         yield Shared(ticket, await in_thread(store.manifest, artifact), process)

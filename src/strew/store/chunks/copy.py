@@ -247,7 +247,8 @@ class LocalCopy:
             if index not in self.have and index not in self._writers and self.is_hidden:
                 writer = self._writers[index] = PlaceWriter(self, manifest, index)
                 return writer
-        return SpareWriter(self, manifest, index, spare_folder)
+        size_bytes = manifest.wire_length(index)
+        return SpareWriter(self, index, size_bytes, partial(self.put, index), spare_folder)
 
     def end_writer(self, index: int, writer: "PlaceWriter", *, verified: bool) -> bool:
         """Free the place of a PlaceWriter that is done. Returns True if that added the chunk."""
@@ -570,13 +571,21 @@ class PlaceWriter:
 
 
 class SpareWriter:
-    """A ChunkWriter for a chunk whose place is taken. It streams into an anonymous file, and copies
-    that on commit."""
+    """A ChunkWriter for a chunk that cannot stream into its place, because that is taken or the
+    chunk is packed. It collects so many bytes in an anonymous file, and gives them to `put`."""
 
-    def __init__(self, copy: LocalCopy, manifest: Manifest, index: int, spare_folder: str) -> None:
+    def __init__(
+        self,
+        copy: LocalCopy,
+        index: int,
+        size_bytes: int,
+        put: Callable[[bytes], bool],
+        spare_folder: str,
+    ) -> None:
         self._copy = copy
         self._index = index
-        self._size_bytes = manifest.wire_length(index)
+        self._size_bytes = size_bytes
+        self._put = put
         self._done_bytes = 0
         self._spare_folder = spare_folder
         try:
@@ -608,7 +617,7 @@ class SpareWriter:
         self._done_bytes += len(data)
 
     def commit(self) -> bool:
-        """Hand the data to `LocalCopy.put`, which verifies it."""
+        """Hand the data to `put`, which verifies it."""
         if self._file.closed:
             return False
         try:
@@ -617,7 +626,7 @@ class SpareWriter:
             raise disk_error(error, "read", self._spare_folder) from None
         finally:
             self.abort()
-        return self._copy.put(self._index, data)
+        return self._put(data)
 
     def abort(self) -> None:
         """Discard the temporary file."""

@@ -1,11 +1,15 @@
-"""A chunk's place in open files, for sendfile."""
+"""Reads chunks: from open files for sendfile, and from files that no store lists."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from pathlib import Path
 
+from strew.content.digest import digest_of
+from strew.content.manifest import Manifest
+from strew.errors import NotFoundError
 from strew.store.chunks.placement import Placement
 from strew.store.system.linux import memfd_create
-from strew.store.system.pool import OpenFile
+from strew.store.system.pool import FilePool, OpenFile
 from strew.store.system.posix import disk_error
 
 
@@ -68,3 +72,23 @@ class FileReader:
 
     def __exit__(self, *exc: object) -> None:
         self.close()
+
+
+def chunk_reader(manifest: Manifest, path: Path) -> Callable[[int], bytes]:
+    """A function that reads the chunks of a manifest from the file or folder at a path, and leaves
+    no file open. It raises NotFoundError if a chunk is missing there or differs."""
+    placement = Placement(FilePool(0), str(path), manifest.is_tree)
+
+    def read(index: int) -> bytes:
+        buffer = bytearray(manifest.lengths[index])
+        try:
+            is_whole = placement.read_into(manifest, index, memoryview(buffer))
+        except OSError:
+            is_whole = False
+        finally:
+            placement.close_files()
+        if not is_whole or digest_of(buffer) != manifest.digest(index):
+            raise NotFoundError(f"{str(path)!r} has changed")
+        return bytes(buffer)
+
+    return read

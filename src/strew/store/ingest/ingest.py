@@ -1,11 +1,11 @@
 """Reading what is to be published: stream, cut, hash. Memory stays flat at any size."""
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 
-from strew.content.chunker import params_for
+from strew.content.chunker import ChunkerParams, params_for
 from strew.content.listing import Span
 from strew.content.manifest import Manifest
 from strew.store.ingest.cutting import Cutting
@@ -43,13 +43,20 @@ def read_manifest(source: ScannedInput, on_progress: ProgressCallback | None) ->
     source.check_unchanged()
     if on_progress is not None:
         on_progress(source.size_bytes, source.size_bytes)
+    return manifest_of(source, params, chunks.lengths(), chunks.digests)
+
+
+def manifest_of(
+    source: ScannedInput, params: ChunkerParams, lengths: Sequence[int], digests: bytes | bytearray
+) -> Manifest:
+    """The manifest of what `scan` saw, with these chunks. Raises UsageError if it breaks a rule."""
     if source.format == 2:
         return Manifest.build_2(
             root=source.entry,
             blocks=source.blocks,
             params=params,
-            lengths=chunks.lengths(),
-            digests=chunks.digests,
+            lengths=lengths,
+            digests=digests,
             is_checked=True,  # by `scan`
         )
     return Manifest.build(
@@ -58,8 +65,8 @@ def read_manifest(source: ScannedInput, on_progress: ProgressCallback | None) ->
         mode=source.entry.mode,
         entries=source.entries,
         params=params,
-        lengths=chunks.lengths(),
-        digests=chunks.digests,
+        lengths=lengths,
+        digests=digests,
     )
 
 

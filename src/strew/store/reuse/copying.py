@@ -20,13 +20,14 @@ from strew.errors import CallerError, DiskError, NotFoundError, PeerError
 from strew.store.chunks.comparing import runs_of
 from strew.store.chunks.copy import LocalCopy
 from strew.store.index.database import Index, prefix_of
-from strew.store.ingest.ingest import SourceStream
+from strew.store.ingest.ingest import SourceStream, manifest_of
 from strew.store.ingest.scanning import scan
 from strew.store.reuse.borrowing import Borrower, can_borrow
 from strew.store.system.cores import in_order, readers_for
 from strew.store.system.folders import kind_at
 
 OnChunk = Callable[[int], None]
+OnContent = Callable[[Manifest, Path], None]
 OpenCopy = Callable[[ArtifactId], LocalCopy]
 
 THREADS_MAX = 4
@@ -46,7 +47,13 @@ class _Source(NamedTuple):
 
 
 def reuse(
-    copy: LocalCopy, index: Index, open_copy: OpenCopy, on_chunk: OnChunk, *, borrows: bool
+    copy: LocalCopy,
+    index: Index,
+    open_copy: OpenCopy,
+    on_chunk: OnChunk,
+    on_content: OnContent,
+    *,
+    borrows: bool,
 ) -> int:
     """Fill a download from other artifacts and from the old content of its target. Returns the
     number of bytes; see `DiskStore.reuse`."""
@@ -57,7 +64,8 @@ def reuse(
         )
     if not copy.have.complete:
         for root in _roots_to_cut(copy, index, open_copy):
-            filling.from_content(root)
+            if (old := filling.from_content(root)) is not None:
+                on_content(old, Path(root))
     return filling.filled_bytes
 
 
@@ -154,19 +162,25 @@ class _Filling:
                 copy.lose(indexes)
         return added
 
-    def from_content(self, root: str) -> None:
-        """Cut a file or folder with the manifest's parameters, and copy matching chunks."""
+    def from_content(self, root: str) -> Manifest | None:
+        """Cut a file or folder with the manifest's parameters, and copy matching chunks. Returns
+        its own manifest, if all of it was read."""
         try:
-            stream = SourceStream(scan(Path(root), None))
+            source = scan(Path(root), None)
         except (CallerError, DiskError):
-            return
+            return None
+        stream, lengths, digests = SourceStream(source), array("I"), bytearray()
         try:
             for _, chunk in cut(stream, self._manifest.params):
-                self._fill(digest_of(chunk), chunk)
+                digest = digest_of(chunk)
+                self._fill(digest, chunk)
                 if self._copy.have.complete:
-                    return
+                    return None
+                lengths.append(len(chunk))
+                digests += digest
+            return manifest_of(source, self._manifest.params, lengths, digests)
         except (CallerError, OSError):
-            return  # the file changed or cannot be read; the chunks copied so far are verified
+            return None  # it changed or cannot be read; the chunks copied so far are verified
         finally:
             stream.close()
 

@@ -1,0 +1,1 @@
+"""Chunks that travel packed (strew.packing): what peers take, when packing pays, and both ends."""

@@ -1,0 +1,185 @@
+"""What this node knows about the packed chunks of each artifact, and what its peers take."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+from weakref import WeakKeyDictionary, WeakSet
+
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.driver import Driver
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.limits.bounded import BoundedMap
+from strew.packing.bases import Base, RecentChunks
+from strew.packing.packer import Earlier, Packer
+from strew.protocol.messages import swarm_key_of
+from strew.protocol.packing import BASES_MAX, REFUSED_MAX, OfferedBase, PackMode, Unpacks
+from strew.store.cache.records import RecordFiles
+from strew.transfer.limits import ByteRate
+from strew.transfer.peer import PeerLink
+
+KEPT_S = 600.0
+"""How long records are kept. Lower: more of them are made again for machines that come late, and
+only a machine that still has the base can make a patch; higher: they take space for longer."""
+
+SWEEP_EVERY_S = 30.0
+
+SWARMS_PER_LINK_MAX = 256
+"""The downloads of one peer that get records. Its older ones get chunks as they are."""
+
+
+class RecordKey(NamedTuple):
+    """The key of a kept record. `base` is 0 unless it is a patch."""
+
+    swarm: int
+    chunk: int
+    base: int
+
+
+@dataclass(slots=True, eq=False)
+class Pack:
+    """The packing of one artifact on this node."""
+
+    manifest: Manifest
+    used_s: float
+    forms: bytearray
+    """For each chunk, the bits of strew.protocol.packing.Form with which it arrived or was
+    packed."""
+    came_packed: set[int] = field(default_factory=set)
+    """The chunks that arrived as records. They are passed on like that, whatever the link's
+    rate."""
+    bases: dict[int, Base] = field(default_factory=dict)
+    """The bases that its download offers, by key."""
+    refused: set[int] = field(default_factory=set)
+    """The chunks whose patches did not fit."""
+    told: WeakSet[PeerLink] = field(default_factory=WeakSet)
+    """The links that got its `Unpacks`."""
+    earlier: BoundedMap[int, Earlier | None] = field(
+        default_factory=lambda: BoundedMap(4 * BASES_MAX)
+    )
+    """What patches are made against, by key; None for a base that is not on this machine."""
+
+
+class Packs:
+    """Negotiates with peers, and frees what is no longer used. `mode` is this node's setting, and
+    `running` is a live view of its transfers."""
+
+    def __init__(
+        self,
+        mode: PackMode,
+        driver: Driver,
+        records: RecordFiles,
+        running: Mapping[ArtifactId, Transfer],
+        downlink: ByteRate,
+    ) -> None:
+        self.mode = mode
+        self._driver = driver
+        self.records = records
+        self._running = running
+        self._downlink = downlink
+        self.recent = RecentChunks()
+        self.idle_packers: list[Packer] = []
+        self.given: dict[int, Base] = {}
+        """Bases outside the store, by key. A publisher adds its earlier version."""
+        self.has_packed = asyncio.Event()
+        """Set when this node has first tried to pack a chunk."""
+        self.by_swarm: dict[int, Pack] = {}
+        self._taken: WeakKeyDictionary[PeerLink, BoundedMap[int, Unpacks]] = WeakKeyDictionary()
+        self._sweep: asyncio.TimerHandle | None = None
+
+    def close(self) -> None:
+        """Stop the timer."""
+        if self._sweep is not None:
+            self._sweep.cancel()
+
+    def of(self, manifest: Manifest) -> Pack:
+        """The pack of an artifact, which counts as used now."""
+        key, now = swarm_key_of(manifest.id), self._driver.now()
+        pack = self.by_swarm.get(key)
+        if pack is None:
+            pack = self.by_swarm[key] = Pack(manifest, now, bytearray(manifest.chunk_count))
+        pack.used_s = now
+        if self._sweep is None:
+            self._sweep = asyncio.get_running_loop().call_later(SWEEP_EVERY_S, self._free_unused)
+        return pack
+
+    # --- what this node takes --------------------------------------------------------------------
+
+    def offer(self, manifest: Manifest, bases: Iterable[Base]) -> None:
+        """Take the chunks of a download as records, and patches against these bases, the best
+        first. They go before those that were offered earlier."""
+        if self.mode == "never":
+            return
+        pack = self.of(manifest)
+        found = {base.key: base for base in (*bases, *pack.bases.values())}
+        pack.bases = dict(list(found.items())[:BASES_MAX])
+        self._tell(pack, list(pack.told))
+
+    def refuse(self, swarm: int, index: int) -> None:
+        """A patch did not give its chunk: this machine's base differs from the sender's, or the
+        sender is wrong. That chunk is to come without a base."""
+        pack = self.by_swarm.get(swarm)
+        if pack is not None and index not in pack.refused and len(pack.refused) <= REFUSED_MAX:
+            pack.refused.add(index)
+            self._tell(pack, list(pack.told))
+
+    def before_join(self, link: PeerLink, swarm: int) -> None:
+        """This node is about to tell a peer that it takes part in a swarm."""
+        pack = self.by_swarm.get(swarm)
+        if pack is not None and pack.manifest.id in self._running and self.mode != "never":
+            pack.told.add(link)
+            self._tell(pack, [link])
+
+    def _tell(self, pack: Pack, links: Iterable[PeerLink]) -> None:
+        swarm, rate = swarm_key_of(pack.manifest.id), int(self._downlink.rate_bytes_per_s or 0)
+        message = Unpacks(swarm, rate=rate)
+        if len(pack.refused) <= REFUSED_MAX:
+            bases = tuple(OfferedBase(base.key, base.manifest.id) for base in pack.bases.values())
+            message = Unpacks(swarm, bases, frozenset(pack.refused), rate)
+        for link in links:
+            link.send(message)
+
+    # --- what peers take -------------------------------------------------------------------------
+
+    def on_message(self, link: PeerLink, message: Unpacks) -> None:
+        """A peer says which records it takes."""
+        if link not in self._taken:
+            self._taken[link] = BoundedMap(SWARMS_PER_LINK_MAX)
+        self._taken[link][message.swarm] = message
+
+    def link_lost(self, link: PeerLink) -> None:
+        """Forget what a peer took."""
+        self._taken.pop(link, None)
+
+    def taken_by(self, link: PeerLink, swarm: int) -> Unpacks | None:
+        """Which records of a swarm a peer takes; None if it takes none."""
+        taken = self._taken.get(link)
+        return taken.get(swarm) if taken is not None else None
+
+    def most_common_first(self, swarm: int, bases: Iterable[OfferedBase]) -> list[OfferedBase]:
+        """Order bases by the number of peers that can use a patch against each."""
+        taken = (by_swarm[swarm] for by_swarm in self._taken.values() if swarm in by_swarm)
+        counts = Counter(base.key for message in taken for base in message.bases)
+        return sorted(bases, key=lambda base: -counts[base.key])
+
+    # --- freeing ---------------------------------------------------------------------------------
+
+    def _free_unused(self) -> None:
+        now = self._driver.now()
+        for key, pack in list(self.by_swarm.items()):
+            if pack.manifest.id in self._running or now - pack.used_s < SWEEP_EVERY_S:
+                continue
+            pack.bases, pack.refused = {}, set()
+            pack.earlier.clear()
+            if now - pack.used_s >= KEPT_S or not any(pack.forms):
+                del self.by_swarm[key]
+        self.records.clear(KEPT_S)
+        self.recent.clear()
+        self.idle_packers.clear()
+        self._sweep = None
+        if self.by_swarm or not self.records.is_empty:
+            self._sweep = asyncio.get_running_loop().call_later(SWEEP_EVERY_S, self._free_unused)

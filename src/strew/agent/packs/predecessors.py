@@ -1,0 +1,66 @@
+"""Finds the versions on this machine that a download can take patches against."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from pathlib import Path
+
+from strew.agent.artifacts.transfer import Transfer
+from strew.agent.fleet.known_names import KnownNames
+from strew.agent.packs.packs import Packs
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.errors import StrewError
+from strew.lifecycle.holds import Inside
+from strew.packing.bases import Base
+from strew.protocol.packing import BASES_MAX
+from strew.store.chunks.reader import chunk_reader
+from strew.store.disk import DiskStore
+from strew.tasks import in_thread
+
+
+class Predecessors:
+    """Offers the bases of each download to its peers."""
+
+    def __init__(self, packs: Packs, store: DiskStore, names: KnownNames) -> None:
+        self._packs = packs
+        self._store = store
+        self._names = names
+
+    async def offer_stored(self, transfer: Transfer, manifest: Manifest) -> None:
+        """Offer what the download replaces, other versions of its NAME, and artifacts with its
+        file name, in that order. A mirror's contents have no versions."""
+        bases: list[Base] = []
+        if transfer.plan.lead.place is not Inside.CACHE and self._packs.mode != "never":
+            followed = transfer.followed
+            reference = followed.publication.reference if followed else transfer.uploaded_as
+            versions = self._names.index().of_name(reference.partition(":")[0])
+            versions.sort(key=lambda record: -record.version)
+            bases = await in_thread(self._find, manifest, [record.artifact for record in versions])
+        self._packs.offer(manifest, bases)
+
+    async def offer_unknown(self, manifest: Manifest, old: Manifest, path: Path) -> None:
+        """Offer the old content of a target, which the store does not list."""
+        self._packs.offer(manifest, [await in_thread(Base, old, chunk_reader(old, path))])
+
+    def _find(self, manifest: Manifest, versions: Iterable[ArtifactId]) -> list[Base]:
+        replaced, alike = self._store.predecessors(manifest.id)
+        bases: list[Base] = []
+        for artifact in dict.fromkeys((*replaced, *versions, *alike)):
+            if artifact != manifest.id and (base := stored_base(self._store, artifact)):
+                bases.append(base)
+            if len(bases) == BASES_MAX:
+                break
+        return bases
+
+
+def stored_base(store: DiskStore, artifact: ArtifactId) -> Base | None:
+    """An artifact as a base, if it is complete in the store. To be called in a thread."""
+    try:
+        stored = store.find(artifact)
+        if stored is None or stored.state != "complete" or stored.provisional:
+            return None
+        return Base(store.manifest(artifact), partial(store.read, artifact))
+    except StrewError:
+        return None

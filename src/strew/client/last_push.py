@@ -1,0 +1,169 @@
+"""The earlier version that a publisher makes patches against.
+
+A publisher's link is often the slowest, and its earlier version has usually been overwritten. So a
+push that was packed leaves a copy in the data folder, one for each NAME:
+
+    DATA/pushed/KEY      the length of the manifest (8 bytes), the manifest, then the content
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import os
+import secrets
+import shutil
+import time
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO
+
+from strew.content.digest import digest_of
+from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
+from strew.errors import NotFoundError, StrewError
+from strew.settings.settings import Settings
+from strew.store.ingest.scanning import KeptAttributes, scan
+from strew.store.system.private import make_private_folder
+from strew.store.system.textfile import expanded
+from strew.tasks import Step, Tasks, in_thread, stoppable
+
+if TYPE_CHECKING:
+    from strew.agent.packs.packs import Packs
+    from strew.client.upload import LocalInput
+    from strew.packing.bases import Base
+    from strew.store.disk import DiskStore
+
+FOLDER = "pushed"
+
+KEPT_S = 14 * 86400.0
+"""Each push deletes the copies that are older."""
+
+DISK_SHARE = 0.1
+"""All copies together take at most this share of their disk; the oldest are deleted first."""
+
+_LENGTH_BYTES = 8
+
+
+class LastPush:
+    """Gives a publishing process its bases, and keeps what it publishes for the next push."""
+
+    def __init__(self, tasks: Tasks, bases: list[Base], keep: Callable[[Step], None]) -> None:
+        self._tasks = tasks
+        self._bases = bases
+        self._keep = keep
+        self._has_packed = asyncio.Event()
+        self._copying: asyncio.Task[None] | None = None
+
+    def attach(self, packs: Packs) -> None:
+        """The process with these packs sends the artifact. The copy begins with its first record,
+        while a slow link leaves time for it."""
+        packs.given.update((base.key, base) for base in self._bases)
+        if self._copying is None:
+            self._has_packed = packs.has_packed
+            self._copying = self._tasks.start(self._copy())
+
+    async def finish(self) -> None:
+        """Wait for the copy, if there is to be one."""
+        if self._copying is not None and self._has_packed.is_set():
+            await self._copying
+
+    async def _copy(self) -> None:
+        await self._has_packed.wait()
+        with contextlib.suppress(OSError, StrewError):  # the next push is then only compressed
+            await stoppable(self._keep)
+
+
+@contextlib.asynccontextmanager
+async def last_push(
+    settings: Settings,
+    subject: str,
+    source: LocalInput,
+    base: str | None,
+    kept: KeptAttributes,
+) -> AsyncIterator[LastPush]:
+    """For the time in which an artifact is published. `subject` is what its versions have in
+    common, such as their NAME. `base` is the path of `--base`, which is read as `kept` says.
+
+    Raises NotFoundError, UsageError or DiskError if that path cannot be read."""
+    manifest, store = source.manifest, source.store
+    key = hashlib.sha256(subject.encode("utf-8", "surrogateescape")).hexdigest()[:32]
+    path = settings.data / FOLDER / key if settings.data is not None else None
+    with contextlib.ExitStack() as stack:
+        bases = [await stoppable(partial(_read_base, expanded(base), kept))] if base else []
+        if path is not None and settings.pack != "never":
+            await in_thread(delete_old, path.parent)
+            with contextlib.suppress(OSError, StrewError):
+                bases.append(await in_thread(_kept_base, stack.enter_context(path.open("rb"))))
+
+        def keep(step: Step) -> None:
+            if path is not None and all(known.manifest.id != manifest.id for known in bases):
+                _write(path, manifest, store, step)
+
+        async with Tasks() as tasks:
+            last = LastPush(tasks, bases, keep)
+            yield last
+            await last.finish()
+
+
+def delete_old(folder: Path, bytes_max: float = float("inf")) -> None:
+    """Delete the copies that have expired, and the oldest ones beyond a total size."""
+    with contextlib.suppress(OSError):
+        found = [(path.stat(), path) for path in folder.iterdir()]
+        for status, path in sorted(found, key=lambda pair: -pair[0].st_mtime):
+            bytes_max -= status.st_size
+            if bytes_max < 0 or time.time() - status.st_mtime > KEPT_S:
+                path.unlink(missing_ok=True)
+
+
+def _read_base(path: Path, kept: KeptAttributes, step: Step) -> Base:
+    from strew.packing.bases import Base
+    from strew.store.chunks.reader import chunk_reader
+    from strew.store.ingest.ingest import read_manifest
+
+    source = scan(path, None, kept)
+    manifest = read_manifest(source, lambda done_bytes, size_bytes: step())
+    return Base(manifest, chunk_reader(manifest, Path(source.root)))
+
+
+def _kept_base(file: BinaryIO) -> Base:
+    """Raises IntegrityError if the file is no copy."""
+    from strew.packing.bases import Base
+
+    length_bytes = min(int.from_bytes(file.read(_LENGTH_BYTES)), MANIFEST_BYTES_MAX)
+    manifest = Manifest.parse(file.read(length_bytes))
+
+    def read(index: int) -> bytes:
+        offset_bytes = _LENGTH_BYTES + length_bytes + manifest.offset(index)
+        with contextlib.suppress(OSError):
+            data = os.pread(file.fileno(), manifest.lengths[index], offset_bytes)
+            if digest_of(data) == manifest.digest(index):
+                return data
+        raise NotFoundError(f"the copy of the last push, {file.name!r}, is damaged")
+
+    return Base(manifest, read)
+
+
+def _write(path: Path, manifest: Manifest, store: DiskStore, step: Step) -> None:
+    """Replace the copy at a path, if its disk has room. It is not flushed, because each chunk is
+    verified when it is read. Raises OSError or StrewError."""
+    folder = path.parent
+    make_private_folder(folder)
+    path.unlink(missing_ok=True)  # it stays readable for this push
+    bytes_left = DISK_SHARE * shutil.disk_usage(folder).total - manifest.size_bytes
+    if bytes_left < 0:
+        return
+    delete_old(folder, bytes_left)
+    if shutil.disk_usage(folder).free < 2 * manifest.size_bytes + store.keep_free_bytes(folder):
+        return
+    part = path.with_suffix(f".{secrets.token_hex(4)}")
+    try:
+        with part.open("xb") as file:
+            file.write(len(manifest.raw).to_bytes(_LENGTH_BYTES) + manifest.raw)
+            for index in range(manifest.chunk_count):
+                step()
+                file.write(store.read(manifest.id, index))
+        part.replace(path)
+    finally:
+        part.unlink(missing_ok=True)

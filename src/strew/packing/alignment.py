@@ -1,0 +1,93 @@
+"""Estimates where in a base the predecessor of a chunk lies.
+
+An *anchor* is a pair of offsets that correspond: the start or end of a file that both versions have
+under one path, or of a chunk that both have. A chunk lies between two anchors, and its predecessor
+is taken to lie between their counterparts. Only manifests are read.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left
+from typing import NamedTuple
+
+from strew.content.manifest import Manifest
+
+FILES_TRIED_MAX = 8
+"""The files of a chunk, the longest first, that are looked up in the base."""
+
+
+class Anchor(NamedTuple):
+    """An offset in the new content, and its counterpart in the base."""
+
+    new: int
+    old: int
+
+
+class Estimate(NamedTuple):
+    """Where a chunk would begin in the base: if nothing moved since the anchor before it, if
+    nothing moves until the anchor after it, and if the content between them grew evenly. These may
+    lie outside the base."""
+
+    from_start: int
+    from_end: int
+    scaled: int
+
+
+class Alignment:
+    """Relates the chunks of a new version to a base."""
+
+    def __init__(self, new: Manifest, old: Manifest) -> None:
+        self._new, self._old = new, old
+        self._new_indexes, self._old_indexes = array("I"), array("I")
+        """The chunks that occur once in the base, and in the new version too."""
+        if new.is_provisional:
+            return
+        places: dict[bytes, int] = {}
+        for index, digest in enumerate(old.digests()):
+            places[digest] = -1 if digest in places else index
+        for index, digest in enumerate(new.digests()):
+            if places.get(digest, -1) >= 0:
+                self._new_indexes.append(index)
+                self._old_indexes.append(places[digest])
+
+    def estimate(self, index: int) -> Estimate:
+        """Where the predecessor of a chunk begins."""
+        before, after = self._equal_chunks_around(index)
+        if (file := self._file_of(index)) is not None:
+            before, after = max(before, file[0]), min(after, file[1])
+        offset = self._new.offset(index)
+        growth = (after.old - before.old) / max(1, after.new - before.new)
+        return Estimate(
+            before.old + offset - before.new,
+            after.old + offset - after.new,
+            before.old + int((offset - before.new) * growth),
+        )
+
+    def _equal_chunks_around(self, index: int) -> tuple[Anchor, Anchor]:
+        new, old, news, olds = self._new, self._old, self._new_indexes, self._old_indexes
+        before, after = Anchor(0, 0), Anchor(new.size_bytes, old.size_bytes)
+        at = bisect_left(news, index)
+        if at > 0:
+            before = Anchor(new.offset(news[at - 1] + 1), old.offset(olds[at - 1] + 1))
+        if at < len(news):
+            after = Anchor(new.offset(news[at]), old.offset(olds[at]))
+        return before, after
+
+    def _file_of(self, index: int) -> tuple[Anchor, Anchor] | None:
+        """The start and end of the file with most of a chunk, among those that the base has."""
+        new, old = self._new, self._old
+        if not (new.is_tree and old.is_tree):
+            return None
+        spans = sorted(new.spans(index), key=lambda span: -span[2])
+        for span in spans[:FILES_TRIED_MAX]:
+            entry = new.entries[span.entry_index]
+            try:
+                old_index = old.find(entry.path)
+            except KeyError:
+                continue
+            earlier = old.entries[old_index]
+            if earlier.kind == "file" and earlier.data_bytes:
+                start = Anchor(new.file_offset(span.entry_index), old.file_offset(old_index))
+                return start, Anchor(start.new + entry.data_bytes, start.old + earlier.data_bytes)
+        return None

@@ -1,0 +1,183 @@
+"""Chooses how to pack a chunk, from a sample of it and of its predecessor in a base."""
+
+from __future__ import annotations
+
+import contextlib
+from enum import Enum
+from typing import NamedTuple
+
+from strew.content.manifest import Manifest
+from strew.errors import StrewError
+from strew.limits.bounded import BoundedMap
+from strew.packing.alignment import Alignment, Estimate
+from strew.packing.bases import Base, RecentChunks
+from strew.packing.records import (
+    BASE_BYTES_MAX,
+    BASE_BYTES_MIN,
+    PLANES,
+    BaseRange,
+    Compressor,
+    Method,
+    Options,
+    Parameter,
+    Recipe,
+    compressor_for,
+    encode,
+    xor,
+)
+
+WORTH_SHARE = 0.95
+"""A record that is longer than this share of its chunk is not worth decoding."""
+
+SAMPLE_PIECES, SAMPLE_PIECE_BYTES = 8, 1024
+"""Larger: content that does not compress costs more time; smaller: Huffman tables distort it."""
+
+SAME_SHARE, SIMILAR_SHARE = 0.95, 0.25
+"""Shares of equal bytes at equal places. Above the first a dictionary gives as short a patch as
+XOR, and is decoded six times as quickly. Below the second, numbers are unrelated."""
+
+NEAR_BYTES = 32 << 10
+"""The margin of a narrow dictionary on each side of the predecessor."""
+
+WIDE_BYTES, WIDE_STEP_BYTES = 5 << 18, 1 << 20
+"""The margin of a wide dictionary, whose middle is a multiple of the second, so that neighbouring
+chunks share its index. The patch of a program is 0.23 of its size with a narrow one, and 0.15 with
+this."""
+
+WIDE_FROM_SHARE = 0.04
+"""A wide dictionary is tried if the narrow one leaves more than this share of the chunk."""
+
+_HUFFMAN: Options = {Parameter.compression_level: 1, Parameter.min_match: 7, Parameter.hash_log: 6}
+"""For planes, in which short matches are chance and cost more than they save."""
+
+
+class Effort(Enum):
+    """How much processor time a record may take. The values are levels of zstd."""
+
+    QUICK = 1
+    THOROUGH = 3
+
+
+class Earlier(NamedTuple):
+    """A base, and how a new version relates to it."""
+
+    base: Base
+    alignment: Alignment
+
+    @classmethod
+    def of(cls, manifest: Manifest, base: Base) -> Earlier:
+        """This takes time for each chunk of both versions."""
+        return cls(base, Alignment(manifest, base.manifest))
+
+
+class Packer:
+    """Makes records. Only one thread at a time may use it."""
+
+    def __init__(self, recent: RecentChunks) -> None:
+        self._recent = recent
+        self._huffman = compressor_for(_HUFFMAN)
+        self._by_effort = {
+            effort: compressor_for({Parameter.compression_level: effort.value}) for effort in Effort
+        }
+        self._wide: BoundedMap[BaseRange, Compressor] = BoundedMap(2)
+
+    def pack(self, data: bytes, index: int, earlier: Earlier | None, effort: Effort) -> bytes:
+        """The record of a chunk; empty if none is worth it."""
+        planes = self._planes_for(data)
+        record = b""
+        if earlier is not None:
+            with contextlib.suppress(StrewError):  # the base is damaged or gone
+                record = self._patch(data, planes, earlier, index, effort)
+        if not _is_worth(record, data) and planes:
+            compressor = self._huffman if planes > 1 else self._by_effort[effort]
+            record = encode(data, Recipe(planes=planes), compressor)
+        return record if _is_worth(record, data) else b""
+
+    def _planes_for(self, data: bytes) -> int:
+        """The number of planes with which a chunk compresses best; 0 if it does not compress."""
+        sample = _sample(data)
+        best, best_bytes = 0, float(len(sample))
+        for planes in PLANES:
+            compressor = self._huffman if planes > 1 else self._by_effort[Effort.QUICK]
+            size_bytes = len(encode(sample, Recipe(planes=planes), compressor))
+            if size_bytes < WORTH_SHARE * best_bytes:
+                best, best_bytes = planes, size_bytes
+        return best
+
+    def _patch(
+        self, data: bytes, planes: int, earlier: Earlier, index: int, effort: Effort
+    ) -> bytes:
+        base, estimate = earlier.base, earlier.alignment.estimate(index)
+        if base.manifest.size_bytes < BASE_BYTES_MIN or len(data) < BASE_BYTES_MIN:
+            return b""
+        same_share, in_place = self._in_place(data, base, estimate)
+        if same_share >= SAME_SHARE:
+            return self._narrow(data, _around(base, in_place, len(data), 0), base)
+        if planes > 1 and same_share < SIMILAR_SHARE:
+            return b""
+        if planes > 1:
+            source = BaseRange(base.key, in_place, len(data))
+            changes = xor(data, self._read(base, source))
+            return encode(changes, Recipe(Method.XOR, planes, source), self._huffman)
+        record = self._narrow(data, _around(base, estimate.scaled, len(data), NEAR_BYTES), base)
+        if planes and effort is Effort.THOROUGH and len(record) > WIDE_FROM_SHARE * len(data):
+            with contextlib.suppress(StrewError):
+                wide = self._widely(data, estimate.scaled + len(data) // 2, base)
+                record = min(record, wide, key=len)
+        return record
+
+    def _in_place(self, data: bytes, base: Base, estimate: Estimate) -> tuple[float, int]:
+        """The share of equal bytes at the better of the estimate's two exact offsets, and that
+        offset."""
+        best, sample = (0.0, 0), _sample(data)
+        for offset in dict.fromkeys((estimate.from_start, estimate.from_end)):
+            if 0 <= offset <= base.manifest.size_bytes - len(data) and best[0] < SAME_SHARE:
+                old = _sample(self._read(base, BaseRange(base.key, offset, len(data))))
+                best = max(best, (xor(sample, old).count(0) / len(sample), offset))
+        return best
+
+    def _narrow(self, data: bytes, source: BaseRange, base: Base) -> bytes:
+        compressor = self._compressor_with(base, source)
+        return encode(data, Recipe(Method.DICTIONARY, 1, source), compressor)
+
+    def _widely(self, data: bytes, middle: int, base: Base) -> bytes:
+        middle = round(middle / WIDE_STEP_BYTES) * WIDE_STEP_BYTES
+        source = _around(base, middle, 0, WIDE_BYTES + base.manifest.params.max_bytes // 2)
+        compressor = self._wide.get(source) or self._compressor_with(base, source)
+        self._wide[source] = compressor
+        return encode(data, Recipe(Method.DICTIONARY, 1, source), compressor)
+
+    def _compressor_with(self, base: Base, source: BaseRange) -> Compressor:
+        """Its tables are large enough to find all of the dictionary."""
+        bits = source.length_bytes.bit_length()
+        options: Options = {
+            Parameter.compression_level: Effort.THOROUGH.value,
+            Parameter.window_log: max(20, bits),
+            Parameter.hash_log: max(15, bits - 3),
+            Parameter.chain_log: max(15, bits - 4),
+        }
+        return compressor_for(options, self._read(base, source))
+
+    def _read(self, base: Base, source: BaseRange) -> bytes:
+        return base.read(source.offset_bytes, source.length_bytes, self._recent)
+
+
+def _is_worth(record: bytes, data: bytes) -> bool:
+    return 0 < len(record) <= WORTH_SHARE * len(data)
+
+
+def _sample(data: bytes) -> bytes:
+    """Pieces from all over a chunk. They begin at multiples of the widest number."""
+    step = len(data) // SAMPLE_PIECES // max(PLANES) * max(PLANES)
+    if step <= SAMPLE_PIECE_BYTES:
+        return data
+    starts = range(0, SAMPLE_PIECES * step, step)
+    return b"".join(data[start : start + SAMPLE_PIECE_BYTES] for start in starts)
+
+
+def _around(base: Base, offset: int, length_bytes: int, margin_bytes: int) -> BaseRange:
+    """A range with margins, moved so that it lies within the base."""
+    size_bytes = base.manifest.size_bytes
+    whole_bytes = min(length_bytes + 2 * margin_bytes, size_bytes, BASE_BYTES_MAX)
+    start = min(max(0, offset - margin_bytes), size_bytes - whole_bytes)
+    return BaseRange(base.key, start, whole_bytes)

@@ -1,0 +1,51 @@
+"""What peers tell each other about packed chunks (strew.packing). No swarm sees it, and earlier
+releases skip it, so they get every chunk as it is."""
+
+from __future__ import annotations
+
+from enum import IntFlag
+from typing import Annotated, Literal
+
+import msgspec
+
+from strew.protocol.messages import Wire
+
+PackMode = Literal["auto", "always", "never"]
+
+BASES_MAX = 2
+"""The bases that a node offers for one download. Higher: more machines that are on different
+versions share a patch, and each download reads more manifests first."""
+
+REFUSED_MAX = 64
+"""After so many patches that did not fit, a node offers no base for this download any more."""
+
+Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+
+
+class Form(IntFlag):
+    """The byte in a chunk's header that says how it travels. With what was tried, no machine that
+    passes the chunk on tries that again."""
+
+    RECORD = 1
+    """The payload is a record."""
+    COMPRESSION_TRIED = 2
+    PATCH_TRIED = 4
+
+
+class OfferedBase(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A version that a node has. `key` is that of its content (strew.packing.bases)."""
+
+    key: Number
+    artifact: Annotated[str, msgspec.Meta(max_length=80)]
+
+
+class Unpacks(Wire, frozen=True, array_like=True, gc=False):
+    """The sender takes the chunks of this swarm as records, and patches against `bases`, except for
+    the `refused` chunks. It precedes a Join, and replaces the last one.
+
+    `rate` is the sender's limit for downloads in bytes/s, or 0.
+    """
+
+    bases: Annotated[tuple[OfferedBase, ...], msgspec.Meta(max_length=4 * BASES_MAX)] = ()
+    refused: Annotated[frozenset[Number], msgspec.Meta(max_length=REFUSED_MAX)] = frozenset()
+    rate: Number = 0
