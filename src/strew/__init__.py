@@ -35,14 +35,27 @@ if TYPE_CHECKING:
         UsageError,
     )
     from strew.library.file import File
-    from strew.library.functions import activate, get, open, push, status, wait_for
+    from strew.library.functions import (
+        activate,
+        get,
+        list,
+        open,
+        push,
+        remove,
+        share,
+        sharing,
+        status,
+        wait_for,
+    )
     from strew.library.options import Options
     from strew.library.results import (
         Activated,
+        Arrived,
         AwayNode,
         Fetched,
         NodeStatus,
         Progress,
+        Published,
         Pushed,
         Status,
         Wave,
@@ -50,6 +63,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Activated",
+    "Arrived",
     "AwayNode",
     "CallerError",
     "ConfigurationError",
@@ -68,6 +82,7 @@ __all__ = [
     "PeerError",
     "Progress",
     "ProtocolError",
+    "Published",
     "Pushed",
     "Status",
     "StrewError",
@@ -77,8 +92,12 @@ __all__ = [
     "activate",
     "aio",
     "get",
+    "list",
     "open",
     "push",
+    "remove",
+    "share",
+    "sharing",
     "status",
     "wait_for",
 ]
@@ -98,5 +117,5 @@ if not TYPE_CHECKING:  # type checkers would accept any name
         value = globals()[name] = getattr(import_module(f"strew.{module}"), name)
         return value
 
-    def __dir__() -> list[str]:
-        return [*__all__, "__version__"]
+    def __dir__() -> "tuple[str, ...]":
+        return (*__all__, "__version__")

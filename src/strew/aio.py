@@ -8,12 +8,27 @@ from strew.library import file, operations
 from strew.library.calls import Operation, awaitable
 from strew.library.file import AsyncFile, File
 from strew.library.options import Options, StrPath
+from strew.library.sharing import share, sharing
 
-__all__ = ["AsyncFile", "activate", "get", "open", "push", "status", "wait_for"]
+__all__ = [
+    "AsyncFile",
+    "activate",
+    "get",
+    "list",
+    "open",
+    "push",
+    "remove",
+    "share",
+    "sharing",
+    "status",
+    "wait_for",
+]
 
 activate = awaitable(operations.activate)
 get = awaitable(operations.get)
+list = awaitable(operations.list_names, "list")
 push = awaitable(operations.push)
+remove = awaitable(operations.remove)
 status = awaitable(operations.status)
 wait_for = awaitable(operations.wait_for)
 

@@ -9,6 +9,7 @@ so nothing is imported here that Python has not imported already.
 """
 
 import os
+import posix  # gevent replaces `close` and `waitpid` of `os` by functions that hang here
 import time
 
 VERSION = "0.2.0.dev"
@@ -68,10 +69,10 @@ def _last_commit_s(root: str) -> int:
         except OSError:
             return 0
         finally:
-            os.close(write_end)
+            posix.close(write_end)
         found = output.read().split()
     try:
-        os.waitpid(process, 0)
+        posix.waitpid(process, 0)
     except ChildProcessError:
         pass  # whoever started this process has it ignore SIGCHLD
     return int(found[0]) if found else 0

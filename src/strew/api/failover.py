@@ -134,7 +134,7 @@ async def _first_to_answer(clients: Sequence[NodeClient]) -> NodeClient:
         if not isinstance(error, UnavailableError):
             raise error
     named = ", ".join(str(client.address) for client in clients)
-    raise UnavailableError(
+    raise NoAnswerError(
         f"none of the trackers {named} can be reached",
         hint="check that 'strew serve' is running there",
     )

@@ -1,10 +1,17 @@
-"""Waits until this machine has what a name means."""
+"""Waits until this machine has what a name means, and holds it (strew.client.held_versions)."""
 
 import asyncio
+import os
+from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
 
 from strew.api.client import NodeClient
+from strew.api.places import signature_of
 from strew.api.problem import error_kind
 from strew.client.connection import (
     Deadline,
@@ -15,17 +22,27 @@ from strew.client.connection import (
     resolve_trusted,
     trackers_of,
 )
+from strew.client.download_folder import place_for, turn_at
+from strew.client.downloads import is_downloaded, remember_download, remember_name
+from strew.client.finding import find_manifest, patiently
 from strew.client.fleetkey import fleet_key
 from strew.client.get import Get, getting
+from strew.client.held_versions import HeldVersion
 from strew.client.listener import Listener, TransferListener, TransferState
-from strew.client.this_machine import place_at, snapshots
-from strew.client.waiting import START_S, retrying
-from strew.content.reference import Reference, parse_reference
-from strew.discovery.announce.patterns import follows
-from strew.errors import NotFoundError, UnavailableError
+from strew.client.this_machine import OnDisk, place_at, snapshots
+from strew.client.waiting import START_S
+from strew.content.manifest import Manifest
+from strew.content.reference import Reference, parse_name
+from strew.discovery.announce.patterns import follows, name_of
+from strew.errors import InputChangedError, NotFoundError, UnavailableError
 from strew.fleet import FleetKey
 from strew.limits.backoff import Backoff
+from strew.protocol.publication import Publication
+from strew.protocol.releases import is_pointer
 from strew.settings.settings import Settings
+from strew.store.system.posix import as_disk_errors
+from strew.store.target.changes import mark_at
+from strew.tasks import in_thread
 
 NAME_PAUSES = Backoff(0.05, 1.0)
 """Between two questions to the tracker; a whole fleet may wait for the same name."""
@@ -33,41 +50,157 @@ NAME_PAUSES = Backoff(0.05, 1.0)
 NODE_PAUSE_S = 0.1
 
 
-async def arrival(text: str, settings: Settings, out: Listener, limit: Deadline) -> Path:
-    """The path at which a node of this machine has installed it, once it is published. If none
-    follows the name, it is downloaded into the data folder. Raises StrewError."""
-    reference = parse_reference(text)
-    key = fleet_key(settings, *trackers_of(settings, reference))
-    limit.reached = lambda: Reached(f"{text} is not published")
-    found = await _published(reference, settings, key)
+class Arrival(NamedTuple):
+    """A version on this machine. `release` ends the hold. If the files could not be held, it raises
+    InputChangedError if they were replaced meanwhile."""
+
+    found: Found
+    path: Path
+    release: Callable[[], None]
+
+
+async def newest_of(pattern: str, settings: Settings) -> Found:
+    """The name that was published last of those that match. Raises NotFoundError if none does."""
+    async with connected(settings) as client:
+        names = await client.names()
+        newest = max(
+            (each for each in names if is_version(each) and follows([pattern], each.reference)),
+            key=lambda publication: publication.version,
+            default=None,
+        )
+        if newest is None:
+            raise NotFoundError(f"no name matches {pattern}")
+        key = fleet_key(settings, *settings.at)
+        return await resolve_trusted(client, parse_name(newest.reference), settings, key)
+
+
+def is_version(publication: Publication) -> bool:
+    """Whether a name is that of files, and not of an image or of a step of a release."""
+    return bool(publication.name) and not is_pointer(publication.reference)
+
+
+async def published(
+    find: Callable[[], Awaitable[tuple[Reference, Found]]], is_wanted: Callable[[Found], bool]
+) -> tuple[Reference, Found]:
+    """Call `find` until it gives a version that is wanted."""
+    tries = 0
+    while True:
+        with suppress(NotFoundError):
+            reference, found = await find()
+            if is_wanted(found):
+                return reference, found
+        tries += 1
+        await asyncio.sleep(NAME_PAUSES.pause_s(tries))
+
+
+async def arrival(
+    reference: Reference, found: Found, settings: Settings, out: Listener, limit: Deadline
+) -> Arrival:
+    """Wait until a node of this machine has installed a version, or download it if none follows its
+    name. Raises StrewError."""
+    settings = msgspec.structs.replace(settings, at=trackers_of(settings, reference))
+    key = fleet_key(settings, *settings.at)
     limit.reached = lambda: Reached(f"{found.shown} has not arrived")
+    finding = partial(find_manifest, settings, key, found.artifact, found.artifact)
+    manifest = await patiently(finding, settings.at, limit)
+    held = HeldVersion(settings, name_of(found.reference), manifest)
+    try:
+        with as_disk_errors("keep a version at", held.root):
+            await in_thread(held.hold)
+            unheld = await _fill(held, found, manifest, settings, key, out)
+        if found.publication is not None:
+            await in_thread(remember_name, settings.data, key, found.publication)
+    except BaseException:
+        await in_thread(held.release)
+        raise
+    await in_thread(held.delete_others)
+    if unheld is None:
+        return Arrival(found, held.root, held.release)
+    await in_thread(held.release)
+    return Arrival(found, Path(unheld.path), partial(_require_in_place, unheld, found))
+
+
+async def _fill(
+    held: HeldVersion,
+    found: Found,
+    manifest: Manifest,
+    settings: Settings,
+    key: FleetKey,
+    out: Listener,
+) -> OnDisk | None:
+    """Put a version at its held place. If the files of a node cannot be linked, they are not
+    copied, as they may be too large for the data folder: their place is returned then."""
+    is_there = partial(is_downloaded, settings.data, manifest, held.root)
+    if await in_thread(is_there):
+        return None
+    installed = await _at_follower(found, settings, key, out)
+    async with turn_at(place_for(settings, held.stem, manifest.id), held.stem, out):
+        if await in_thread(is_there):
+            return None
+        try:
+            is_linked = installed is not None and await in_thread(_link, held, installed)
+        except OSError as error:
+            assert installed is not None
+            out.warn(
+                f"{found.shown} is not held, as {installed.path!r} cannot be linked: "
+                f"{error.strerror} (set STREW_DATA to a folder on that disk, and run as its owner)"
+            )
+            return installed
+        if not is_linked:
+            await _download(held, found, settings, out)
+        await in_thread(remember_download, settings.data, manifest, str(held.root))
+    return None
+
+
+def _link(held: HeldVersion, installed: OnDisk) -> bool:
+    """False if the files were edited or replaced. Raises OSError if they cannot be linked."""
+    mark = mark_at(installed.path)
+    if not _is_in_place(installed):  # the mark may be that of the next version
+        return False
+    if mark is None:
+        raise PermissionError(0, "its mark cannot be read")
+    return held.link(installed.path, mark, may_copy=False)
+
+
+async def _download(held: HeldVersion, found: Found, settings: Settings, out: Listener) -> None:
+    output = str(held.working_copy)
+    request = Get(reference=found.artifact, output=output, replace=True, is_embedded=True)
+    async with getting(request, settings, out):
+        mark = await in_thread(mark_at, output)
+        if mark is None or not await in_thread(held.link, output, mark, may_copy=True):
+            raise InputChangedError(f"{output!r} was changed after its download", hint="try again")
+
+
+def _is_in_place(installed: OnDisk) -> bool:
+    with suppress(OSError):
+        return signature_of(os.lstat(installed.path)) == installed.signature
+    return False
+
+
+def _require_in_place(installed: OnDisk, found: Found) -> None:
+    if not _is_in_place(installed):
+        raise InputChangedError(
+            f"{found.shown} at {installed.path!r} was replaced while it was in use",
+            hint="load the next version, or start the node with --layout releases",
+        )
+
+
+async def _at_follower(
+    found: Found, settings: Settings, key: FleetKey, out: Listener
+) -> OnDisk | None:
+    """Where a node of this machine that follows the name has installed it."""
     async with member_clients(settings, key) as clients:
         for node, state in await snapshots(clients, key):
             if found.reference and follows(state.follows, found.reference):
                 with closing(out.progress()) as progress:
-                    if (path := await _installed(node, found, key, progress)) is not None:
-                        return path
-    folder = settings.data_folder / "files" / (found.reference or found.artifact)
-    request = Get(reference=text, output=f"{folder}/", replace=True, is_embedded=True)
-    async with getting(request, settings, out) as got:
-        return Path(got.outcome.path)
-
-
-async def _published(reference: Reference, settings: Settings, key: FleetKey) -> Found:
-    async with connected(settings, reference) as client:
-        tries = 0
-        with suppress(NotFoundError):  # a wrong address fails at once, a later outage does not
-            return await resolve_trusted(client, reference, settings, key)
-        while True:
-            tries += 1
-            await asyncio.sleep(NAME_PAUSES.pause_s(tries))
-            with suppress(NotFoundError):
-                return await retrying(lambda: resolve_trusted(client, reference, settings, key))
+                    if (place := await _installed(node, found, key, progress)) is not None:
+                        return place
+    return None
 
 
 async def _installed(
     node: NodeClient, found: Found, key: FleetKey, progress: TransferListener
-) -> Path | None:
+) -> OnDisk | None:
     """None if the node does not install it where this process sees it: it has a newer version, does
     not begin, or is in a container."""
     size_bytes = found.publication.size_bytes if found.publication is not None else 0
@@ -90,7 +223,7 @@ async def _installed(
             progress.update(found.shown, TransferState(done_bytes, size_bytes))
         await asyncio.sleep(NODE_PAUSE_S)
     progress.update(found.shown, TransferState(size_bytes, size_bytes))
-    return Path(place.path)
+    return place
 
 
 async def _has_newer(node: NodeClient, found: Found) -> bool:

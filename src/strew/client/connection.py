@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -149,12 +149,18 @@ def _session(*, large: bool = False) -> aiohttp.ClientSession:
 @asynccontextmanager
 async def member_clients(settings: Settings, key: FleetKey) -> AsyncIterator[Clients]:
     """Clients for any machines of the fleet."""
-    clients = Clients(key, _security(settings), signed_only=settings.signed_requests)
+    clients = unopened_clients(settings, key)
     clients.open()
     try:
         yield clients
     finally:
         await clients.close()
+
+
+def unopened_clients(settings: Settings, key: FleetKey) -> Clients:
+    """The same for a caller that has a session. Raises ConfigurationError if the profile's
+    certificates are missing."""
+    return Clients(key, _security(settings), signed_only=settings.signed_requests)
 
 
 def _tls(settings: Settings) -> ClientTls | None:
@@ -193,8 +199,21 @@ async def resolve_trusted(
     """`resolve` for a download, with the publishers that the settings trust."""
     if isinstance(reference, str):
         return await resolve(client, reference)  # an id needs no signature
-    with open_trust(settings, key) as trusting:
-        return await resolve_download(client, reference, trusting)
+    found = await resolve_download(client, reference, None)
+    assert found.publication is not None
+    await require_trusted(found.publication, settings, key)
+    return found
+
+
+async def require_trusted(publication: Publication, settings: Settings, key: FleetKey) -> None:
+    """Accept a name, and reject its older versions from then on. Raises IntegrityError if its
+    signature is not trusted."""
+
+    def require() -> None:
+        with open_trust(settings, key) as trusting:
+            trusting.require(publication, time.time())
+
+    await in_thread(require)
 
 
 async def resolve_download(
@@ -219,14 +238,22 @@ def listen_towards(*addresses: Address) -> Address:
 
 @contextmanager
 def open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
-    """The trusted publishers of a command, with minimum versions kept in the data folder if any."""
+    """The trusted publishers of a command, with minimum versions kept in its state folder."""
     from strew.agent.trust.trusting import open_trusting, trusting_of
+    from strew.client.state_folder import state_folder
+    from strew.security.signed_records import copied_floors, copy_floors
 
-    if settings.data is None:
-        yield trusting_of(settings, key)
-        return
-    with open_trusting(settings, key, settings.data) as trusting:
+    data, state = settings.data, state_folder(settings.data)
+    with (
+        open_trusting(settings, key, state) if state else nullcontext(trusting_of(settings, key))
+    ) as trusting:
+        if data is None or state == data:
+            yield trusting
+            return
+        trusting.trust.recall(copied_floors(data))
         yield trusting
+        if trusting.records is not None:
+            copy_floors(data, trusting.records.floors())
 
 
 def display_trust(settings: Settings, key: FleetKey) -> Trusting:
@@ -250,6 +277,7 @@ class Deadline:
     """A command sets `reached` when it begins to wait; it is called when the time is over."""
 
     reached: Callable[[], Reached] = Reached
+    within_s: float | None = None
 
 
 @asynccontextmanager
@@ -258,7 +286,7 @@ async def deadline(
     hint: str = "run the same command again to resume, or use a longer --deadline",
 ) -> AsyncIterator[Deadline]:
     """Raise DeadlineExceededError when the time is over; None is no limit."""
-    limit = Deadline()
+    limit = Deadline(within_s=within_s)
     try:
         async with asyncio.timeout(within_s) as scope:
             yield limit

@@ -22,6 +22,7 @@ import msgspec
 from strew.client.connection import connected, listen_towards
 from strew.client.datafolders import is_local
 from strew.client.download_folder import download_folder, place_for, turn_at
+from strew.client.downloads import installed_path, is_downloaded, remember_download
 from strew.client.listener import Listener, TransferListener, TransferState
 from strew.client.remote_sources import Import
 from strew.content.digest import ArtifactId
@@ -90,6 +91,8 @@ class Job:
     """The fleet of a ticket, of which the download's node is a member."""
     resumes: bool = True
     """Whether a download that fails or is cancelled leaves its data for the next attempt."""
+    is_recorded: bool = False
+    """Whether it writes and believes the records of strew.client.downloads."""
     idle_s: float | None = None
     """It fails after this time without a chunk, even if it has peers."""
 
@@ -107,7 +110,10 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
         renewals = await stack.enter_async_context(Tasks())
         if job.model is not None:
             renewals.start(job.model.hold())
-        turn = await stack.enter_async_context(turn_at(place, out, waits=job.target is not None))
+        turn = await stack.enter_async_context(turn_at(place, job.target, out))
+        if (outcome := await found_at_target(job)) is not None:
+            yield outcome
+            return
         need_bytes = job.manifest.size_bytes if job.target is None else 0
         keep_free = job.settings.keep_free
         own = place if turn.is_ours else None
@@ -123,7 +129,9 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
             if job.key is None:
                 from strew.client.token_download import download_by_token
 
-                yield await download_by_token(job, store, out)
+                outcome = await download_by_token(job, store, out)
+                await _remember(job, job.manifest, outcome)
+                yield outcome
                 return
             async with await _node_for(job, store) as agent:
                 with closing(out.progress()) as progress:
@@ -135,11 +143,31 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
                     feeding = [job.excerpt.feed(agent, transfer)] if job.excerpt else []
                     await together([_watch(agent, transfer, job, progress, out), *feeding])
                 await renewals.aclose()
+                outcome = _outcome(transfer, job, manifest, store.notes(manifest.id))
+                await _remember(job, manifest, outcome)
                 if job.stays:
                     turn.end()
-                yield _outcome(transfer, job, manifest, store.notes(manifest.id))
+                yield outcome
         finally:
             await uninterrupted(_close(store, job))
+
+
+async def found_at_target(job: Job) -> Downloaded | None:
+    """The result of a job whose files an earlier one has recorded, if they are unchanged. A job
+    that stays needs a node, which verifies the files before it serves them."""
+    manifest, target = job.manifest, job.target
+    if target is None or job.stays or not job.is_recorded:
+        return None
+    if not await in_thread(is_downloaded, job.settings.data, manifest, target):
+        return None
+    size_bytes = manifest.size_bytes
+    return Downloaded(manifest.id, installed_path(target), size_bytes, 0, size_bytes, 0.0, 0.0)
+
+
+async def _remember(job: Job, manifest: Manifest, outcome: Downloaded) -> None:
+    """This must happen within the turn, so that those who wait for it find the record."""
+    if job.is_recorded:
+        await in_thread(remember_download, job.settings.data, manifest, outcome.path)
 
 
 async def _node_for(job: Job, store: DiskStore) -> AbstractAsyncContextManager[Process]:

@@ -7,9 +7,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import fcntl
-import hashlib
 import os
 import shutil
+import socket
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
@@ -17,13 +17,17 @@ from pathlib import Path
 from typing import Final
 
 from strew.client.listener import Listener
+from strew.client.shared_turn import SharedTurn
+from strew.client.state_folder import short_digest, state_folder
 from strew.client.temp_folder import temporary_folder
 from strew.content.digest import ArtifactId
 from strew.errors import DiskError, StrewError
 from strew.settings.settings import Settings
+from strew.store.system.posix import is_local_disk
 from strew.store.system.private import make_private_folder
 from strew.store.system.room import KeepFree
 from strew.store.target.hidden import cut
+from strew.tasks import Tasks
 
 _NAME_CHARS_MAX, _NAME_BYTES_MAX = 40, 120
 """Length of the target's name in the name of its folder; a digest makes that unique."""
@@ -31,16 +35,25 @@ _NAME_CHARS_MAX, _NAME_BYTES_MAX = 40, 120
 LOOK_EVERY_S: Final = 0.1
 """How often a command looks whether the one before it has ended."""
 
+SHARED_LOOK_EVERY_S: Final = 0.5
+"""The same if that one runs on another machine: all that wait ask one file server."""
+
 
 def place_for(settings: Settings, target: Path | None, artifact: ArtifactId) -> Path | None:
-    """The folder for the store of a download. It depends on the target only; None without a data
-    folder."""
-    if settings.data is None:
+    """The folder for the store of a download; None if there is no state folder. It depends only on
+    the target, and on the folder above that: containers with one data folder can have different
+    disks at the same path. So that folder is made if it is missing."""
+    state = state_folder(settings.data)
+    if state is None or (target is None and state != settings.data):  # it may have little room
         return None
-    path = str(target.absolute()) if target is not None else artifact
-    name = target.name if target is not None else "held"
-    digest = hashlib.sha256(path.encode("utf-8", "surrogateescape")).hexdigest()[:16]
-    return settings.data / "fetch" / f"{cut(name[:_NAME_CHARS_MAX], _NAME_BYTES_MAX)}-{digest}"
+    name, where = "held", str(artifact)
+    if target is not None:
+        name, where = target.name, str(target.absolute())
+        with contextlib.suppress(OSError):  # the download reports it
+            target.parent.mkdir(parents=True, exist_ok=True)
+            above = target.parent.stat()
+            where += f"\0{above.st_dev}\0{above.st_ino}"
+    return state / "fetch" / f"{cut(name[:_NAME_CHARS_MAX], _NAME_BYTES_MAX)}-{short_digest(where)}"
 
 
 @contextmanager
@@ -108,12 +121,13 @@ def _used_unix_s(place: Path) -> float:
 
 
 class Turn:
-    """The right to download to a target."""
+    """The right to download to a target. `shared` is that among machines, if they share it."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
         self._fd = -1
         self.is_ours = path is None
+        self.shared: SharedTurn | None = None
 
     def begin(self) -> bool:
         """False while another process has it. Raises OSError."""
@@ -137,6 +151,8 @@ class Turn:
 
     def end(self) -> None:
         """Let the next process begin; later calls are ignored."""
+        if self.shared is not None:
+            self.shared.end()
         if self._path is not None and self._fd >= 0:
             self._path.unlink(missing_ok=True)
             os.close(self._fd)
@@ -144,13 +160,13 @@ class Turn:
 
 
 @asynccontextmanager
-async def turn_at(place: Path | None, out: Listener, *, waits: bool) -> AsyncIterator[Turn]:
-    """Wait until no other command downloads to the same target; unless it `waits`, go on without
-    the turn."""
+async def turn_at(place: Path | None, target: Path | None, out: Listener) -> AsyncIterator[Turn]:
+    """Wait until no other command downloads to the same target. Without a target, go on without the
+    turn."""
     turn = Turn(place.with_name(f"{place.name}.lock") if place is not None else None)
     is_reported = False
     try:
-        while not turn.begin() and waits:
+        while not turn.begin() and target is not None:
             if not is_reported:
                 out.note("another strew downloads to the same path: waiting for it")
                 is_reported = True
@@ -161,6 +177,24 @@ async def turn_at(place: Path | None, out: Listener, *, waits: bool) -> AsyncIte
             hint="set STREW_DATA to a writable folder",
         ) from None
     try:
-        yield turn
+        async with Tasks() as tasks:
+            if target is not None and target.name and not is_local_disk(target.parent):
+                turn.shared = SharedTurn(target, _holder_of(place))
+                if not turn.shared.begin():
+                    out.note("another machine downloads to the same path: waiting for it")
+                    while not turn.shared.begin():
+                        await asyncio.sleep(SHARED_LOOK_EVERY_S)
+                tasks.start(turn.shared.keep())
+            yield turn
     finally:
         turn.end()
+
+
+def _holder_of(place: Path | None) -> str:
+    """A text that only processes have which take the same lock."""
+    with contextlib.suppress(OSError):
+        if place is not None and is_local_disk(place.parent):
+            boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+            folder = place.parent.stat()
+            return f"{socket.gethostname()} {boot} {folder.st_dev} {folder.st_ino} {place}"
+    return f"{socket.gethostname()} {os.urandom(16).hex()}"

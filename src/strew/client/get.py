@@ -4,6 +4,7 @@ import os
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -11,6 +12,7 @@ import msgspec
 
 from strew.api.connection import NoAnswerError
 from strew.client.connection import (
+    Deadline,
     Found,
     connected,
     connected_to,
@@ -18,11 +20,13 @@ from strew.client.connection import (
     resolve_trusted,
     trackers_of,
 )
-from strew.client.download import Downloaded, Job, download
+from strew.client.download import Downloaded, Job, download, found_at_target
+from strew.client.downloads import remember_name
+from strew.client.finding import find_manifest, find_version, patiently
 from strew.client.fleetkey import fleet_key
 from strew.client.listener import Listener
 from strew.client.remote_sources import Import
-from strew.client.this_machine import node_with, remember_download
+from strew.client.this_machine import node_with
 from strew.client.tickets.ticket import is_ticket, parse_ticket
 from strew.content.manifest import Manifest
 from strew.content.reference import (
@@ -43,6 +47,7 @@ from strew.errors import (
 from strew.fleet import FleetKey
 from strew.settings.settings import Settings
 from strew.store.system.textfile import expanded
+from strew.tasks import in_thread
 
 STANDARD_OUTPUT = "-"
 
@@ -72,8 +77,8 @@ class Get:
     leaves_nothing: bool = False
     """If it fails, it keeps nothing for the next attempt."""
     is_embedded: bool = False
-    """It is for a program: it copies from this machine's node if that has it, leaves nothing if it
-    fails, and its files are found by strew.client.reading."""
+    """It is for a program: it outlasts an outage of the tracker, copies from this machine's node if
+    that has it, and its files are recorded (strew.client.downloads)."""
 
 
 class Got(NamedTuple):
@@ -85,7 +90,9 @@ class Got(NamedTuple):
 
 
 @asynccontextmanager
-async def getting(request: Get, settings: Settings, out: Listener) -> AsyncIterator[Got]:
+async def getting(
+    request: Get, settings: Settings, out: Listener, limit: Deadline | None = None
+) -> AsyncIterator[Got]:
     """Download; other nodes are served while the context is open. Raises StrewError."""
     is_model = request.reference.lower().startswith("hf://")
     if request.hf_cache and not is_model:
@@ -112,10 +119,9 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
             )
             manifest = await _begin_model(model, request.output, out, waits=bool(request.sources))
             what = Found(manifest.id, request.reference, None)
-        elif key is None:
-            from strew.client.token_download import locate
-
-            what, manifest = await locate(settings, wanted)
+        elif request.is_embedded:
+            finding = partial(_locate_for_program, settings, key, wanted)
+            what, manifest = await patiently(finding, trackers_of(settings, wanted), limit)
         else:
             what, manifest = await _locate(settings, key, wanted, request.sources)
         left_out = model.report.left_out if model is not None else ()
@@ -130,19 +136,22 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
             stays=request.stays,
             model=model,
             fleet=fleet,
-            resumes=not (request.is_embedded or request.leaves_nothing),
+            resumes=not request.leaves_nothing,
+            is_recorded=request.is_embedded,
             idle_s=TICKET_IDLE_S if ticket else None,
         )
         if request.selection and not is_model:
             from strew.client.excerpts import narrowed
 
             job = await running.enter_async_context(narrowed(job, request.selection, out))
-        outcome = await _from_own_node(job, out) if request.is_embedded and wanted else None
+        outcome = await found_at_target(job)
+        if outcome is None and request.is_embedded and wanted:
+            outcome = await _from_own_node(job, out)
         if outcome is None:
             downloaded = await running.enter_async_context(download(job, out))
             outcome = downloaded
-        if request.is_embedded:
-            remember_download(settings, outcome.artifact, outcome.path)
+        if request.is_embedded and key is not None and what.publication is not None:
+            await in_thread(remember_name, settings.data, key, what.publication)
         if job.excerpt is not None:  # the excerpt's own id is known to no tracker
             outcome = msgspec.structs.replace(outcome, artifact=manifest.id)
         reference = what.reference if wanted else ""
@@ -218,10 +227,24 @@ def _has_content(target: Path | None) -> bool:
     return True
 
 
+async def _locate_for_program(
+    settings: Settings, key: FleetKey | None, wanted: Reference
+) -> tuple[Found, Manifest]:
+    """Like `_locate`, but what is on this machine needs no tracker."""
+    if key is None:
+        return await _locate(settings, key, wanted, ())
+    what = await find_version(settings, key, wanted)
+    return what, await find_manifest(settings, key, wanted, what.artifact)
+
+
 async def _locate(
-    settings: Settings, key: FleetKey, wanted: Reference, sources: tuple[Address, ...]
+    settings: Settings, key: FleetKey | None, wanted: Reference, sources: tuple[Address, ...]
 ) -> tuple[Found, Manifest]:
     """Resolve the reference, and get the manifest from the tracker or the given sources."""
+    if key is None:
+        from strew.client.token_download import locate
+
+        return await locate(settings, wanted)
     async with connected(settings, wanted) as client:
         what = await resolve_trusted(client, wanted, settings, key)
         if not sources:

@@ -2,8 +2,8 @@
 else chunk by chunk over HTTP, from the machine's node or from others. Each chunk is compared with
 its digest.
 
-What is remembered between calls is shared by all threads, and has no connections: a forked process
-can use it."""
+Manifests and chunks are remembered for all threads, and a forked process can use them. Connections
+belong to the event loop, and all files share them."""
 
 import asyncio
 import os
@@ -12,25 +12,22 @@ import time
 from collections import OrderedDict
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Never
 
 from strew.api.client import Clients, NodeClient
-from strew.client.connection import (
-    Found,
-    connected,
-    member_clients,
-    resolve_trusted,
-    trackers_of,
-)
+from strew.client.connection import Found, connected, trackers_of, unopened_clients
 from strew.client.datafolders import is_local
 from strew.client.download import NO_PEER_S
+from strew.client.downloads import downloaded_file
+from strew.client.finding import find_manifest, find_version
 from strew.client.fleetkey import fleet_key
 from strew.client.holders import (
     HOLDERS_MAX,
     closest_holders,
 )
 from strew.client.request_window import RequestWindow
-from strew.client.this_machine import OnDisk, downloaded_file, nodes_here, place_at
+from strew.client.this_machine import OnDisk, nodes_here, place_at
 from strew.client.tree import Tree
 from strew.content.digest import ArtifactId, digest_of
 from strew.content.manifest import Manifest
@@ -47,7 +44,7 @@ from strew.fleet import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.settings.settings import Settings
-from strew.tasks import Tasks
+from strew.tasks import Tasks, in_thread
 
 AHEAD_BYTES_MAX = 32 << 20
 """Requested beyond a read: as much as was read in order before it, or as the caller wants next."""
@@ -59,6 +56,10 @@ Lower: a file takes more round trips to get going; higher: more is fetched in va
 CACHE_BYTES = 64 << 20
 """Recent chunks of this process: small files and small reads share them."""
 
+HELD_BYTES_MAX = 512 << 20
+"""What open files keep between their reads: the chunk at their position, and those requested ahead.
+Beyond it, the files that were read longest ago give theirs up."""
+
 ARTIFACTS_MAX = 8
 """Manifests that this process remembers."""
 
@@ -68,11 +69,20 @@ HOLDERS_FOR_S = 30.0
 RETRY_S = 1.0
 """Until a machine that lacks the artifact is asked again, and between rounds in which all fail."""
 
+GONE_AFTER_S = 3.0
+"""For so long all machines must answer that they lack an artifact until it counts as removed. A
+tracker that has just started does not know all artifacts yet."""
+
 AVOIDED_PER_WAIT = 3
 """A node of this machine that lacks a chunk is avoided so many times as long as it made the reader
 wait. Higher: more crosses the network twice."""
 
 _log = Logger(__name__)
+
+
+class GoneError(NotFoundError):
+    """A version was removed while a program read it. It is no OSError, which libraries would take
+    for a missing file."""
 
 
 @dataclass(slots=True)
@@ -113,6 +123,54 @@ _memory = _Memory()
 os.register_at_fork(after_in_child=_memory.unlock)
 
 
+class _Pool:
+    """What the readings of one event loop share: connections, tasks, and HELD_BYTES_MAX."""
+
+    def __init__(self, owner: Clients) -> None:
+        self.tasks = Tasks()
+        self._owner = owner
+        self._clients: BoundedMap[tuple[object, ...], tuple[Clients, float]] = BoundedMap(16)
+        self._held: OrderedDict[FileReading, int] = OrderedDict()
+        self._held_bytes = 0
+        owner.open()
+        self.tasks.start(self._keep())
+
+    async def _keep(self) -> Never:
+        """The loop refers to this task, so the session is not collected while Python exits."""
+        while True:
+            await asyncio.sleep(HOLDERS_FOR_S)
+
+    def clients(self, settings: Settings, key: FleetKey) -> Clients:
+        """Clients for a fleet. They are made anew now and then, as certificates get renewed."""
+        files = settings.tls_ca, settings.tls_cert, settings.tls_key
+        kind = key.fingerprint(), settings.profile, settings.signed_requests, *files
+        known = self._clients.get(kind)
+        if known is None or time.monotonic() > known[1]:
+            known = unopened_clients(settings, key), time.monotonic() + HOLDERS_FOR_S
+            known[0].session = self._owner.session
+            self._clients[kind] = known
+        return known[0]
+
+    def hold(self, reading: "FileReading", size_bytes: int) -> None:
+        """Set how much a file keeps until its next read."""
+        self._held_bytes += size_bytes - self._held.pop(reading, 0)
+        if size_bytes:
+            self._held[reading] = size_bytes
+        while size_bytes and self._held_bytes > HELD_BYTES_MAX:
+            next(iter(self._held)).forget()
+
+
+_pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
+"""A process has one. After a fork it also keeps that of its parent, which it must not close."""
+
+
+def _pool_for(located: "Located") -> _Pool:
+    loop = asyncio.get_running_loop()
+    if loop not in _pools:
+        _pools[loop] = _Pool(unopened_clients(located.settings, located.key))
+    return _pools[loop]
+
+
 @dataclass(frozen=True, slots=True)
 class Located:
     """An artifact whose name is trusted, and how to reach its fleet."""
@@ -149,23 +207,33 @@ class Located:
         )
         return holders
 
-    def client(self, clients: Clients, address: Address) -> NodeClient:
+    async def is_gone(self) -> bool:
+        """Whether the tracker says that the artifact has no name, and that no machine has it."""
+        try:
+            async with connected(self.settings, self.reference) as tracker:
+                report = await tracker.artifact(self.found.artifact)
+        except StrewError as error:
+            return isinstance(error, NotFoundError)
+        return not report.held and not report.references
+
+    def client(self, address: Address) -> NodeClient:
         """A client of one of the holders."""
+        clients = _pool_for(self).clients(self.settings, self.key)
         return clients.at(address, named=address in trackers_of(self.settings, self.reference))
 
 
-async def locate(settings: Settings, reference: Reference) -> Located:
-    """Resolve a reference as a download does, and get its manifest. Raises StrewError."""
+async def locate(settings: Settings, reference: Reference, found: Found | None = None) -> Located:
+    """Resolve a reference as a download does, unless it was `found` earlier, and get its manifest.
+    Raises StrewError."""
     key = fleet_key(settings, *trackers_of(settings, reference))
-    async with connected(settings, reference) as client:
-        found = await resolve_trusted(client, reference, settings, key)
-        place = key.fingerprint(), found.artifact
-        known = _memory.artifacts.get(place)
-        if known is None:
-            manifest = Manifest.parse(await client.manifest(found.artifact))
-            if manifest.is_provisional:
-                raise UsageError(f"{found.shown} is still being read from its source", hint="wait")
-            known = _Known(Tree(manifest))
+    found = found or await find_version(settings, key, reference)
+    place = key.fingerprint(), found.artifact
+    known = _memory.artifacts.get(place)
+    if known is None:
+        manifest = await find_manifest(settings, key, reference, found.artifact)
+        if manifest.is_provisional:
+            raise UsageError(f"{found.shown} is still being read from its source", hint="wait")
+        known = _Known(Tree(manifest))
     with _memory.lock:
         _memory.artifacts[place] = known
     return Located(settings, key, reference, found, known)
@@ -174,24 +242,21 @@ async def locate(settings: Settings, reference: Reference) -> Located:
 async def find_on_disk(located: Located, entry_index: int) -> OnDisk | None:
     """Where a regular file is on this machine, unchanged since it was verified."""
     manifest, key = located.manifest, located.key
-    if (downloaded := downloaded_file(located.settings, manifest, entry_index)) is not None:
+    downloaded = await in_thread(downloaded_file, located.settings.data, manifest, entry_index)
+    if downloaded is not None:
         return downloaded
     nodes = nodes_here(key) or dict.fromkeys(filter(is_local, await located.holders()))
-    async with member_clients(located.settings, key) as clients:
-        local = (located.client(clients, address) for address in nodes)
-        return await place_at(local, key, manifest.id, manifest.entries[entry_index].path)
+    path = manifest.entries[entry_index].path
+    return await place_at(map(located.client, nodes), key, manifest.id, path)
 
 
 class FileReading:
-    """The chunks of one regular file. `run` must have begun before `read` is called."""
+    """The chunks of one regular file. Only `remembered` may be called outside the event loop."""
 
     def __init__(self, located: Located, entry_index: int) -> None:
         self._located = located
         self._manifest = located.manifest
         self._entry_index = entry_index
-        self._clients: Clients | None = None
-        self._nodes: list[Address] = []
-        self._tasks = Tasks()
         self._requests: dict[int, asyncio.Task[bytes]] = {}
         chunk_bytes = self._manifest.size_bytes / max(1, self._manifest.chunk_count)
         self._window = RequestWindow(chunk_bytes, AHEAD_BYTES_MAX)
@@ -202,15 +267,15 @@ class FileReading:
         """How much was read in order, up to `_end_bytes`."""
         self._end_bytes = 0
 
-    async def run(self) -> Never:
-        """Keep the connections until cancelled."""
-        self._nodes = nodes_here(self._located.key)
-        async with (
-            member_clients(self._located.settings, self._located.key) as self._clients,
-            self._tasks,
-        ):
-            while True:
-                await asyncio.Event().wait()
+    @cached_property
+    def _nodes(self) -> list[Address]:
+        return nodes_here(self._located.key)
+
+    def forget(self) -> None:
+        """Cancel the requests, and drop their chunks. A later read makes new ones."""
+        _pool_for(self._located).hold(self, 0)
+        while self._requests:
+            self._requests.popitem()[1].cancel()
 
     def remembered(self, first: int, end: int) -> bytes | None:
         """A range of the file, if all its chunks are in memory."""
@@ -225,23 +290,30 @@ class FileReading:
 
     async def read(self, first: int, end: int, next_bytes: int = 0) -> bytes:
         """A range of the file, after which the caller will read `next_bytes`. Raises
-        IntegrityError, UnavailableError or DeniedError."""
+        IntegrityError, UnavailableError, DeniedError or GoneError."""
         self._run_bytes = self._run_bytes if first == self._end_bytes else 0
         size_bytes = self._manifest.entries[self._entry_index].size_bytes
         far_bytes = min(FAR_AHEAD_RATIO * self._run_bytes, 2 * self._window.path_bytes)
         ahead_bytes = min(max(self._run_bytes, far_bytes, next_bytes), AHEAD_BYTES_MAX)
         ahead = min(end + ahead_bytes, size_bytes)
         self._run_bytes, self._end_bytes = self._run_bytes + end - first, end
+        pool = _pool_for(self._located)
+        pool.hold(self, 0)
         earlier, self._requests = self._requests, {}
         for index in self._indexes(first, ahead):
             request = earlier.pop(index, None)
             if request is None or _has_failed(request):
-                request = self._tasks.submit(self._chunk(index))
+                request = pool.tasks.submit(self._chunk(index))
             self._requests[index] = request
         for request in earlier.values():
             request.cancel()
         needed = {index: self._requests[index] for index in self._indexes(first, end)}
-        chunks = {index: await asyncio.shield(request) for index, request in needed.items()}
+        try:
+            chunks = {index: await asyncio.shield(request) for index, request in needed.items()}
+            for index in needed.keys() - self._indexes(end - 1, end).keys():
+                self._requests.pop(index, None)
+        finally:
+            pool.hold(self, sum(map(self._manifest.length, self._requests)))
         return self._assemble(first, end, chunks)
 
     def _indexes(self, first: int, end: int) -> dict[int, None]:
@@ -274,7 +346,7 @@ class FileReading:
 
     async def _from_anywhere(self, index: int) -> bytes:
         """Other machines are only listed if the nodes of this one cannot give it."""
-        located, until_s = self._located, time.monotonic() + NO_PEER_S
+        located, began_s = self._located, time.monotonic()
         while True:
             errors: dict[Address, StrewError] = {}
             if (chunk := await self._from_one(self._nodes, index, errors)) is not None:
@@ -291,7 +363,10 @@ class FileReading:
                 )
                 if is_refused or isinstance(error, IntegrityError):
                     raise error
-            if time.monotonic() > until_s:
+            waited_s = time.monotonic() - began_s
+            if waited_s > GONE_AFTER_S and await located.is_gone():
+                raise gone(located.found)
+            if waited_s > NO_PEER_S:
                 raise UnavailableError(
                     f"{located.found.shown}: no node sent a part of it for {NO_PEER_S:.0f} s",
                     hint="'strew status' shows which nodes have it; try again later",
@@ -332,8 +407,7 @@ class FileReading:
         return None
 
     async def _request(self, address: Address, index: int) -> bytes:
-        assert self._clients is not None
-        manifest, node = self._manifest, self._located.client(self._clients, address)
+        manifest, node = self._manifest, self._located.client(address)
         token = self._located.key.read_token(manifest.id)
         try:
             chunk = await node.chunk(manifest, index, token)
@@ -346,6 +420,14 @@ class FileReading:
                 hint="run 'strew verify --repair' there",
             )
         return chunk
+
+
+def gone(found: Found) -> GoneError:
+    """The error for a version that a program has begun to read."""
+    return GoneError(
+        f"{found.shown}: this version is gone",
+        hint="push it again, or let --keep and --keep-for keep more versions",
+    )
 
 
 def _has_failed(request: asyncio.Task[bytes]) -> bool:

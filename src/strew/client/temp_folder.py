@@ -4,7 +4,6 @@ It is in TMPDIR or in the data folder, whichever has room: in containers /tmp is
 cannot be written to."""
 
 import contextlib
-import fcntl
 import os
 import select
 import stat
@@ -14,12 +13,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from strew.client.state_folder import nearest_folder
 from strew.content.sizes import format_size
 from strew.errors import DiskError
 from strew.store.system.posix import KeptFreeError, disk_error, free_bytes_at
 from strew.store.system.private import make_private_folder
 from strew.store.system.room import KeepFree, Room
-from strew.store.system.temporary import LOCK, PREFIX, delete_left
+from strew.store.system.temporary import PREFIX, delete_left, lock_folder
 from strew.tasks import Step
 
 _STORE_BYTES: Final = 4 << 20
@@ -44,8 +44,7 @@ def temporary_folder(
         if data is not None and roomy == data:
             make_private_folder(data)
         made = tempfile.TemporaryDirectory(prefix=PREFIX, dir=roomy, ignore_cleanup_errors=True)
-        lock = os.open(Path(made.name) / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        lock = lock_folder(Path(made.name))
     except OSError as error:
         rule = error.strerror or "no writable folder found"
         raise DiskError(
@@ -63,19 +62,14 @@ def _places(data: Path | None) -> list[Path]:
     places = []
     with contextlib.suppress(FileNotFoundError):  # no folder can be written to
         places += [place for place in [Path(tempfile.gettempdir())] if place.is_dir()]
-    if data is not None and os.access(_nearest(data), os.W_OK | os.X_OK):
+    if data is not None and os.access(nearest_folder(data), os.W_OK | os.X_OK):
         places.append(data)
     return places
 
 
-def _nearest(folder: Path) -> Path:
-    """A folder, or the nearest above it that exists."""
-    return next((path for path in (folder, *folder.parents) if path.is_dir()), folder)
-
-
 def _roomy(places: list[Path], need_bytes: int | None, room: Room) -> Path | None:
     """The first place with enough room, or the one with most."""
-    folders = {place: str(_nearest(place)) for place in places}
+    folders = {place: str(nearest_folder(place)) for place in places}
     free = {place: free_bytes_at(at) - room.keep_free_bytes(at) for place, at in folders.items()}
     if need_bytes is not None:
         need_bytes += _STORE_BYTES

@@ -1,14 +1,9 @@
-"""The nodes that run on this machine, and the files that are on its disks already."""
+"""The nodes that run on this machine, and the files that they have."""
 
 import contextlib
 import os
-import stat
 from collections.abc import Iterable
-from functools import lru_cache
-from pathlib import Path
 from typing import NamedTuple
-
-import msgspec
 
 from strew.api.client import Clients, NodeClient
 from strew.api.places import Signature, place_proof, signature_of
@@ -16,22 +11,13 @@ from strew.api.values import NodeSnapshot
 from strew.client import units
 from strew.client.datafolders import listening_processes
 from strew.client.fleetkey import KEY_FILE, read_key
-from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
-from strew.content.manifest import Manifest
+from strew.content.digest import ArtifactId
 from strew.content.reference import LOCALHOST, NODE_PORT, Address
 from strew.errors import StrewError
 from strew.fleet import FleetKey, same_text
-from strew.settings.settings import Settings
-from strew.store.system.folders import folder_of
-from strew.store.system.posix import write_whole
-from strew.store.system.private import make_private_folder
-from strew.store.target.mark import Mark
 
 NODES_MAX = 8
 """Processes that are asked; only machines for tests have more than two."""
-
-DOWNLOADS_MAX = 256
-"""Downloads whose place is remembered. Each new one lists them all."""
 
 
 class OnDisk(NamedTuple):
@@ -89,52 +75,3 @@ async def place_at(
             if is_proven and (not path or os.access(place, os.R_OK)):
                 return OnDisk(place, signature)
     return None
-
-
-# --- downloads without a node --------------------------------------------------------------------
-
-
-def remember_download(settings: Settings, artifact: ArtifactId, target: str) -> None:
-    """Let `downloaded_file` find an artifact that was just installed. Failures are ignored."""
-    if settings.data is None:
-        return
-    with contextlib.suppress(OSError, StrewError):
-        record = _record_of(settings.data, artifact)
-        make_private_folder(record.parent)
-        place = (os.fsencode(target), *_identity(target))
-        write_whole(record, msgspec.msgpack.encode(place), durable=False)
-        for old in sorted(record.parent.iterdir(), key=os.path.getmtime)[:-DOWNLOADS_MAX]:
-            old.unlink()
-
-
-def downloaded_file(settings: Settings, manifest: Manifest, entry_index: int) -> OnDisk | None:
-    """A file of an earlier download, if nobody has replaced or changed it since."""
-    if settings.data is None:
-        return None
-    with contextlib.suppress(OSError, ValueError, msgspec.DecodeError):
-        record = _record_of(settings.data, manifest.id).read_bytes()
-        raw, inode, changed_ns = msgspec.msgpack.decode(record, type=tuple[bytes, int, int])
-        root, inside = os.fsdecode(raw), manifest.entries[entry_index].path
-        path = os.path.join(root, inside) if manifest.is_tree else root
-        status = os.lstat(path)
-        if _identity(root) == (inode, changed_ns) and stat.S_ISREG(status.st_mode):
-            mark = _mark_of(root, inode, changed_ns)
-            if mark is not None and mark.has_file(inside if manifest.is_tree else "", status):
-                return OnDisk(path, signature_of(status))
-    return None
-
-
-def _record_of(data: Path, artifact: ArtifactId) -> Path:
-    return data / "downloads" / artifact.removeprefix(ARTIFACT_ID_PREFIX)
-
-
-def _identity(root: str) -> tuple[int, int]:
-    """Another version at the same path has a mark too, and may have the same inode and times."""
-    status = os.lstat(root)
-    return status.st_ino, status.st_ctime_ns
-
-
-@lru_cache(maxsize=4)
-def _mark_of(root: str, _inode: int, _changed_ns: int) -> Mark | None:
-    with folder_of(root) as (folder_fd, name):
-        return Mark.read(folder_fd, name, name)

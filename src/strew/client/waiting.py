@@ -66,10 +66,12 @@ FAILOVER: Final[Errors] = (UnavailableError, NotFoundError)
 _TRACKER_PAUSES: Final = Backoff(0.05, 0.5)
 
 
-async def retrying(request: Callable[[], Awaitable[_T]], errors: Errors = NO_ANSWER) -> _T:
-    """The result of a request, which is repeated after these errors for up to TRACKER_S."""
+async def retrying(
+    request: Callable[[], Awaitable[_T]], errors: Errors = NO_ANSWER, within_s: float | None = None
+) -> _T:
+    """The result of a request, which is repeated after these errors, by default for TRACKER_S."""
     loop = asyncio.get_running_loop()
-    until_s, failures = loop.time() + TRACKER_S, 0
+    until_s, failures = loop.time() + (TRACKER_S if within_s is None else within_s), 0
     while True:
         try:
             return await request()

@@ -214,30 +214,33 @@ class Operation(Generic[_T]):
         return call.result()
 
 
-def blocking(prepare: Callable[_P, Operation[_T]]) -> Callable[_P, _T]:
-    """The function of `strew` that runs an operation."""
+def blocking(prepare: Callable[_P, Operation[_T]], name: str = "") -> Callable[_P, _T]:
+    """The function of `strew` that runs an operation, by default under the same name."""
 
     @wraps(prepare)
     def function(*arguments: _P.args, **keywords: _P.kwargs) -> _T:
         return prepare(*arguments, **keywords).run()
 
-    return _exported(function, "strew")
+    return _exported(function, "strew", name)
 
 
-def awaitable(prepare: Callable[_P, Operation[_T]]) -> Callable[_P, Coroutine[Any, Any, _T]]:
+def awaitable(
+    prepare: Callable[_P, Operation[_T]], name: str = ""
+) -> Callable[_P, Coroutine[Any, Any, _T]]:
     """Its twin in `strew.aio`."""
 
     @wraps(prepare)
     async def function(*arguments: _P.args, **keywords: _P.kwargs) -> _T:
         return await prepare(*arguments, **keywords).run_async()
 
-    return _exported(function, "strew.aio")
+    return _exported(function, "strew.aio", name)
 
 
-def _exported(function: Callable[_P, _T], module: str) -> Callable[_P, _T]:
+def _exported(function: Callable[_P, _T], module: str, name: str) -> Callable[_P, _T]:
     """For pickle and help()."""
     signature = inspect.signature(function)
     function.__module__ = module
+    function.__name__ = function.__qualname__ = name or function.__name__
     returned = signature.return_annotation.__args__[0]
     vars(function)["__signature__"] = signature.replace(return_annotation=returned)
     return function

@@ -6,18 +6,26 @@ import errno
 import io
 import operator
 import os
+import sys
 from concurrent.futures import Future
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
 import msgspec
 
 from strew.api.places import signature_of
-from strew.client.connection import Deadline, trackers_of
+from strew.client.connection import Deadline, connected, trackers_of
+from strew.client.finding import patiently
 from strew.client.reading import FileReading, Located, find_on_disk, locate
+from strew.client.remote_sources import Import
 from strew.client.this_machine import OnDisk
-from strew.content.reference import LINK_PREFIX, Reference, parse_reference
+from strew.content.digest import ArtifactId
+from strew.content.reference import LINK_PREFIX
 from strew.errors import UsageError
-from strew.library.calls import Call, Operation, Reporter
+from strew.library.addresses import Meaning, first_found, is_model, meanings_of
+from strew.library.calls import Operation, Reporter
+from strew.library.loop import process_loop
 from strew.library.options import Options, StrPath, settings_of
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
@@ -30,14 +38,21 @@ BUFFER_BYTES = 128 << 10
 PIECE_BYTES = 8 << 20
 """Requested at once for a larger read that does not come from the disk."""
 
+DESCRIPTORS_MAX = 128
+"""So many files on the disk stay open, and can be read there even after they were replaced. Any
+further one is opened for each read, so a program can have more files than descriptors."""
+
+_READING = os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW
+
+_descriptors: set[int] = set()
+
 
 class FolderError(UsageError, IsADirectoryError):
     """A path that is to be read is a folder."""
 
 
 class RawFile(io.RawIOBase):
-    """Reads from the disk for as long as the file there is unchanged, else by chunks. For those it
-    has a thread, from the first read in each process until it is closed."""
+    """Reads from the disk for as long as the file there is unchanged, else by chunks."""
 
     mode = "rb"
 
@@ -47,13 +62,13 @@ class RawFile(io.RawIOBase):
         self.name = f"{LINK_PREFIX}{located.found.reference or located.found.artifact}/{self.path}"
         self._entry_index = entry_index
         self._position = 0
-        self._reading: tuple[int, FileReading, Call[Any]] | None = None
-        """With the id of the process in which it runs."""
-        self._fd, self.on_disk = -1, None
-        if on_disk is not None:
+        self._reading: tuple[int, FileReading] | None = None
+        """With the id of the process whose loop it uses."""
+        self._fd, self.on_disk = -1, on_disk
+        if on_disk is not None and len(_descriptors) < DESCRIPTORS_MAX:
             with contextlib.suppress(OSError):
-                self._fd = os.open(on_disk.path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW)
-                self.on_disk = on_disk
+                self._fd = os.open(on_disk.path, _READING)
+                _descriptors.add(self._fd)
 
     def readable(self) -> bool:
         return True
@@ -110,10 +125,13 @@ class RawFile(io.RawIOBase):
 
     def from_disk(self, view: memoryview) -> int:
         """Read at the position, which stays; 0 if the file is not there, or has changed."""
-        if self.on_disk is not None:
-            with contextlib.suppress(OSError):
-                count = os.preadv(self._fd, [view], self._position)
-                if count and signature_of(os.fstat(self._fd)) == self.on_disk.signature:
+        if (on_disk := self.on_disk) is not None:
+            with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+                if (fd := self._fd) < 0:
+                    fd = os.open(on_disk.path, _READING)
+                    stack.callback(os.close, fd)
+                count = os.preadv(fd, [view], self._position)
+                if count and signature_of(os.fstat(fd)) == on_disk.signature:
                     return count
             self.on_disk = None
         return 0
@@ -127,14 +145,10 @@ class RawFile(io.RawIOBase):
                 known: Future[bytes] = Future()
                 known.set_result(data)
                 return known
-            self._reading = os.getpid(), reading, Call(reading.run())
-            self._reading[2].start()
-        _, reading, call = self._reading
-        if call.ended.done():
-            self._reading = None
-            call.result()  # raises why it has ended
-        read = reading.read(first, end, size_bytes - (end - first))
-        return asyncio.run_coroutine_threadsafe(read, call.loop)
+            self._reading = os.getpid(), reading
+        loop = process_loop()
+        read = self._reading[1].read(first, end, size_bytes - (end - first))
+        return asyncio.run_coroutine_threadsafe(read, loop)
 
     def _require_open(self) -> None:
         if self.closed:
@@ -145,9 +159,10 @@ class RawFile(io.RawIOBase):
         reading, self._reading = self._reading, None
         super().close()
         if fd >= 0:
+            _descriptors.discard(fd)
             os.close(fd)
-        if reading is not None and reading[0] == os.getpid():
-            reading[2].stop()
+        if reading is not None and reading[0] == os.getpid() and not sys.is_finalizing():
+            process_loop().call_soon_threadsafe(reading[1].forget)
 
 
 class File(io.BufferedReader):
@@ -155,10 +170,17 @@ class File(io.BufferedReader):
     the settings with their keys."""
 
     def __init__(self, raw: RawFile) -> None:
-        super().__init__(raw, BUFFER_BYTES)
+        super().__init__(raw, max(1, min(BUFFER_BYTES, raw.size)))
         self._file = raw
         self.size: int = raw.size
         self.artifact: str = raw.located.found.artifact
+
+    @property
+    def path(self) -> Path | None:
+        """Where the verified file is on this machine, for libraries that take only paths. None if
+        it is read over the network: `strew.get` puts it on the disk."""
+        on_disk = self._file.on_disk
+        return Path(on_disk.path) if on_disk is not None else None
 
     def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
         located = self._file.located
@@ -168,7 +190,7 @@ class File(io.BufferedReader):
 
 
 def _reopened(settings: Settings, artifact: str, path: str, position: int) -> File:
-    file = opening(settings, parse_reference(artifact), path).run()
+    file = _opening(settings, artifact, path).run()
     file.seek(position)
     return file
 
@@ -223,31 +245,48 @@ class AsyncFile:
         await self.close()
 
 
-def opening(
-    settings: Settings, reference: Reference, path: str, timeout_s: float | None = None
-) -> Operation[File]:
-    """See `open`."""
+async def file_in(located: Located, path: str) -> File:
+    """Open a file of an artifact. Raises NoEntryError or FolderError if there is none."""
+    manifest, index = located.manifest, located.tree.find(path)
+    if index is None and not manifest.is_tree:
+        index = 0
+    if index is None or manifest.entries[index].kind != "file":
+        raise FolderError(
+            f"{located.found.shown}/{path} is a folder", hint="give the path of a file in it"
+        )
+    return File(RawFile(located, index, await find_on_disk(located, index)))
 
-    async def work(_out: Reporter, _limit: Deadline) -> File:
-        located = await locate(settings, reference)
-        manifest, index = located.manifest, located.tree.find(path)
-        if index is None and not manifest.is_tree:
-            index = 0
-        if index is None or manifest.entries[index].kind != "file":
-            raise FolderError(
-                f"{located.found.shown}/{path} is a folder", hint="give the path of a file in it"
-            )
-        return File(RawFile(located, index, await find_on_disk(located, index)))
+
+def _opening(
+    settings: Settings, ref: str, path: str, timeout_s: float | None = None
+) -> Operation[File]:
+    meanings = [] if is_model(ref) else meanings_of(ref)
+
+    async def work(out: Reporter, limit: Deadline) -> File:
+        tried = meanings or [Meaning(await _read_model(settings, ref, out, limit))]
+        located, inside = await first_found(tried, partial(locate, settings), settings, limit)
+        return await file_in(located, "/".join(filter(None, (inside, path))))
 
     return Operation(work, None, timeout_s)
+
+
+async def _read_model(settings: Settings, ref: str, out: Reporter, limit: Deadline) -> ArtifactId:
+    """Have the fleet read a model from the hub, if it has not yet."""
+
+    async def read() -> ArtifactId:
+        async with connected(settings) as origin:
+            return await Import(origin, ref).finish(out)
+
+    return await patiently(read, settings.at, limit)
 
 
 def open(
     ref: str, path: StrPath = "", *, timeout: float | None = None, **options: Unpack[Options]
 ) -> Operation[File]:
     """Open a file of an artifact for reading: binary, buffered and seekable. `path` is relative to
-    the published folder, and can be left out for a single file. `timeout` is for opening.
+    the published folder, and can be left out for a single file, or if `ref` is NAME:TAG/PATH.
+    `timeout` is for opening.
 
     It is read from the disk if it is on this machine. Otherwise only the chunks that are read are
     fetched and verified: from the machine's node, as they arrive there, or from other nodes."""
-    return opening(settings_of(options), parse_reference(ref), os.fspath(path), timeout)
+    return _opening(settings_of(options), ref, os.fspath(path), timeout)

@@ -4,68 +4,78 @@
 
 A version is listed as a folder, also if it is a single file. `NAME:TAG` alone is then that file,
 and `NAME:TAG/` the folder. Above the versions are the parts of names: `team/app:1` is in the folder
-`team`. Each call resolves the name anew.
+`team`.
+
+A file system object keeps the version that a name first meant, so one scan never mixes two. fsspec
+does not cache these objects, so the next `fsspec.open` or `load_dataset` sees the next version.
 
 Libraries take FileNotFoundError for "no data here": zarr reads such a chunk as zeros, and version 2
-does so for any OSError. So an outage, and a version that this file system has read and that is gone
-now, are errors of other classes.
+does so for any OSError. So an outage, and a version that is gone, are errors of other classes.
 """
 
 import errno
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar, cast
+from datetime import UTC, datetime
+from typing import Any, cast
 
 from fsspec import AbstractFileSystem
 from fsspec.spec import AbstractBufferedFile
 
-from strew.client.connection import Deadline, connected
-from strew.client.reading import locate
-from strew.client.tree import NoEntryError, Tree
-from strew.content.reference import LINK_PREFIX, Link, Reference, parse_reference
-from strew.errors import (
-    ConfigurationError,
-    NotFoundError,
-    StrewError,
-    UnavailableError,
-    UsageError,
-)
+from strew.client.connection import Deadline, Found, connected
+from strew.client.finding import patiently
+from strew.client.reading import GoneError, Located, gone, locate
+from strew.client.tree import NoEntryError
+from strew.content.digest import ARTIFACT_ID_PREFIX
+from strew.content.reference import LINK_PREFIX, Reference
+from strew.errors import NotFoundError, StrewError
+from strew.library.addresses import first_found, meanings_of_path
+from strew.library.arrow import teach_pyarrow
 from strew.library.calls import Operation, Reporter
-from strew.library.file import File, opening
+from strew.library.file import File, file_in
 from strew.library.options import Options, settings_of
-from strew.protocol.addresses import parse_ip
-from strew.settings.settings import Settings
 
-PORT_MIN = 1024
-"""In `model:1/a:b` the number is a tag, unless an IP address stands before it."""
+FSSPEC_KEYWORDS = frozenset(
+    {"use_listings_cache", "listings_expiry_time", "max_paths", "skip_instance_cache"}
+    | {"asynchronous", "loop", "batch_size", "auto_mkdir"}
+)
+"""What fsspec, or a library that uses it, may give to any file system."""
 
 Info = dict[str, Any]
-_T = TypeVar("_T")
-
-
-class GoneError(NotFoundError):
-    """A version was removed while a program read it. It must not be an OSError; see the module."""
 
 
 class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has no types
-    """Takes the keywords of strew.Options. It has no connections between calls."""
+    """Takes the keywords of strew.Options, and raises TypeError for others."""
 
     protocol = "strew"
+    cachable = False
 
     def __init__(self, **keywords: Any) -> None:
-        own = {name: keywords.pop(name) for name in Options.__optional_keys__ & keywords.keys()}
-        super().__init__(**keywords)
-        self._options = cast(Options, own)
-        self._seen: set[Reference] = set()
-        """The versions that it has found."""
+        common = {name: keywords.pop(name) for name in FSSPEC_KEYWORDS & keywords.keys()}
+        super().__init__(**common)
+        self._settings = settings_of(cast(Options, keywords))
+        self._versions: dict[Reference, Found] = {}
+        """What each name has meant since it was first found."""
+        self._located: dict[Reference, Located] = {}
+        teach_pyarrow()
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Worker processes get the versions too: they read chunks without opening the array."""
-        return *super().__reduce__(), set(self._seen)
+        return *super().__reduce__(), dict(self._versions)
 
-    def __setstate__(self, seen: set[Reference]) -> None:
-        self._seen |= seen
+    def __setstate__(self, versions: dict[Reference, Found]) -> None:
+        self._versions = versions
+
+    def invalidate_cache(self, path: str | None = None) -> None:
+        """Resolve the name in a path anew at the next call; without a path, all names."""
+        named = [
+            meaning.reference for meaning in meanings_of_path(self._strip_protocol(path or ""))
+        ]
+        for reference in named or list(self._versions):
+            self._versions.pop(reference, None)
+            self._located.pop(reference, None)
+        super().invalidate_cache(path)
 
     def _open(self, path: str, mode: str = "rb", **keywords: Any) -> "File | _Blocks":
         if mode != "rb":
@@ -75,7 +85,8 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         return self._file(path)
 
     def _file(self, path: str) -> File:
-        return self._at(path, lambda *where: opening(*where).run())
+        located, inside = self._version_of(path)
+        return Operation(lambda _out, _limit: file_in(located, inside)).run()
 
     def info(self, path: str, **_: Any) -> Info:
         is_folder_meant, path = str(path).endswith("/"), self._strip_protocol(path)
@@ -83,6 +94,12 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         if isinstance(folder, _Files) and not is_folder_meant:
             return folder.info_of_opened(path)
         return folder.info(path)
+
+    def modified(self, path: str) -> datetime:
+        """When the version was published."""
+        return datetime.fromtimestamp(self.info(path).get("mtime", 0.0), UTC)
+
+    created = modified
 
     def expand_path(self, path: Any, *words: Any, **keywords: Any) -> list[str]:
         """A single file that is listed as a folder ends with a slash, so that `get` makes one."""
@@ -137,7 +154,7 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         except FileNotFoundError:
             return None
         except GoneError:
-            if all(inside for _, inside in _meanings(self._strip_protocol(path))):
+            if all(meaning.inside for meaning in meanings_of_path(self._strip_protocol(path))):
                 raise
             return None
 
@@ -200,47 +217,49 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     def _folder(self, path: str) -> "_Files | _Names":
         """What knows a path. Raises FileNotFoundError if no version has it."""
         if ":" in path:
-            return self._at(path, _Files)
-        settings = settings_of(self._options)
+            return _Files(*self._version_of(path))
 
-        async def names(_out: Reporter, _limit: Deadline) -> list[str]:
-            async with connected(settings) as client:
+        async def names() -> list[str]:
+            async with connected(self._settings) as client:
                 return [record.reference for record in await client.names()]
 
-        return _Names(Operation(names).run())
+        async def work(_out: Reporter, limit: Deadline) -> list[str]:
+            return await patiently(names, self._settings.at, limit)
 
-    def _at(self, path: str, work: Callable[[Settings, Reference, str], _T]) -> _T:
-        """The result of `work` for the first meaning of a path that exists. Raises
-        FileNotFoundError only if the fleet has answered that there is none."""
-        settings, url = settings_of(self._options), f"{LINK_PREFIX}{path}"
-        errors: list[StrewError] = []
-        for reference, inside in _meanings(path):
-            try:
-                result = work(settings, reference, inside)
-            except NoEntryError as error:
-                self._seen.add(reference)
-                errors.append(error)
-            except NotFoundError as error:
-                if reference in self._seen:
-                    raise GoneError(
-                        f"{url}: this version is gone: {error.message}",
-                        hint="push it again, or let --keep and --keep-for keep more versions",
-                    ) from None
-                errors.append(error)
-            except (UnavailableError, ConfigurationError) as error:
-                if reference in self._seen:
-                    raise
-                errors.append(error)
-            else:
-                self._seen.add(reference)
-                return result
-        if not errors:
-            raise NoEntryError(f"{url} is not {LINK_PREFIX}NAME:TAG/PATH")
-        # The version that lacks the file decides, or else the last meaning, which has an address.
-        deciding = next((error for error in errors if isinstance(error, NoEntryError)), errors[-1])
-        if not isinstance(deciding, NotFoundError):
-            raise deciding
-        raise NoEntryError(f"{url}: {deciding.message}")
+        return _Names(Operation(work).run())
+
+    def _version_of(self, path: str) -> tuple[Located, str]:
+        """The version that a path is in, and the path inside it. Raises FileNotFoundError only if
+        the fleet has answered that there is no such name."""
+        meanings = meanings_of_path(path)
+        meanings = [each for each in meanings if each.reference in self._versions] or meanings
+        if not meanings:
+            raise NoEntryError(f"{LINK_PREFIX}{path} is not {LINK_PREFIX}NAME:TAG/PATH")
+        if (located := self._located.get(meanings[0].reference)) is not None:
+            return located, meanings[0].inside
+
+        async def work(_out: Reporter, limit: Deadline) -> tuple[Located, str]:
+            return await first_found(meanings, self._locate, self._settings, limit)
+
+        try:
+            return Operation(work).run()
+        except GoneError:
+            raise
+        except NotFoundError as error:
+            raise NoEntryError(f"{LINK_PREFIX}{path}: {error.message}") from None
+
+    async def _locate(self, reference: Reference) -> Located:
+        """If several threads resolve a name at once, the first answer counts for all."""
+        found = self._versions.get(reference)
+        try:
+            located = await locate(self._settings, reference, found)
+        except NotFoundError:
+            if found is not None:
+                raise gone(found) from None
+            raise
+        if self._versions.setdefault(reference, located.found) != located.found:
+            return await self._locate(reference)
+        return self._located.setdefault(reference, located)
 
 
 class _Blocks(AbstractBufferedFile):  # type: ignore[misc]
@@ -259,35 +278,18 @@ class _Blocks(AbstractBufferedFile):  # type: ignore[misc]
         self._file.close()
 
 
-def _meanings(path: str) -> list[tuple[Reference, str]]:
-    """The reference and the path inside it: `data:2026/a:b` may be a name, or else a link."""
-    parts = path.strip("/").split("/")
-    ends = [number + 1 for number, part in enumerate(parts) if ":" in part][:2]
-    found: list[tuple[Reference, str]] = []
-    for prefix, end in zip(("", LINK_PREFIX), ends, strict=False):
-        with suppress(UsageError):
-            reference = parse_reference(prefix + "/".join(parts[:end]))
-            meaning = reference, "/".join(parts[end:])
-            if not isinstance(reference, Link):
-                found.append(meaning)
-            elif (first := reference.addresses[0]).host == "localhost" or parse_ip(first.host):
-                return [meaning]
-            elif first.port >= PORT_MIN or not found:
-                found.append(meaning)
-    return found
-
-
 def _folder_info(path: str) -> Info:
     return {"name": path, "size": 0, "type": "directory"}
 
 
 class _Files:
-    """A path inside an artifact. Raises NotFoundError if there is no such artifact or path."""
+    """A path inside an artifact. Raises NoEntryError if there is no such path."""
 
-    def __init__(self, settings: Settings, reference: Reference, inside: str) -> None:
-        located = Operation(lambda _out, _limit: locate(settings, reference)).run()
-        self._tree: Tree = located.tree
+    def __init__(self, located: Located, inside: str) -> None:
+        self._tree = located.tree
         self._index = self._tree.find(inside)
+        publication = located.found.publication
+        self._published_s = publication.published_s if publication is not None else 0.0
 
     def info(self, path: str) -> Info:
         return self._info(path, self._index)
@@ -298,9 +300,12 @@ class _Files:
         return self._info(path, 0 if is_single_file else self._index)
 
     def _info(self, path: str, index: int | None) -> Info:
-        """With the id of the artifact, by which caches of fsspec notice a new version."""
+        """Caches notice a new version by `ETag` or by `mtime`. So the time is that of the name,
+        not a published time of the file, which two versions can share. An id has the time 0."""
         manifest = self._tree.manifest
-        info = _folder_info(path) | {"artifact": manifest.id}
+        tag = f"{manifest.id.removeprefix(ARTIFACT_ID_PREFIX)}-{index or 0}"
+        info = _folder_info(path) | {"artifact": manifest.id, "ETag": tag}
+        info["mtime"] = info["created"] = self._published_s
         if index is not None and (entry := manifest.entries[index]).kind == "file":
             info |= {"size": entry.size_bytes, "type": "file", "mode": entry.mode}
         return info

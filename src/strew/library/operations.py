@@ -1,25 +1,34 @@
 """The functions of the Python API, each written once: strew.library.calls makes a blocking and an
 asynchronous one of it. They run what the commands run."""
 
+import dataclasses
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Unpack
 
 from strew.client.activate import Activate, run_activate
-from strew.client.arrival import arrival
-from strew.client.connection import Deadline, connected
+from strew.client.arrival import arrival, newest_of, published
+from strew.client.connection import Deadline, Found, Reached, connected
+from strew.client.finding import patiently
 from strew.client.get import Get, getting
+from strew.client.naming import own_signatory, withdraw
 from strew.client.push import Push, is_path, run_push, times_of
 from strew.client.status import reference_in, transfer_status
 from strew.client.waves import parse_share, parse_waves
-from strew.content.reference import parse_name
+from strew.content.digest import ARTIFACT_ID_PREFIX
+from strew.content.pattern import matches
+from strew.content.reference import LINK_PREFIX, Reference, parse_name
 from strew.content.selection import Patterns, Selection
+from strew.errors import UsageError, quoted
+from strew.library.addresses import name_meant, pattern_meant, version_found, version_meant
 from strew.library.calls import OnProgress, Operation, Reporter
 from strew.library.options import Options, StrPath, settings_of
-from strew.library.results import Activated, Fetched, Pushed, Status, result_of
+from strew.library.results import Activated, Arrived, Fetched, Published, Pushed, Status, result_of
 from strew.protocol.prefetches import is_image_address
+from strew.protocol.publication import Publication
 from strew.settings.quantity import parse_duration
 from strew.store.ingest.scanning import KeptAttributes
 from strew.store.system.textfile import expanded
@@ -62,9 +71,10 @@ def get(
     """Download NAME:TAG, an id, a strew:// link or an hf:// model, as `strew get REF -o INTO` does.
 
     A folder becomes `into`. A file does too, unless that is an existing folder. If `into` ends with
-    a slash, both go inside it. Files appear once all are verified; a call that fails or is
-    cancelled leaves nothing. `replace` allows to replace a folder with other content. `include`
-    and `exclude` select files, each by one pattern or several."""
+    a slash, both go inside it. Files appear once all are verified. After a call that fails or is
+    cancelled, the next one resumes; if the files are there, it returns without reading them.
+    `replace` allows to replace a folder with other content. `include` and `exclude` select files,
+    each by one pattern or several."""
     settings = settings_of(options)
     output = os.fspath(into or "") or "./"
     request = Get(
@@ -76,9 +86,10 @@ def get(
         is_embedded=True,
     )
 
-    async def work(out: Reporter, _limit: Deadline) -> Fetched:
+    async def work(out: Reporter, limit: Deadline) -> Fetched:
+        meant = dataclasses.replace(request, reference=await version_meant(ref, settings, limit))
         with _keeping_working_folder():
-            async with getting(request, settings, out) as got:
+            async with getting(meant, settings, out, limit) as got:
                 for note in got.outcome.notes:
                     out.warn(note)
                 return result_of(got.facts, Fetched)
@@ -118,6 +129,8 @@ def push(
     yields to other traffic."""
     settings = settings_of(options)
     source = os.fspath(path)
+    if name is not None:
+        name, settings = name_meant(name, settings)
     request = Push(
         source=_absolute(source) if is_path(source) else source,
         name=name,
@@ -138,7 +151,7 @@ def push(
     )
 
     async def work(out: Reporter, limit: Deadline) -> Pushed:
-        await run_push(request, settings, out, limit)
+        await patiently(partial(run_push, request, settings, out, limit), settings.at, limit)
         return result_of(out.facts(), Pushed)
 
     return Operation(work, progress, timeout)
@@ -159,7 +172,7 @@ def activate(
     """Make a staged version the active one, as `strew activate` does: in `waves` such as
     ["canary", "10%", "100%"], `pause` seconds apart. Raises PartialError if a wave fails; with
     `rollback_on_failure` the earlier version is activated again first."""
-    settings = settings_of(options)
+    ref, settings = name_meant(ref, settings_of(options))
     request = Activate(
         name=parse_name(ref),
         quorum=parse_share(str(quorum)),
@@ -171,7 +184,7 @@ def activate(
     )
 
     async def work(out: Reporter, limit: Deadline) -> Activated:
-        await run_activate(request, settings, out, limit)
+        await patiently(partial(run_activate, request, settings, out, limit), settings.at, limit)
         return result_of(out.facts(), Activated)
 
     return Operation(work, None, timeout)
@@ -183,11 +196,15 @@ def status(
     """How far each machine is with an artifact, as `strew status REF` shows it."""
     settings = settings_of(options)
 
-    async def work(_out: Reporter, _limit: Deadline) -> Status:
-        wanted = await reference_in(ref, settings)
+    async def ask(text: str) -> Status:
+        wanted = await reference_in(text, settings)
         async with connected(settings, wanted) as client:
             state = await transfer_status(client, wanted, trackerless=trackerless)
         return result_of(state.facts(), Status)
+
+    async def work(_out: Reporter, limit: Deadline) -> Status:
+        text = await version_meant(ref, settings, limit) if ref.startswith(LINK_PREFIX) else ref
+        return await patiently(partial(ask, text), settings.at, limit)
 
     return Operation(work, None, timeout)
 
@@ -195,11 +212,92 @@ def status(
 def wait_for(
     ref: str,
     *,
+    after: Arrived | str | None = None,
     progress: OnProgress | None = None,
     timeout: float | None = None,
     **options: Unpack[Options],
-) -> Operation[Path]:
-    """Wait until a name is published and this machine has it, and return its path: where the node
-    has installed it, or if none follows the name, a download in `files` of the data folder."""
-    settings = settings_of(options)
-    return Operation(lambda out, limit: arrival(ref, settings, out, limit), progress, timeout)
+) -> Operation[Arrived]:
+    """Wait until a name is published and this machine has it, and return a path that keeps this
+    version. It comes from this machine's node, or is downloaded if none follows the name.
+
+    Of the names that match a pattern such as `policy:*`, the one that was published last counts.
+    `after` waits for a later version than an earlier result, or for another one than an id."""
+    settings, pattern = settings_of(options), ""
+    if "*" in ref:
+        pattern, settings = pattern_meant(ref, settings)
+    known = after.artifact if isinstance(after, Arrived) else after
+    if known is not None and not str(known).startswith(ARTIFACT_ID_PREFIX):
+        raise UsageError(
+            f"after={quoted(str(after))}: not a version",
+            hint="give what wait_for returned, or the `artifact` of a result",
+        )
+
+    def is_wanted(found: Found) -> bool:
+        if isinstance(after, Arrived) and after._version and found.publication is not None:
+            return found.publication.version > after._version
+        return found.artifact != known
+
+    async def work(out: Reporter, limit: Deadline) -> Arrived:
+        async def find() -> tuple[Reference, Found]:
+            state = f"{ref} is not published" if after is None else f"{ref} has no next version"
+            limit.reached = lambda: Reached(state)
+            if not pattern:
+                return await version_found(ref, settings, limit)
+            found = await patiently(partial(newest_of, pattern, settings), settings.at, limit)
+            return found.artifact, found
+
+        reference, found = await published(find, is_wanted)
+        got = await arrival(reference, found, settings, out, limit)
+        path = Arrived(_loadable(got.path))
+        path.reference, path.artifact, path._release = found.reference, found.artifact, got.release
+        path._version = found.publication.version if found.publication is not None else 0
+        return path
+
+    return Operation(work, progress, timeout)
+
+
+def _loadable(root: Path) -> Path:
+    """A model that was pushed with --hf-cache has its files in its one snapshot."""
+    snapshots = [*root.glob("snapshots/*")] if root.name.startswith("models--") else []
+    return snapshots[0] if len(snapshots) == 1 else root
+
+
+def list_names(
+    pattern: str = "*", *, timeout: float | None = None, **options: Unpack[Options]
+) -> Operation[list[Published]]:
+    """The published names that match a pattern such as `ckpt:*`, the oldest first."""
+    pattern, settings = pattern_meant(pattern, settings_of(options))
+
+    async def ask() -> list[Published]:
+        async with connected(settings) as client:
+            names = sorted(await client.names(), key=lambda record: record.version)
+        return [_published(record) for record in names if matches(pattern, record.reference)]
+
+    return Operation(lambda _out, limit: patiently(ask, settings.at, limit), None, timeout)
+
+
+def remove(
+    ref: str, *, timeout: float | None = None, **options: Unpack[Options]
+) -> Operation[Published]:
+    """Withdraw NAME:TAG and delete its files on all machines, as `strew rm` does, and return what
+    it was. Files stay if they have another name. Raises NotFoundError if it is not published."""
+    ref, settings = name_meant(ref, settings_of(options))
+    name = parse_name(ref)
+
+    async def ask() -> Published:
+        async with connected(settings) as client:
+            present = await client.resolve(name)
+            await withdraw(client, present, settings, own_signatory(settings))
+        return _published(present)
+
+    return Operation(lambda _out, limit: patiently(ask, settings.at, limit), None, timeout)
+
+
+def _published(record: Publication) -> Published:
+    return Published(
+        reference=record.reference,
+        artifact=record.artifact,
+        name=record.name,
+        size_bytes=record.size_bytes,
+        published_unix_s=record.published_s,
+    )

@@ -1,8 +1,9 @@
 """What the functions of the Python API return. Fields are named as with --json."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any, Literal, TypeVar
+from pathlib import Path, PosixPath
+from typing import Any, Literal, Self, TypeVar
 
 import msgspec
 
@@ -36,6 +37,42 @@ class Fetched:
 
     def __fspath__(self) -> str:
         return str(self.path)
+
+    __str__ = __fspath__
+
+
+class Arrived(PosixPath):
+    """The path of a version, whose files stay as they are until `release`, the end of a `with`
+    block, or the end of the process. Paths that are made from it hold nothing."""
+
+    reference: str = ""
+    artifact: str = ""
+    _version: int = 0
+    _release: Callable[[], None] | None = None
+
+    def release(self) -> None:
+        """Let the files be deleted. Raises InputChangedError if they could not be held, and a node
+        has replaced them meanwhile."""
+        release, self._release = self._release, None
+        if release is not None:
+            release()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.release()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Published:
+    """A name. `name` is that of the file or folder; it is empty for a container image."""
+
+    reference: str
+    artifact: str
+    name: str
+    size_bytes: int
+    published_unix_s: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,6 +11,7 @@ Several processes may open it: a running node, and commands that read.
 
 import sqlite3
 import threading
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -21,10 +22,11 @@ from strew.errors import ConfigurationError, DiskError
 from strew.protocol.publication import Signature, Signatures
 from strew.security.trust.keys import KeyId
 from strew.security.trust.policy import Floor
-from strew.store.system.posix import full_disk_error
+from strew.store.system.posix import full_disk_error, write_whole
 from strew.store.system.private import keep_database_private, make_private_folder
 
 SIGNED_FILE = "signed.sqlite"
+COPY_FILE = "minimum-versions.json"
 SCHEMA_VERSION = 1
 _APPLICATION_ID = 0x73747274  # "strt": tells our file from any other SQLite file
 
@@ -50,12 +52,48 @@ PRAGMA application_id = {_APPLICATION_ID};
 
 _decoder: msgspec.msgpack.Decoder[tuple[Signature, ...]] = msgspec.msgpack.Decoder(Signatures)
 
+_FLOORS = "SELECT reference, key, version, artifact FROM floors"
+
 _RAISE = """INSERT INTO floors VALUES (?, ?, ?, ?) ON CONFLICT (reference, key) DO UPDATE SET
     version = excluded.version, artifact = excluded.artifact
     WHERE (excluded.version, excluded.artifact) > (version, artifact)"""
 
 _FORGET = """DELETE FROM floors WHERE (reference, key) IN (
     SELECT reference, key FROM floors ORDER BY version DESC LIMIT -1 OFFSET ?)"""
+
+
+def copied_floors(folder: Path) -> list[Floor]:
+    """The floors of a data folder in which SQLite cannot work: those of `copy_floors`, and those of
+    a database that is there. What cannot be read is left out."""
+    floors = _copy_in(folder)
+    with suppress(sqlite3.Error):
+        path = f"{(folder / SIGNED_FILE).absolute().as_uri()}?mode=ro&immutable=1"
+        with closing(sqlite3.connect(path, uri=True)) as database:
+            floors += map(_floor_of, database.execute(_FLOORS))
+    return floors
+
+
+def copy_floors(folder: Path, floors: list[Floor]) -> None:
+    """Add floors to a plain file in such a folder, for other machines and later containers. It
+    needs no lock: if two write at once, the next call adds what was lost. Failures are ignored."""
+    before = _copy_in(folder)
+    ordered = sorted({*before, *floors}, key=lambda floor: (floor.version, floor.artifact))
+    highest = {(floor.reference, floor.key): floor for floor in ordered[-FLOORS_MAX:]}
+    if set(highest.values()) != set(before):
+        with suppress(OSError):
+            make_private_folder(folder)
+            write_whole(folder / COPY_FILE, msgspec.json.encode(list(highest.values())))
+
+
+def _copy_in(folder: Path) -> list[Floor]:
+    with suppress(OSError, msgspec.DecodeError):
+        return msgspec.json.decode((folder / COPY_FILE).read_bytes(), type=list[Floor])
+    return []
+
+
+def _floor_of(row: tuple[Any, ...]) -> Floor:
+    reference, key, version, artifact = row
+    return Floor(reference, KeyId(key), version, artifact)
 
 
 class SignedRecords:
@@ -84,8 +122,7 @@ class SignedRecords:
 
     def floors(self) -> list[Floor]:
         """All saved floors."""
-        rows = self._run("SELECT reference, key, version, artifact FROM floors")
-        return [Floor(reference, KeyId(key), version, a) for reference, key, version, a in rows]
+        return list(map(_floor_of, self._run(_FLOORS)))
 
     def keep_floors(self, floors: list[Floor]) -> None:
         """Save floors, unless higher ones are there. They are on disk when this returns."""

@@ -4,6 +4,7 @@
 trusted if this file or the setting `trust` has it, unless the file revokes it.
 """
 
+import contextlib
 import fcntl
 import os
 from collections.abc import Callable
@@ -121,7 +122,8 @@ class TrustFile:
         except OSError as error:
             raise self._unwritable(error) from None
         try:
-            fcntl.flock(lock, fcntl.LOCK_EX)
+            with contextlib.suppress(OSError):  # a file system without locks
+                fcntl.flock(lock, fcntl.LOCK_EX)
             policy = edit(self.read())
             if max(len(policy.anchors), len(policy.revoked)) > ANCHORS_MAX:
                 raise UsageError(f"{self.path}: at most {ANCHORS_MAX} keys", hint="use patterns")

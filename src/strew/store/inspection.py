@@ -92,8 +92,8 @@ def is_in_use(folder: Path) -> bool:
         return False
     try:
         fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
+    except OSError as error:  # no process starts on a file system without locks
+        return isinstance(error, BlockingIOError)
     finally:
         os.close(fd)
     return False

@@ -26,6 +26,13 @@ _TMPFS_MAGIC = 0x01021994
 _NO_MODES_MAGICS = (0x4D44, 0x2011BAB0, 0xFF534D42, 0xFE534D42)
 """FAT, exFAT, CIFS, SMB 2 and 3; from linux/magic.h."""
 
+_LOCAL_MAGICS = (
+    *(0xEF53, 0x58465342, 0x9123683E, 0x2FC12FC1, 0xF2F52010, 0xCA451A4E, 0x3153464A, 0x52654973),
+    *(0x3434, 0x24051905, 0x7366746E, 0x4D44, 0x2011BAB0, 0x794C7630, 0x858458F6, _TMPFS_MAGIC),
+)
+"""ext2 to ext4, XFS, Btrfs, ZFS, F2FS, bcachefs, JFS, ReiserFS, NILFS, UBIFS, NTFS, FAT, exFAT,
+overlayfs, ramfs and tmpfs."""
+
 _STATFS_BYTES_MAX = 256
 """Larger than struct statfs, which has 120 bytes on common platforms."""
 
@@ -223,10 +230,19 @@ def is_folder_in_memory(path: str) -> bool:
 def keeps_modes(path: str) -> bool:
     """Whether the file system of a path has permissions, according to statfs(2); True if that is
     not known."""
+    return _magic_of(path) not in _NO_MODES_MAGICS
+
+
+def is_local_disk(path: str | os.PathLike[str]) -> bool:
+    """Whether a path is on a kind of file system that no other machine can have mounted."""
+    return _magic_of(path) in _LOCAL_MAGICS
+
+
+def _magic_of(path: str | os.PathLike[str]) -> int | None:
     statfs = ctypes.create_string_buffer(_STATFS_BYTES_MAX)
     if libc.statfs(os.fsencode(path), statfs) != 0:
-        return True
-    return ctypes.c_ulong.from_buffer(statfs).value & 0xFFFFFFFF not in _NO_MODES_MAGICS
+        return None
+    return ctypes.c_ulong.from_buffer(statfs).value & 0xFFFFFFFF
 
 
 def syncfs_reports_errors() -> bool:

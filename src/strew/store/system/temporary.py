@@ -1,15 +1,19 @@
 """Temporary folders that killed commands left, in TMPDIR or in a data folder.
 
-A command locks a file in its folder until it ends. An unlocked folder can be deleted."""
+A command locks a file in its folder until it ends. An unlocked folder can be deleted. On a shared
+file system, locks may be missing or local to each machine, so the file also names the machine."""
 
 import contextlib
 import fcntl
 import os
 import shutil
+import socket
 import stat
 import time
 from pathlib import Path
 from typing import Final
+
+from strew.store.system.posix import is_local_disk
 
 PREFIX: Final = "strew-push-"
 _RANDOM_CHARS: Final = 8
@@ -20,6 +24,21 @@ LOCK: Final = "lock"
 UNLOCKED_KEPT_S: Final = 600.0
 """Minimum age of a folder without a lock file before it is deleted, as a command may just have
 created it."""
+
+
+UNKNOWN_KEPT_S: Final = 7 * 86400.0
+"""The same for a folder whose lock cannot be tested from this machine."""
+
+
+def lock_folder(folder: Path) -> int:
+    """Keep a new folder until the returned descriptor is closed. Raises OSError if its lock file
+    cannot be made."""
+    lock = os.open(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    with contextlib.suppress(OSError):  # a file system without locks
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if not is_local_disk(folder):
+            os.pwrite(lock, socket.gethostname().encode(), 0)
+    return lock
 
 
 def delete_left(beside: Path) -> None:
@@ -38,8 +57,12 @@ def _is_left(folder: Path) -> bool:
         return time.time() - folder.stat().st_mtime > UNLOCKED_KEPT_S
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if is_local_disk(folder) or os.read(lock, 256) == socket.gethostname().encode():
+            return True
     except BlockingIOError:
         return False
+    except OSError:
+        pass  # a file system without locks
     finally:
         os.close(lock)
-    return True
+    return time.time() - folder.stat().st_mtime > UNKNOWN_KEPT_S

@@ -1,0 +1,177 @@
+"""The ways to write a version or a file in it, which are the same for all functions and for fsspec.
+
+    NAME:TAG[/PATH]    blake3:<64 hex digits>[/PATH]    HOST:PORT/NAME:TAG[/PATH]
+
+Each may begin with `strew://`. Some texts have two meanings: `data:2026/a:b` is a file of a name,
+or else a link. The first meaning that exists counts."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import NamedTuple, TypeVar
+
+import msgspec
+
+from strew.client.connection import Deadline, Found, trackers_of
+from strew.client.finding import find_version, patiently
+from strew.client.fleetkey import fleet_key
+from strew.client.reading import GoneError
+from strew.client.tickets.ticket import is_ticket
+from strew.content.reference import (
+    LINK_PREFIX,
+    Address,
+    Link,
+    Reference,
+    parse_address,
+    parse_reference,
+)
+from strew.discovery.announce.patterns import parse_pattern
+from strew.errors import (
+    ConfigurationError,
+    DeniedError,
+    NotFoundError,
+    StrewError,
+    UnavailableError,
+    UsageError,
+    quoted,
+)
+from strew.protocol.addresses import parse_ip
+from strew.settings.settings import Settings
+
+PORT_MIN = 1024
+"""In `model:1/a:b` the number is a tag, unless an IP address stands before it."""
+
+_T = TypeVar("_T")
+
+
+class Meaning(NamedTuple):
+    """A version, and a path inside it."""
+
+    reference: Reference
+    inside: str = ""
+    is_unlikely: bool = False
+    """It is a link only if a word is a host, as in `strew://team/app:1`. Its errors are ignored."""
+
+
+def is_model(text: str) -> bool:
+    """Whether a text is the address of a model at the hub."""
+    return text.lower().startswith("hf://")
+
+
+def meanings_of_path(path: str) -> list[Meaning]:
+    """The meanings of a text without `strew://` in which tag and port are written out."""
+    parts = path.strip("/").split("/")
+    ends = [number + 1 for number, part in enumerate(parts) if ":" in part][:2]
+    found: list[Meaning] = []
+    for prefix, end in zip(("", LINK_PREFIX), ends, strict=False):
+        with suppress(UsageError):
+            reference = parse_reference(prefix + "/".join(parts[:end]))
+            meaning = Meaning(reference, "/".join(parts[end:]))
+            if not isinstance(reference, Link):
+                found.append(meaning)
+            elif _is_surely_host(reference.addresses[0]):
+                return [meaning]
+            elif reference.addresses[0].port >= PORT_MIN or not found:
+                found.append(meaning)
+    return found
+
+
+def meanings_of(text: str) -> list[Meaning]:
+    """The meanings of a function's argument, which may also be written as for a command: without
+    the tag `latest` or the default port. Raises UsageError if there is none."""
+    path = text.removeprefix(LINK_PREFIX)
+    found = meanings_of_path(path) if "://" not in path else []
+    try:
+        reference = parse_reference(text)
+    except UsageError:
+        if found:
+            return found
+        raise
+    if not found or not isinstance(reference, Link) or _is_surely_host(reference.addresses[0]):
+        return [Meaning(reference)]
+    if Meaning(reference) in found:
+        return found
+    first = reference.addresses[0]
+    has_port = path.startswith(str(first)) and first.port >= PORT_MIN
+    return [*found, Meaning(reference, is_unlikely=not has_port and "." not in first.host)]
+
+
+def _is_surely_host(address: Address) -> bool:
+    return address.host == "localhost" or parse_ip(address.host) is not None
+
+
+def versions_meant(text: str) -> list[Meaning]:
+    """The meanings without a path. Raises UsageError if there is none."""
+    meanings = meanings_of(text)
+    whole = [meaning for meaning in meanings if not meaning.inside]
+    if not whole or (whole[0].is_unlikely and ":" not in text.rpartition("/")[2]):
+        raise UsageError(
+            f"{quoted(text)} names a path inside a version",
+            hint="strew.open reads one file, and strew.get(ref, include=PATH) downloads some",
+        )
+    return [whole[0]._replace(is_unlikely=False), *whole[1:]]
+
+
+async def first_found(
+    meanings: Sequence[Meaning],
+    find: Callable[[Reference], Awaitable[_T]],
+    settings: Settings,
+    limit: Deadline,
+) -> tuple[_T, str]:
+    """What `find` gives for the first meaning that exists, and the path inside that. If none does,
+    the last meaning decides the error, as it has an address. An outage is waited for."""
+
+    async def attempt() -> tuple[_T, str]:
+        errors: list[StrewError] = []
+        for reference, inside, is_unlikely in meanings:
+            try:
+                return await find(reference), inside
+            except GoneError:
+                raise
+            except (NotFoundError, UnavailableError, ConfigurationError, DeniedError) as error:
+                if not is_unlikely:
+                    errors.append(error)
+        raise errors[-1]
+
+    likely = [meaning.reference for meaning in meanings if not meaning.is_unlikely]
+    return await patiently(attempt, trackers_of(settings, likely[-1]), limit)
+
+
+async def version_found(text: str, settings: Settings, limit: Deadline) -> tuple[Reference, Found]:
+    """The first meaning of a text that exists, and its version. Raises StrewError."""
+
+    async def existing(reference: Reference) -> tuple[Reference, Found]:
+        key = fleet_key(settings, *trackers_of(settings, reference))
+        return reference, await find_version(settings, key, reference)
+
+    return (await first_found(versions_meant(text), existing, settings, limit))[0]
+
+
+async def version_meant(text: str, settings: Settings, limit: Deadline) -> str:
+    """A version as commands write it. The fleet is only asked if the text has two meanings. Raises
+    UsageError if it has none, and NotFoundError if neither exists."""
+    if is_model(text) or is_ticket(text):
+        return text
+    first, *others = versions_meant(text)
+    return str((await version_found(text, settings, limit))[0] if others else first.reference)
+
+
+def pattern_meant(text: str, settings: Settings) -> tuple[str, Settings]:
+    """A pattern such as `app:*`, and settings with the trackers that stand before it. Raises
+    UsageError if it is invalid."""
+    path = text.removeprefix(LINK_PREFIX)
+    first, slash, rest = path.partition("/")
+    if slash and ":" in first:
+        path = rest
+        settings = msgspec.structs.replace(settings, at=tuple(map(parse_address, first.split(","))))
+    return parse_pattern(path), settings
+
+
+def name_meant(text: str, settings: Settings) -> tuple[str, Settings]:
+    """A name that is to be changed, without `strew://`, and settings with the trackers of a link.
+    Raises UsageError if it is no version."""
+    if not text.startswith(LINK_PREFIX):
+        return text, settings
+    reference = versions_meant(text)[0].reference
+    if isinstance(reference, Link):
+        return str(reference.name), msgspec.structs.replace(settings, at=reference.addresses)
+    return str(reference), settings
