@@ -120,6 +120,27 @@ def test_mistakes(hosts: Hosts, words: str, code: int, message: str) -> None:
     assert not hosts.processes()
 
 
+def test_the_source_is_not_read_to_its_end_if_no_host_is_left(hosts: Hosts) -> None:
+    with Source({"/w": WEIGHTS}, rate=1000) as source:
+        done = hosts.cp(source.url("/w"), "dead[1-2]:", "--json")
+    assert (done.code, done.final["artifact"], len(done.final["failed"])) == (8, None, 2)
+    assert hosts.is_clean()
+
+
+@pytest.mark.long
+def test_a_host_may_be_the_machine_with_the_source(hosts: Hosts) -> None:
+    """So it is in most Slurm jobs. The other host is still served afterwards."""
+    source = hosts.folder / "hosts/own/m"
+    source.parent.mkdir()
+    (hosts.folder / "m").rename(source)
+    (source / "w.bin").write_bytes(WEIGHTS[:500_000])
+    assert hosts.cp(str(source), "own,slow:", "--exclude", "notes").code == 0
+    assert hosts.cp(str(source / "w.bin"), "own,slow2:m").code == 0
+    assert hosts.files("own") == ["m", "m/sub", "m/sub/notes", "m/w.bin"]
+    for host in ("own", "slow", "slow2"):
+        assert (hosts.folder / "hosts" / host / "m/w.bin").read_bytes() == WEIGHTS[:500_000]
+
+
 @pytest.mark.long
 def test_a_second_run_sends_only_what_changed(hosts: Hosts) -> None:
     first = hosts.cp("m", "a[1-2]:")

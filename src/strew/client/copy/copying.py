@@ -23,6 +23,7 @@ from strew.client.download import Downloaded
 from strew.client.listener import Listener, TransferListener, TransferState
 from strew.client.text import counted, first_few, one_line
 from strew.client.tickets.share import Share, Shared, shared
+from strew.content.manifest import Manifest
 from strew.errors import PartialError, ProtocolError, StrewError
 from strew.limits.backoff import Backoff
 from strew.settings.quantity import format_duration, format_size
@@ -93,23 +94,16 @@ async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Dead
     cannot be shared."""
     copying = _Copying(request, out)
     limit.reached = copying.reached
-    async with AsyncExitStack() as stack, Tasks() as tasks:  # the hosts leave before the sharer
-        visits = tasks.submit(together(map(copying.visit, copying.hosts)))
-        source = await stack.enter_async_context(shared(request.share, settings, out))
-        copying.begin(source)
-        with closing(out.progress()) as progress:
-            watch = tasks.submit(source.watch())
-            ends = (visits, watch, tasks.submit(copying.ended.wait()))
-            done: set[asyncio.Task[Any]] = set()
-            while not done:
-                done, _ = await asyncio.wait(
-                    ends, timeout=SHOW_EVERY_S, return_when=asyncio.FIRST_COMPLETED
-                )
-                copying.show(source, progress)
-            for task in done:
-                task.result()
-        sent_bytes = source.sent_bytes
-    return copying.report(source, sent_bytes)
+    async with Tasks() as sharing, Tasks() as tasks:  # the hosts leave before the sharer
+        ends = (
+            tasks.submit(together(map(copying.visit, copying.hosts))),
+            tasks.submit(copying.ended.wait()),
+            sharing.submit(copying.share(settings)),
+        )
+        done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+        for task in done:
+            task.result()
+    return copying.report()
 
 
 class _Copying:
@@ -128,13 +122,29 @@ class _Copying:
         self._seats = asyncio.Semaphore(_hosts_at_once())
         self._unseated = self._unfinished = len(self.hosts)
         self._rng = random.Random()
+        self._manifest: Manifest | None = None
+        """None until the source is read; all hosts may fail before that."""
+        self._sent_bytes = 0
 
-    def begin(self, source: Shared) -> None:
-        """Let the hosts fetch what is shared now."""
+    async def share(self, settings: Settings) -> None:
+        """Share the source and show the progress, until cancelled. Raises StrewError if the source
+        cannot be read, or changes."""
         request = self._request
-        folder, port = os.fsencode(request.folder), request.share.listen.port
-        order = Order(source.ticket.text, folder, request.replace, port)
-        self._order.set_result(msgspec.json.encode(order) + b"\n")
+        async with shared(request.share, settings, self._out) as source:
+            self._manifest = source.manifest
+            folder, port = os.fsencode(request.folder), request.share.listen.port
+            order = Order(source.ticket.text, folder, request.replace, port)
+            self._order.set_result(msgspec.json.encode(order) + b"\n")
+            with closing(self._out.progress()) as progress:
+                try:
+                    async with Tasks() as tasks:
+                        watch = tasks.submit(source.watch())
+                        while not (await asyncio.wait({watch}, timeout=SHOW_EVERY_S))[0]:
+                            self._show(source, progress)
+                        watch.result()
+                finally:
+                    self._sent_bytes = source.sent_bytes
+                    self._show(source, progress)
 
     async def visit(self, host: _Host) -> None:
         """Have one host fetch the files. It then serves them until this is cancelled, unless
@@ -212,7 +222,7 @@ class _Copying:
         if not self._unfinished:
             self.ended.set()
 
-    def show(self, source: Shared, progress: TransferListener) -> None:
+    def _show(self, source: Shared, progress: TransferListener) -> None:
         """Show the slowest host, as the copy ends with it."""
         size_bytes = source.manifest.size_bytes
         busy = [host for host in self.hosts if not (host.outcome or host.error)]
@@ -233,24 +243,24 @@ class _Copying:
         have = f"{len(self.hosts) - len(lacking)} of {counted(len(self.hosts), 'host')} have it"
         return Reached(have, f"it is missing on {first_few(lacking, HOSTS_NAMED)}")
 
-    def report(self, source: Shared, sent_bytes: int) -> int:
+    def report(self) -> int:
         """Give the result, and name each host that has failed. Returns the exit code."""
-        out, manifest = self._out, source.manifest
+        out, manifest, sent_bytes = self._out, self._manifest, self._sent_bytes
         copied = [host for host in self.hosts if host.outcome is not None]
         failed = [host for host in self.hosts if host.outcome is None]
         for host in self.hosts:
             for note in host.outcome.notes if host.outcome else [str(host.error)]:
                 out.warn(f"{host.name}: {one_line(note)}")
         seconds = max((host.after_s for host in copied), default=0.0)
-        if copied:
+        if copied and manifest is not None:
             out.line(
                 f"{manifest.name} ({format_size(manifest.size_bytes)}) is on {len(copied)} of "
                 f"{counted(len(self.hosts), 'host')} after {format_duration(seconds)}; "
                 f"this machine sent {format_size(sent_bytes)}"
             )
         out.result(
-            artifact=manifest.id,
-            size_bytes=manifest.size_bytes,
+            artifact=manifest.id if manifest is not None else None,
+            size_bytes=manifest.size_bytes if manifest is not None else None,
             sent_bytes=sent_bytes,
             seconds=seconds,
             copied=[host.facts() for host in copied],
