@@ -137,6 +137,8 @@ def sharing(
     ref: str,
     into: StrPath | None = None,
     *,
+    include: Patterns = None,
+    exclude: Patterns = None,
     replace: bool = False,
     progress: OnProgress | None = None,
     timeout: float | None = None,
@@ -149,6 +151,7 @@ def sharing(
         reference=ref,
         output=_absolute(output) + ("/" if output.endswith("/") else ""),
         replace=replace,
+        selection=Selection.of(include, exclude),
         stays=True,
         is_embedded=True,
     )
