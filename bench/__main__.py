@@ -111,7 +111,7 @@ def parse() -> argparse.Namespace:
         action="append",
         default=[],
         metavar="PYTHON",
-        help="relay, secured: also measure the strew that this interpreter has, in turns",
+        help="relay, secured, startup: also measure the strew of this interpreter, in turns",
     )
     options = parser.parse_args()
     for path in options.against:

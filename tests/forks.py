@@ -175,11 +175,14 @@ def _become(words: list[str], env: dict[str, str], cwd: str, out: int, errors: i
 
 if __name__ == "__main__":
     from strew.cli.main import COMMANDS, main
+    from strew.client.loading import without_rich
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.disable()
     for command in COMMANDS.values():
         importlib.import_module(command.module)
+    with without_rich():
+        importlib.import_module("structlog")  # for nodes, which import it when they run
     gc.freeze()
     if forked(socket.socket(fileno=int(sys.argv[1]))) is not None:
         sys.exit(main())

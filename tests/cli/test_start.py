@@ -1,5 +1,6 @@
-"""Quick commands import only what they need: most of their time is the start of Python."""
+"""A command imports only what it needs, as imports are most of its time; see bench.startup."""
 
+import ssl
 import subprocess
 import sys
 from pathlib import Path
@@ -8,63 +9,73 @@ import pytest
 
 from tests.cli.processes import environment
 
-HEAVY = {
+NEVER = {"fsspec", "rich", "psycopg", "obstore", "opentelemetry", "strew_experiments"}
+"""For help pages, for settings that are off by default, and for the Python API."""
+
+SERVER = {"structlog", "strew.mirrors.service", "strew.dashboard.assets"}
+"""What only `serve` and `node` need."""
+
+NODE = {
     "aiohttp.web",
+    "cryptography.hazmat.primitives.serialization",
     "cryptography.x509",
-    "rich",
+    "prometheus_client",
     "sqlite3",
     "strew.agent.process",
     "strew.node",
+    "strew.protocol.codec",
     "strew.store.disk",
     "strew.telemetry.report",
-    "structlog",
 }
-"""For servers, nodes, TLS and help pages. Each takes 10 to 100 ms."""
+"""`push` and `get` import these only when chunks have to move."""
+
+PUBLISHER = {"strew.discovery.announce.records"}
+"""For commands that sign names."""
 
 NOBODY = ("--at", "127.0.0.1:1", "--fleet-key", "a" * 64)
 
+CODE = """
+import os, sys
+from strew.cli.main import main
+main(sys.argv[1:])
+connector = sys.modules.get("aiohttp.connector")
+authorities = connector._SSL_CONTEXT_VERIFIED.cert_store_stats()["x509_ca"] if connector else 0
+print("\\n", authorities, os.environ.get("SSL_CERT_FILE"), *sys.modules)
+"""
+
 
 @pytest.mark.parametrize(
-    "words",
+    ("words", "unneeded"),
     [
-        ("rollback", "app", *NOBODY),
-        ("activate", "app:1", *NOBODY),
-        ("rm", "app:1", *NOBODY),
-        ("ls", *NOBODY),
-        ("status", *NOBODY),
-        ("completion", "words", "--", "strew push --"),
-        ("completion", "words", "--", "strew status a"),
+        pytest.param(words, unneeded, id=words[0])
+        for words, unneeded in (
+            (("status", *NOBODY), SERVER | NODE | PUBLISHER),
+            (("ls", *NOBODY), SERVER | NODE | PUBLISHER),
+            (("get", "app:1", *NOBODY), SERVER | NODE | PUBLISHER),
+            (("push", __file__, "app:1", *NOBODY), SERVER | NODE),
+            (("rollback", "app", *NOBODY), SERVER | NODE),
+            (("activate", "app:1", *NOBODY), SERVER | NODE),
+            (("rm", "app:1", *NOBODY), SERVER | NODE),
+            (("completion", "words", "--", "strew push --"), SERVER | NODE),
+            (("completion", "words", "--", "strew status a"), SERVER | NODE),
+            (("node", "--rate", "wrong"), {"pyfastcdc", "strew.client.push"}),
+        )
     ],
-    ids=lambda words: "-".join(words[:2]),
 )
-def test_a_quick_command_imports_nothing_heavy(words: tuple[str, ...], tmp_path: Path) -> None:
-    code = (
-        "import sys; from strew.cli.main import main; main(sys.argv[1:]); "
-        "print(*sys.modules, file=sys.stderr)"
-    )
+def test_a_command_imports_only_what_it_needs(
+    words: tuple[str, ...], unneeded: set[str], tmp_path: Path
+) -> None:
+    """Nor does it load the certificates of public authorities."""
+    public = ssl.get_default_verify_paths().cafile or "missing.pem"
     done = subprocess.run(
-        [sys.executable, "-c", code, *words],
+        [sys.executable, "-c", CODE, *words],
         capture_output=True,
         text=True,
         timeout=90,
-        env=environment(tmp_path),
+        env=environment(tmp_path, SSL_CERT_FILE=public),
+        cwd=tmp_path,
         check=True,
     )
-    assert not HEAVY & set(done.stderr.split())
-
-
-def test_push_loads_neither_rich_nor_public_authorities(tmp_path: Path) -> None:
-    code = (
-        "import os, sys; from strew.cli.main import main; main(sys.argv[1:]); import aiohttp; "
-        "known = aiohttp.connector._SSL_CONTEXT_VERIFIED.cert_store_stats()['x509_ca']; "
-        "print('rich' in sys.modules, known, os.environ.get('SSL_CERT_FILE'))"
-    )
-    done = subprocess.run(
-        [sys.executable, "-c", code, "push", __file__, "app:1", *NOBODY],
-        capture_output=True,
-        text=True,
-        timeout=90,
-        env=environment(tmp_path) | {"SSL_CERT_FILE": "own.pem"},
-        check=True,
-    )
-    assert done.stdout.split() == ["False", "0", "own.pem"]
+    authorities, variable, *modules = done.stdout.splitlines()[-1].split()
+    assert sorted((NEVER | unneeded).intersection(modules)) == []
+    assert (authorities, variable) == ("0", public)

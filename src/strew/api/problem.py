@@ -1,9 +1,12 @@
 """Errors on HTTP: problem+json (RFC 9457) with strew's code and hint, both ways."""
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
 import msgspec
 
 from strew.discovery.announce.protocol import decoded
-from strew.discovery.announce.records import Refused
 from strew.errors import (
     ConfigurationError,
     DatabaseAwayError,
@@ -17,6 +20,9 @@ from strew.errors import (
     UnavailableError,
     UsageError,
 )
+
+if TYPE_CHECKING:  # clients need none of a tracker's records
+    from strew.discovery.announce.records import Refused
 
 CONTENT_TYPE = "application/problem+json"
 

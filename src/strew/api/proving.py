@@ -33,7 +33,6 @@ from strew.security.access.signing import (
     RequestKey,
     sign,
 )
-from strew.transfer.introduction import introduced
 
 OLDER_S = 600.0
 """So long a process is taken for one of release 0.1.0 after it proved to be. One that is updated
@@ -168,6 +167,8 @@ class Prover:
             )
         if self._key is None:
             return
+        from strew.transfer.introduction import introduced  # the whole peer protocol
+
         try:
             hello = await introduced(self._address, self._key)
         except (ProtocolError, UnavailableError, TimeoutError):

@@ -6,7 +6,6 @@ A command is a function registered in its module's `app` (see `command_app`), wi
 
 import asyncio
 import atexit
-import contextlib
 import difflib
 import gc
 import importlib
@@ -86,10 +85,6 @@ OPTIONAL_ARGUMENTS: dict[str, str] = {
 """The arguments of commands that have optional ones, which cyclopts would show as [ARGS]."""
 
 
-_FLEET_ONLY = ("get", "push")
-"""Commands whose start counts in the time of a transfer, and that connect to nothing but strew."""
-
-
 def usage(command: str) -> str | None:
     """The first line of a command's help; None if that of cyclopts will do."""
     arguments = OPTIONAL_ARGUMENTS.get(command)
@@ -111,8 +106,9 @@ def command_app(name: str, about: str) -> App:
 def root_app(commands: "Iterable[Command]") -> App:
     """An App with these commands; imports their modules."""
     root = App(name="strew", help_flags=["--help", "-h"], version_flags=[], help_format="plaintext")
-    for command in commands:
-        root.command(importlib.import_module(command.module).app)
+    with without_authorities():
+        for command in commands:
+            root.command(importlib.import_module(command.module).app)
     return root
 
 
@@ -121,8 +117,7 @@ def call(command: "Command", tokens: list[str], out: Output) -> int:
 
     Raises UsageError for invalid arguments, and what the command raises.
     """
-    with without_authorities() if command.name in _FLEET_ONLY else contextlib.nullcontext():
-        root = root_app([command])
+    root = root_app([command])
     try:
         function, bound, _ = root.parse_args(
             [command.name, *tokens], exit_on_error=False, print_error=False

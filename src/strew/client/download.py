@@ -24,6 +24,7 @@ from strew.client.datafolders import is_local
 from strew.client.download_folder import download_folder, place_for, turn_at
 from strew.client.downloads import installed_path, is_downloaded, remember_download
 from strew.client.listener import Listener, TransferListener, TransferState
+from strew.client.loading import without_collection
 from strew.client.remote_sources import Import
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -103,7 +104,8 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
 
     Raises UnavailableError if no peer is found, IntegrityError if peers only send corrupt chunks,
     DiskError."""
-    from strew.store.disk import DiskStore
+    with without_collection():
+        from strew.store.disk import DiskStore
 
     place = place_for(job.settings, job.target, job.manifest.id)
     async with AsyncExitStack() as stack:
@@ -172,8 +174,9 @@ async def _remember(job: Job, manifest: Manifest, outcome: Downloaded) -> None:
 
 async def _node_for(job: Job, store: DiskStore) -> AbstractAsyncContextManager[Process]:
     """The node of a download. Outside the fleet of a ticket it is no member of gossip."""
-    from strew.agent.process import open_process
-    from strew.agent.trust.trusting import trust_nobody
+    with without_collection():
+        from strew.agent.process import open_process
+        from strew.agent.trust.trusting import trust_nobody
 
     if job.fleet is not None and job.excerpt is None:
         return job.fleet.node(store)

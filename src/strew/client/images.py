@@ -10,7 +10,7 @@ from strew.client.naming import own_signatory, withdraw
 from strew.client.waves import WaveRule
 from strew.content.image import Image
 from strew.content.pattern import any_matches
-from strew.content.reference import Name, parse_name
+from strew.content.reference import Name
 from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import DeniedError, NotFoundError, UsageError
 from strew.protocol.prefetches import (
@@ -19,7 +19,6 @@ from strew.protocol.prefetches import (
     TAGS_KEPT,
     Group,
     is_image_name,
-    is_name_of,
     is_too_old,
 )
 from strew.protocol.publication import Publication
@@ -66,19 +65,6 @@ def _old_followers(nodes: Iterable[NodeReport], references: Sequence[str]) -> in
         for node in nodes
         if node.machine is None and node.manifest_format == 1
     )
-
-
-async def names_of(client: NodeClient, image: Image) -> list[Name]:
-    """The names of an image, whichever machines they are meant for, the newest last. Raises
-    NotFoundError if it has none."""
-    names = [
-        parse_name(record.reference)
-        for record in await client.names()
-        if is_name_of(image, record.reference)
-    ]
-    if not names:
-        raise NotFoundError(f"the image {image} is not published", hint="see 'strew ls'")
-    return names
 
 
 def outdated(names: Iterable[Publication], pushed: Publication) -> list[Publication]:

@@ -24,8 +24,9 @@ def without_collection() -> Iterator[None]:
 
 @contextmanager
 def without_authorities() -> Iterator[None]:
-    """aiohttp loads the certificates of all public authorities when it is imported, in 40 ms.
-    Connections within a fleet never use them."""
+    """aiohttp loads the certificates of all public authorities when it is imported, in a tenth
+    of a command's time. strew never uses these: a fleet has its own authority, and sources get
+    their TLS settings from strew.mirrors.sources.authorities."""
     before = os.environ.get(_AUTHORITIES)
     os.environ[_AUTHORITIES] = os.devnull
     try:

@@ -14,13 +14,12 @@ from strew.client.addresses import with_addresses
 from strew.client.away import away_facts, away_from
 from strew.client.board_stream import fetch_board
 from strew.client.connection import Found, connected, resolve
-from strew.client.images import names_of
 from strew.client.sites import ASKED_MAX, ask_for_sites, sites_of, with_sites
-from strew.content.image import parse_image
-from strew.content.reference import Link, Name, Reference, parse_reference
+from strew.content.image import Image, parse_image
+from strew.content.reference import Link, Name, Reference, parse_name, parse_reference
 from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError
 from strew.protocol.messages import PeerId
-from strew.protocol.prefetches import is_image_address, is_image_name
+from strew.protocol.prefetches import is_image_address, is_image_name, is_name_of
 from strew.protocol.publication import Publication
 from strew.settings.settings import Settings
 from strew.telemetry.places import Place
@@ -73,6 +72,19 @@ class FleetStatus:
         }
 
 
+async def names_of_image(client: NodeClient, image: Image) -> list[Name]:
+    """The names of an image, whichever machines they are meant for, the newest last. Raises
+    NotFoundError if it has none."""
+    names = [
+        parse_name(record.reference)
+        for record in await client.names()
+        if is_name_of(image, record.reference)
+    ]
+    if not names:
+        raise NotFoundError(f"the image {image} is not published", hint="see 'strew ls'")
+    return names
+
+
 async def reference_in(text: str, settings: Settings) -> Reference:
     """A reference as people write it. The address of an image means its last push. Raises
     StrewError."""
@@ -80,7 +92,7 @@ async def reference_in(text: str, settings: Settings) -> Reference:
         return parse_reference(text)
     image = parse_image(text)
     async with connected(settings) as client:
-        return (await names_of(client, image))[-1]
+        return (await names_of_image(client, image))[-1]
 
 
 async def find(client: NodeClient, wanted: Reference, *, trackerless: bool) -> Found:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import Enum
 from typing import Literal, NamedTuple
+
+from msgspec import Struct
 
 from strew.errors import NoRoomError, StrewError
 from strew.lifecycle.holds import Hold, HoldKind, HostPort, Plan
@@ -44,30 +45,26 @@ class Terms(NamedTuple):
 # --- events from holders -------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class HoldTaken:
+class HoldTaken(Struct, frozen=True):
     """Somebody holds the artifact from now on."""
 
     hold: Hold
 
 
-@dataclass(frozen=True, slots=True)
-class HoldReleased:
+class HoldReleased(Struct, frozen=True):
     """A hold has ended. With `is_void`, peers that download by the notice delete their data too."""
 
     hold: Hold
     is_void: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class HoldsRevoked:
+class HoldsRevoked(Struct, frozen=True):
     """All holds of these kinds end against their holders' will."""
 
     kinds: frozenset[HoldKind]
 
 
-@dataclass(frozen=True, slots=True)
-class NoticeGiven:
+class NoticeGiven(Struct, frozen=True):
     """The origin announces the coming name to its swarm; None when that name has come."""
 
     notice: Notice | None
@@ -76,22 +73,19 @@ class NoticeGiven:
 # --- events about the copy in the store ----------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class CopyFound:
+class CopyFound(Struct, frozen=True):
     """The store has an intact complete copy, which is to be served."""
 
     serving: Serving
 
 
-@dataclass(frozen=True, slots=True)
-class CopyLost:
+class CopyLost(Struct, frozen=True):
     """At `seen_s` the complete copy was gone, damaged, or no longer worth a swarm."""
 
     seen_s: float
 
 
-@dataclass(frozen=True, slots=True)
-class DeletionWanted:
+class DeletionWanted(Struct, frozen=True):
     """Delete the artifact, unless it is held or has changed since the store was read at `seen_s`.
 
     `standing` are the holds that the name index and the swarm have on it at this moment."""
@@ -100,28 +94,24 @@ class DeletionWanted:
     standing: frozenset[HoldKind] = frozenset()
 
 
-@dataclass(frozen=True, slots=True)
-class Abandoned:
+class Abandoned(Struct, frozen=True):
     """Nobody is going to resume the incomplete data that an earlier download has left."""
 
 
 # --- events from the swarm and the clock ---------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class Filled:
+class Filled(Struct, frozen=True):
     """The swarm has all chunks."""
 
 
-@dataclass(frozen=True, slots=True)
-class WriteFailed:
+class WriteFailed(Struct, frozen=True):
     """A received chunk could not be written."""
 
     error: StrewError
 
 
-@dataclass(frozen=True, slots=True)
-class Deadline:
+class Deadline(Struct, frozen=True):
     """The time that `Life.deadline` named has come. `progress_s` is when the last chunk came, and
     `linked` are the addresses of the peers in the swarm."""
 
@@ -132,42 +122,36 @@ class Deadline:
 # --- results of work -----------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class Located:
+class Located(Struct, frozen=True):
     """The manifest is here."""
 
     is_provisional: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Prepared:
+class Prepared(Struct, frozen=True):
     """The result of `Begin` or `Reuse`: whether the copy has all chunks now."""
 
     is_whole: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Pinned:
+class Pinned(Struct, frozen=True):
     """Sent during `Settle`: this process is the origin of the finished artifact."""
 
 
-@dataclass(frozen=True, slots=True)
-class RoomMade:
+class RoomMade(Struct, frozen=True):
     """The result of `MakeRoom`: whether another attempt may succeed now."""
 
     is_enough: bool
 
 
-@dataclass(frozen=True, slots=True)
-class WorkDone:
+class WorkDone(Struct, frozen=True):
     """The result of other work, and of work that was cancelled. `remains` is set if a deletion or a
     cancelled `Finish` has left an intact complete copy in the store."""
 
     remains: Serving | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class WorkFailed:
+class WorkFailed(Struct, frozen=True):
     """Work has raised an error. If it `is_passing`, such as a full disk, a retry may succeed."""
 
     error: StrewError
@@ -195,52 +179,44 @@ LifeEvent = (
 # --- actions: work, each answered by one result --------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class Locate:
+class Locate(Struct, frozen=True):
     """Get the manifest from a wish, from the store or from the fleet."""
 
 
-@dataclass(frozen=True, slots=True)
-class Begin:
+class Begin(Struct, frozen=True):
     """Open the store's copy at the place of `lead`, with the files that `converting` brings."""
 
     lead: Hold
     converting: Hold | None
 
 
-@dataclass(frozen=True, slots=True)
-class Reuse:
+class Reuse(Struct, frozen=True):
     """Copy the chunks that other artifacts on this machine have."""
 
 
-@dataclass(frozen=True, slots=True)
-class Flush:
+class Flush(Struct, frozen=True):
     """Bring the copy to the disk, so that finishing it later is quick."""
 
 
-@dataclass(frozen=True, slots=True)
-class Finish:
+class Finish(Struct, frozen=True):
     """Put the copy in its place."""
 
 
-@dataclass(frozen=True, slots=True)
-class Settle:
+class Settle(Struct, frozen=True):
     """Do what follows from a finished download, which fulfils wishes of these `kinds`."""
 
     lead: Hold
     kinds: frozenset[HoldKind]
 
 
-@dataclass(frozen=True, slots=True)
-class MakeRoom:
+class MakeRoom(Struct, frozen=True):
     """Delete other artifacts, as far as the wish `lead` may."""
 
     lead: Hold
     error: NoRoomError
 
 
-@dataclass(frozen=True, slots=True)
-class Delete:
+class Delete(Struct, frozen=True):
     """Delete the artifact. With `only_incomplete`, a complete copy stays."""
 
     only_incomplete: bool
@@ -249,31 +225,27 @@ class Delete:
 Work = Locate | Begin | Reuse | Flush | Finish | Settle | MakeRoom | Delete
 
 
-@dataclass(frozen=True, slots=True)
-class CancelWork:
+class CancelWork(Struct, frozen=True):
     """Cancel the work under way. Its result is still to be sent, after its thread has ended."""
 
 
 # --- actions: the swarm --------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class OpenSwarm:
+class OpenSwarm(Struct, frozen=True):
     """Join the swarm. If it is open, it is left first."""
 
     terms: Terms
 
 
-@dataclass(frozen=True, slots=True)
-class ChangeSwarm:
+class ChangeSwarm(Struct, frozen=True):
     """Change the terms of the open swarm; its links and the chunks under way are kept."""
 
     before: Terms
     terms: Terms
 
 
-@dataclass(frozen=True, slots=True)
-class CloseSwarm:
+class CloseSwarm(Struct, frozen=True):
     """Leave the swarm. For `is_void` see `HoldReleased`."""
 
     is_void: bool
@@ -282,38 +254,33 @@ class CloseSwarm:
 # --- actions: reports ----------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class TransferBegan:
+class TransferBegan(Struct, frozen=True):
     """A transfer begins: one download to one place, with all its attempts."""
 
     plan: Plan
 
 
-@dataclass(frozen=True, slots=True)
-class PlanChanged:
+class PlanChanged(Struct, frozen=True):
     """The wishes of the running transfer have changed."""
 
     plan: Plan
 
 
-@dataclass(frozen=True, slots=True)
-class StateEntered:
+class StateEntered(Struct, frozen=True):
     """The running transfer is in another state. `error` is the cause of a pause."""
 
     state: LifeState
     error: StrewError | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class TransferEnded:
+class TransferEnded(Struct, frozen=True):
     """The running transfer has ended. Wishes that remain get another one."""
 
     outcome: Outcome
     error: StrewError | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class WishEnded:
+class WishEnded(Struct, frozen=True):
     """A wish is fulfilled, has failed, or was given up."""
 
     hold: Hold

@@ -18,8 +18,8 @@ from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.connection import connected
 from strew.client.fleetkey import fleet_key
-from strew.client.images import names_of
 from strew.client.naming import own_signatory, withdraw
+from strew.client.status import names_of_image
 from strew.content.digest import ArtifactId
 from strew.content.image import parse_image
 from strew.content.reference import Name, parse_name
@@ -65,7 +65,9 @@ async def rm(
     async with interruptible(), connected(settings) as process:
         for image in images:
             try:
-                wanted += [name for name in await names_of(process, image) if name not in wanted]
+                wanted += [
+                    name for name in await names_of_image(process, image) if name not in wanted
+                ]
             except NotFoundError as error:
                 failures.append(error)
         for name in wanted:  # which grows by the other names of images

@@ -8,7 +8,7 @@ parses them together with the environment and the file, so that errors read the 
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, fields
-from typing import Annotated, TypeVar
+from typing import Annotated, TypeVar, dataclass_transform
 
 from cyclopts import Group as Heading
 from cyclopts import Parameter
@@ -168,6 +168,15 @@ def deadline_in(text: str | None) -> float | None:
     return read_flag("--deadline", text, parse_duration, None)
 
 
+@dataclass_transform(kw_only_default=True, frozen_default=True)
+def _settings_group(group: type[Value]) -> type[Value]:
+    """Make a class a group of flags. Every command creates all groups, and Python compiles each
+    method of a dataclass at that time. So a group gets only `__init__`, and is frozen only for type
+    checkers."""
+    fields_only = dataclass(kw_only=True, repr=False, eq=False)
+    return Parameter(name="*", group=SETTINGS)(fields_only(group))
+
+
 @Parameter(name="*")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SelectionFlags:
@@ -193,8 +202,7 @@ class SelectionFlags:
 ALL_FILES = SelectionFlags()
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class ConfigFlags:
     """The flags for commands that read settings."""
 
@@ -204,8 +212,7 @@ class ConfigFlags:
     ] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class RateFlags:
     """The flags for commands that transfer data."""
 
@@ -215,8 +222,7 @@ class RateFlags:
     pack: Annotated[Text, setting("pack")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class SiteFlags:
     """The flags for processes that take part in swarms. `strew push` has a --background of its
     own."""
@@ -225,8 +231,7 @@ class SiteFlags:
     background: Annotated[bool | None, setting("background")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class TlsFlags:
     """The flags for all commands that use TLS in profile strict."""
 
@@ -236,8 +241,7 @@ class TlsFlags:
     tls_key: Annotated[Text, setting("tls-key")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class ClientFlags(TlsFlags):
     """The flags for clients of a tracker or a node."""
 
@@ -246,16 +250,14 @@ class ClientFlags(TlsFlags):
     trust: Annotated[Texts, setting("trust")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class PublishFlags:
     """The token of a command that publishes or downloads, in addition to ClientFlags."""
 
     token: Annotated[Text, setting("token")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class SigningFlags:
     """The flags for commands that sign names."""
 
@@ -263,8 +265,7 @@ class SigningFlags:
     name_life: Annotated[Text, setting("name-life")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class TokenFlags(TlsFlags):
     """The flags for commands that manage tokens."""
 
@@ -272,8 +273,7 @@ class TokenFlags(TlsFlags):
     token: Annotated[Text, setting("token")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class FleetFlags(TlsFlags):
     """The flags for members of a fleet: `strew node` and `strew serve`."""
 
@@ -284,16 +284,14 @@ class FleetFlags(TlsFlags):
     zone: Annotated[Text, setting("zone")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class JoinFlags:
     """The flags for members that join others."""
 
     join: Annotated[Texts, setting("join")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class FollowFlags:
     """The flags for nodes that download published names."""
 
@@ -306,24 +304,21 @@ class FollowFlags:
     keep_owners: Annotated[bool | None, setting("keep-owners")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class DataFlags:
     """The flags for commands that only need the data folder."""
 
     data: Annotated[Text, setting("data")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class DiskFlags(DataFlags):
     """The flags for commands that write artifacts to disks."""
 
     keep_free: Annotated[Text, setting("keep-free")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class StoreFlags(DiskFlags):
     """The flags for processes that manage a store."""
 
@@ -332,8 +327,7 @@ class StoreFlags(DiskFlags):
     keep_for: Annotated[Text, setting("keep-for")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class ProcessFlags(SiteFlags):
     """The flags for processes that run until they are stopped."""
 
@@ -351,8 +345,7 @@ class ProcessFlags(SiteFlags):
     otlp_endpoint: Annotated[Text, setting("otlp-endpoint")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class AgentFlags(ProcessFlags):
     """The flags for `strew node`."""
 
@@ -361,8 +354,7 @@ class AgentFlags(ProcessFlags):
     chunk_stall: Annotated[Text, setting("chunk-stall")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class MirrorFlags:
     """The flags for processes through which other programs download."""
 
@@ -380,8 +372,7 @@ class MirrorFlags:
     door_keep: Annotated[Text, setting("door-keep")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class NodeFlags:
     """The flags for `strew mirror install`: the settings of the node that runtimes must know."""
 
@@ -390,8 +381,7 @@ class NodeFlags:
     mirror_allow: Annotated[Texts, setting("mirror-allow")] = None
 
 
-@Parameter(name="*", group=SETTINGS)
-@dataclass(frozen=True, slots=True, kw_only=True)
+@_settings_group
 class ServeFlags(ProcessFlags):
     """The flags for `strew serve`."""
 

@@ -1,6 +1,6 @@
 """Configures log lines on stderr, as text or JSON.
 
-structlog is imported when logs are configured: the help does not need it."""
+structlog is imported only by a command that writes log lines."""
 
 from __future__ import annotations
 
@@ -73,12 +73,14 @@ def configure_logs(configuration: Configuration, *, quiet: bool = False) -> None
 
     With `quiet`, for commands that print their own messages, log only if a level was configured.
     """
+    if quiet and configuration.origins["log_level"].source is Precedence.DEFAULT:
+        write_with(None)  # `logging` has no handler in a command
+        return
     with without_collection(), without_rich():
         import structlog
 
     settings = configuration.settings
-    is_configured = configuration.origins["log_level"].source is not Precedence.DEFAULT
-    level = _LEVELS[settings.log_level] if is_configured or not quiet else logging.CRITICAL
+    level = _LEVELS[settings.log_level]
     render: Any = structlog.processors.JSONRenderer()
     if settings.log_format == "text":
         render = structlog.dev.ConsoleRenderer(

@@ -2,7 +2,8 @@
 
 A public key is written as `ed25519:` and 43 characters of base64url; its id is the first 16 hex
 digits of its SHA-256. A private key is a file as written by `openssl genpkey -algorithm ed25519`:
-PKCS#8 (RFC 8410) in PEM. For truncated keys, `cryptography` raises InternalError.
+PKCS#8 (RFC 8410) in PEM. For truncated keys, `cryptography` raises InternalError. Its module for
+PEM takes long to import, so it is imported only where a key file is read or written.
 """
 
 import base64
@@ -15,14 +16,6 @@ from typing import NewType
 
 from cryptography.exceptions import InternalError, InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
-from cryptography.hazmat.primitives.serialization import (
-    Encoding,
-    NoEncryption,
-    PrivateFormat,
-    PublicFormat,
-    load_pem_private_key,
-    load_pem_public_key,
-)
 
 from strew.errors import ConfigurationError, UsageError, quoted
 from strew.fleet import FleetKey
@@ -63,10 +56,12 @@ class PublicKey:
     @classmethod
     def from_pem(cls, pem: bytes) -> "PublicKey":
         """Read a public key in PEM. Raises UsageError."""
+        from cryptography.hazmat.primitives.serialization import load_pem_public_key
+
         with contextlib.suppress(ValueError, UnsupportedAlgorithm, InternalError):
             key = load_pem_public_key(pem)
             if isinstance(key, Ed25519PublicKey):
-                return cls(key.public_bytes(Encoding.Raw, PublicFormat.Raw))
+                return cls(key.public_bytes_raw())
         raise UsageError("not an Ed25519 key in PEM", hint="'strew key new FILE' makes one")
 
     @cached_property
@@ -97,10 +92,12 @@ class SigningKey:
     @classmethod
     def from_pem(cls, pem: bytes) -> "SigningKey":
         """Read a private key in PEM. Raises ConfigurationError."""
+        from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
         with contextlib.suppress(ValueError, TypeError, UnsupportedAlgorithm, InternalError):
             key = load_pem_private_key(pem, None)
             if isinstance(key, Ed25519PrivateKey):
-                return cls(key.private_bytes(Encoding.Raw, PrivateFormat.Raw, NoEncryption()))
+                return cls(key.private_bytes_raw())
         raise ConfigurationError(
             "not an Ed25519 private key in PEM without a password",
             hint="'strew key new FILE' makes one",
@@ -109,6 +106,12 @@ class SigningKey:
     @property
     def pem(self) -> bytes:
         """The key in PEM. Secret."""
+        from cryptography.hazmat.primitives.serialization import (
+            Encoding,
+            NoEncryption,
+            PrivateFormat,
+        )
+
         return self._key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
     @cached_property
@@ -117,7 +120,7 @@ class SigningKey:
 
     @cached_property
     def public(self) -> PublicKey:
-        return PublicKey(self._key.public_key().public_bytes(Encoding.Raw, PublicFormat.Raw))
+        return PublicKey(self._key.public_key().public_bytes_raw())
 
     def sign(self, message: bytes) -> bytes:
         """Sign a message; deterministic, 64 bytes."""
