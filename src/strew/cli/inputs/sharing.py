@@ -45,6 +45,9 @@ class ShareFlags(FileFlags):
     file_name: Annotated[
         Text, flag("--file-name", "Name for standard input, or for what is at an address.")
     ] = None
+    base: Annotated[
+        Text, flag("--base", "Path of the version that the others have, to send a patch against.")
+    ] = None
     digest: Annotated[
         Text, flag("--digest", "Expected sha256:HEX of an https:// file or of standard input.")
     ] = None
@@ -67,6 +70,7 @@ class ShareFlags(FileFlags):
             hf_cache=self.hf_cache,
             file_name=None if is_input else self.file_name,
             kept=self.kept(),
+            base=self.base,
         )
         return Share(
             push=push,
