@@ -18,7 +18,7 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import DeniedError, IntegrityError, NotFoundError, PeerError, UnavailableError
 from strew.settings.timetable import rate_now
-from strew.tasks import together
+from strew.tasks import in_thread, together
 from strew.transfer.limits import ByteRate
 
 REQUESTS_AT_ONCE = 8
@@ -31,8 +31,8 @@ FETCHING_S = 300.0
 """How long to wait for a chunk that a node is still downloading itself. Lower: in a large transfer,
 those who wait turn to the origin; higher: a node that is stuck holds them up for longer."""
 
-Accept = Callable[[bytes], Awaitable[object]]
-"""Verifies a chunk and keeps it. Raises IntegrityError if it is wrong."""
+Accept = Callable[[bytes], object]
+"""Verifies a chunk and keeps it, in a thread. Raises IntegrityError if it is wrong."""
 
 
 class Supply(Protocol):
@@ -73,7 +73,7 @@ class ChunkSources:
             for source in list(self._sources):
                 try:
                     chunk = await source.chunk(self._manifest, index, self._token)
-                    await accept(chunk)
+                    await in_thread(accept, chunk)
                 except (PeerError, NotFoundError) as error:
                     errors[source.address] = error
                     self._sources.remove(source)

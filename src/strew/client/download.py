@@ -178,7 +178,7 @@ async def _node_for(job: Job, store: DiskStore) -> AbstractAsyncContextManager[P
         from strew.agent.process import open_process
         from strew.agent.trust.trusting import trust_nobody
 
-    if job.fleet is not None and job.excerpt is None:
+    if job.fleet is not None:
         return job.fleet.node(store)
     assert job.key is not None
     settings = msgspec.structs.replace(

@@ -14,7 +14,9 @@ from collections.abc import AsyncIterator, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Never
+from typing import TYPE_CHECKING, Any, Never
+
+from msgspec import structs
 
 from strew.client.chunk_sources import Accept, ChunkSources, chunk_sources, for_each
 from strew.client.download import Job
@@ -65,7 +67,9 @@ async def narrowed(job: Job, selection: Selection, out: Listener) -> AsyncIterat
 
             await for_each(iter(trimmed), keep)
         manifest = await in_thread(excerpt.manifest, supply.digests)
-        yield replace(job, manifest=manifest, excerpt=supply)
+        if (fleet := job.fleet) is not None:  # else the sharer would plan with this machine
+            fleet = replace(fleet, settings=structs.replace(fleet.settings, follow=()))
+        yield replace(job, manifest=manifest, excerpt=supply, fleet=fleet)
 
 
 class ExcerptSupply:
@@ -106,7 +110,7 @@ class ExcerptSupply:
                 while done_bytes < len(chunk):
                     done_bytes += os.pwrite(self._fd, chunk[done_bytes:], offset_bytes + done_bytes)
 
-        await self._sources.read(source, partial(in_thread, keep))
+        await self._sources.read(source, keep)
 
     async def read(self, index: int, accept: Accept) -> None:
         """Give one chunk of the excerpt to `accept`."""
@@ -116,13 +120,14 @@ class ExcerptSupply:
         with as_disk_errors("read from", self._folder):
             length_bytes = self._excerpt.length(index)
             chunk = await in_thread(os.pread, self._fd, length_bytes, self._offsets[index])
-        await accept(chunk)
+        await in_thread(accept, chunk)
 
     async def feed(self, agent: Process, transfer: Transfer) -> None:
         """Give a node the chunks that its swarm does not bring, until the transfer ends."""
         async with Tasks() as tasks:
             feeding = tasks.submit(self._feed(agent, transfer))
-            await asyncio.wait({feeding, transfer.finished}, return_when=asyncio.FIRST_COMPLETED)
+            ends: set[asyncio.Future[Any]] = {feeding, transfer.finished}
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             if transfer.is_running:
                 feeding.result()
 
@@ -131,7 +136,7 @@ class ExcerptSupply:
         self._sources.rate = agent.buckets.down  # one limit for both ways
 
         async def put(index: int) -> None:
-            await self.read(index, partial(in_thread, agent.store.put, artifact, index))
+            await self.read(index, partial(agent.store.put, artifact, index))
             agent.tell(ChunksFound(swarm_key_of(artifact), (index,)))
 
         async def put_all(indexes: Iterable[int]) -> None:

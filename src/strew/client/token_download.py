@@ -44,7 +44,11 @@ async def download_by_token(job: Job, store: DiskStore, out: Listener) -> Downlo
     UnavailableError if no node sends them, and IntegrityError if they send only wrong chunks."""
     manifest, artifact, began_s = job.manifest, job.manifest.id, time.monotonic()
     async with AsyncExitStack() as stack:
-        supply: Supply = job.excerpt or await stack.enter_async_context(chunk_sources(job))
+        supply: Supply
+        if job.excerpt is not None:
+            supply = job.excerpt
+        else:
+            supply = await stack.enter_async_context(chunk_sources(job))
         await in_thread(store.begin, manifest, job.target)
         await stoppable(lambda step: store.reuse(artifact, lambda _index: step()))
         have = await in_thread(store.bitfield, artifact)
@@ -54,7 +58,7 @@ async def download_by_token(job: Job, store: DiskStore, out: Listener) -> Downlo
 
         async def copy(index: int) -> None:
             nonlocal have_bytes
-            await supply.read(index, partial(in_thread, store.put, artifact, index))
+            await supply.read(index, partial(store.put, artifact, index))
             have_bytes += manifest.length(index)
             progress.update(job.shown, TransferState(have_bytes, manifest.size_bytes))
 
