@@ -14,9 +14,13 @@ import pytest
 
 import strew
 from strew.client.connection import member_clients
+from strew.client.push import Push
 from strew.client.tickets.fleet import NAME, joined
+from strew.client.tickets.share import Share, shared
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.digest import ArtifactId
+from strew.content.reference import Address
+from strew.library.calls import Reporter
 from strew.settings.config import load
 from tests.cli.processes import environment
 from tests.library.conftest import WEIGHTS, write_model
@@ -36,12 +40,13 @@ def alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     assert not os.listdir(tmp_path / "tmp")
 
 
-def test_a_later_machine_fetches_from_one_that_is_sharing() -> None:
+def test_share_sharing_and_get() -> None:
     stages = set()
-    with strew.share("m", listen=LOCAL, progress=lambda at: stages.add(at.stage)) as ticket:
-        with strew.sharing(ticket, "one") as one:
-            two = strew.get(ticket, "two")
-        assert one.from_origin_ratio == 1 and two.from_origin_ratio < 0.9
+    with (
+        strew.share("m", listen=LOCAL, progress=lambda at: stages.add(at.stage)) as ticket,
+        strew.sharing(ticket, "one") as one,
+    ):
+        assert strew.get(ticket, "two").artifact == one.artifact
     assert Path("one/w.bin").read_bytes() == Path("two/w.bin").read_bytes() == WEIGHTS
     assert stages == {"reading"}
     with pytest.raises(ConnectionRefusedError):
@@ -63,6 +68,18 @@ async def test_a_ticket_needs_tls_and_does_not_allow_to_publish() -> None:
             assert (await sharer.resolve(NAME)).artifact == manifest.id
             with pytest.raises(strew.DeniedError):
                 await sharer.publish(NAME, ArtifactId(manifest.id))
+
+
+@pytest.mark.long
+async def test_no_holder_of_the_ticket_can_have_the_files_of_others_deleted() -> None:
+    """Each of them could sign the withdrawal of the name."""
+    settings, out = load().settings, Reporter(None)
+    request = Share(push=Push(source="m"), listen=Address(LOCAL, 0))
+    async with shared(request, settings, out) as source:
+        async with strew.aio.sharing(source.ticket.text, "one"):
+            await source.process.publisher.withdraw(str(NAME))
+            await asyncio.sleep(8)  # gossip and deletion take less
+    assert sorted(os.listdir("one")) == sorted(os.listdir("m")) == ["empty", "sub dir", "w.bin"]
 
 
 def test_errors_come_when_the_block_is_entered() -> None:

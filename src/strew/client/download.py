@@ -219,6 +219,7 @@ def _fetch(agent: Process, job: Job, manifest: Manifest, converts: Wish | None =
         only_sources = is_local(sources[0])  # else all would come over the network twice
     if job.fleet is not None and job.excerpt is None:
         sources = job.trackers  # the sharer, which gossip may know by another address
+        agent.artifacts.hold(manifest.id)  # else whoever withdraws the name has the files deleted
     return agent.artifacts.want(
         manifest.id,
         HoldKind.PATH,

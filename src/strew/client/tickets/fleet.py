@@ -106,6 +106,8 @@ def fleet_settings(
         dht_open=False,
         mirror=(),
         store_limit_bytes=None,
+        keep=None,
+        keep_for_s=None,
         profile="lab",
         tls_ca=None,
         tls_cert=None,

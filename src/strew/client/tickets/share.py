@@ -132,6 +132,7 @@ async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[
             _first_node(TicketFleet(key, settings), store, vault, reads_addresses=local is None)
         )
         if local is not None:
+            process.artifacts.hold(local.manifest.id)  # it has no name yet
             last = last_push(own, f"/{local.manifest.name}", local, request.push.base, push.kept)
             (await stack.enter_async_context(last)).attach(process.packs)
         artifact = await _publish(push, local, process, vault, out)
