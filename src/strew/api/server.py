@@ -3,6 +3,7 @@
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -65,7 +66,11 @@ def application(
     entered while it serves; the streams of `feed` end when it stops."""
 
     async def openapi(_request: web.Request) -> web.Response:
-        return web.Response(body=described, content_type="application/json")
+        return web.Response(body=described(), content_type="application/json")
+
+    @cache  # it takes a twelfth of a node's start, and most nodes are never asked for it
+    def described() -> bytes:
+        return msgspec.json.encode(document(map(route_of, served)))
 
     async def readyz(request: web.Request) -> web.StreamResponse:
         lacking = gate.lacking(DATABASE in request.query)
@@ -80,7 +85,6 @@ def application(
     served = {**handlers, "openapi": openapi}
     if "readyz" in handlers:
         served["readyz"] = readyz
-    described = msgspec.json.encode(document(map(route_of, served)))
     app.add_routes(gate.routes(served))
     app.cleanup_ctx.append(lambda _app: running())
     # aiohttp waits for open responses before it cleans up: streams must end before that
