@@ -23,10 +23,10 @@ class Records:
     """The records of all files `*.bin`, in the order of their names."""
 
     def __init__(self, ref: str) -> None:
-        shards = fsspec.filesystem("strew").glob(f"{ref}/*.bin", detail=True)
-        self._paths = [name.removeprefix(f"{ref}/") for name in shards]
-        # by id: the name may move to a newer version during the training
-        self._artifact: str = next(iter(shards.values()))["artifact"]
+        # this object keeps its version, even if the name moves on during the training
+        self._fs = fsspec.filesystem("strew")
+        shards = self._fs.glob(f"{ref}/*.bin", detail=True)
+        self._paths: list[str] = list(shards)
         counts = (shard["size"] // RECORD_BYTES for shard in shards.values())
         self._starts: list[int] = list(itertools.accumulate(counts, initial=0))
         self._files: dict[int, strew.File] = {}
@@ -39,7 +39,7 @@ class Records:
             raise IndexError(index)
         shard = bisect.bisect_right(self._starts, index) - 1
         if shard not in self._files:
-            self._files[shard] = strew.open(self._artifact, self._paths[shard])
+            self._files[shard] = self._fs.open(self._paths[shard])
         file = self._files[shard]
         file.seek((index - self._starts[shard]) * RECORD_BYTES)
         return file.read(RECORD_BYTES)

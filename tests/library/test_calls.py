@@ -15,8 +15,13 @@ from typing import Any
 import pytest
 
 import strew
+from strew.api.connection import Referral
 from strew.client import get as getting
+from strew.client.tree import NoEntryError
+from strew.content.reference import Address
+from strew.errors import NoRoomError
 from strew.library import calls
+from strew.library.file import FolderError
 from strew.security.key_files import publisher_key
 from strew.security.trust.policy import Anchor
 from tests.library.conftest import WEIGHTS, write_model
@@ -83,7 +88,7 @@ def test_keywords_and_the_node_of_the_machine_replace_variables(fleet: Fleet, he
 
 
 @pytest.mark.parametrize("way", ["callback", "ctrl-c", "timeout"])
-def test_a_cancelled_download_leaves_nothing(here: Path, way: str) -> None:
+def test_a_cancelled_download_is_resumed(here: Path, way: str) -> None:
     def stop(progress: strew.Progress) -> None:
         if progress.done_bytes and way == "callback":
             raise KeyboardInterrupt
@@ -93,10 +98,12 @@ def test_a_cancelled_download_leaves_nothing(here: Path, way: str) -> None:
     timeout = 0.3 if way == "timeout" else None
     with pytest.raises(strew.DeadlineExceededError if timeout else KeyboardInterrupt):
         strew.get("model:1", "new/in/", rate_down=200_000, progress=stop, timeout=timeout)
-    assert not leftovers(here)
+    assert not calls._running and not Path("new/in/m").exists()
+    assert strew.get("model:1", "new/in/").reused_bytes or timeout
+    assert os.listdir("new/in") == ["m"] and leftovers(here) == [here / "new"]
 
 
-async def test_a_cancelled_task_leaves_nothing(here: Path) -> None:
+async def test_a_cancelled_task_ends_its_work(here: Path) -> None:
     (source := here.parent / "large").write_bytes(random.Random(2).randbytes(4 << 20))
     begun = asyncio.Event()
 
@@ -114,9 +121,35 @@ async def test_a_cancelled_task_leaves_nothing(here: Path) -> None:
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-    assert not leftovers(here)
+    assert not calls._running and "in" not in os.listdir()
     with pytest.raises(strew.NotFoundError):
         strew.status("large:1")  # blocking, inside a running loop
+
+
+def test_what_is_there_is_not_read_unless_it_was_changed(
+    here: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = strew.get("model:1", "in")
+    with monkeypatch.context() as patch:
+        patch.delattr(getting, "download")
+        again = strew.get("model:1", "in")
+    assert (again.path, again.reused_bytes) == (first.path, first.size_bytes)
+    for path in (Path("in/w.bin"), Path("in/sub dir/link")):
+        path.unlink()
+        strew.get("model:1", "in")
+        assert path.read_bytes() == WEIGHTS
+
+
+def test_all_errors_survive_pickling() -> None:
+    for error in (
+        NoRoomError("full", hint="delete", need_bytes=5, folder="/data"),
+        Referral("tracker", Address("10.0.0.1", 1)),
+        NoEntryError("missing", hint="list"),
+        FolderError("folder"),
+    ):
+        twin = pickle.loads(pickle.dumps(error))
+        assert (type(twin), str(twin), vars(twin)) == (type(error), str(error), vars(error))
+        assert twin.args == error.args
 
 
 def test_threads_download_to_the_same_and_to_other_paths(here: Path) -> None:
@@ -157,7 +190,7 @@ def test_the_node_of_the_machine_is_used(
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(strew.wait_for, "app:1", timeout=80)
         pushed = strew.push("app.bin", "app:1", expect=1)
-        assert waiting.result() == node.into / "app.bin"
+        assert waiting.result().samefile(node.into / "app.bin")
     assert (pushed.nodes_done, strew.status("app:1").done) == (1, 1)
     sent_bytes = fleet.api.swarm(pushed.artifact)["sent_bytes"]
     assert strew.get("app:1", "copy").path.read_bytes() == content

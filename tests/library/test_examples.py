@@ -33,10 +33,12 @@ def test_importing_loads_nothing_else(here: Path) -> None:
 
 def test_the_manual(here: Path) -> None:
     write_model(here / "m")
-    blocks = re.findall(r"```python\n(.*?)```", (ROOT / "docs/python.md").read_text(), re.S)
+    before_tables = (ROOT / "docs/python.md").read_text().partition("\n## Tables")[0]
+    blocks = re.findall(r"```python\n(.*?)```", before_tables, re.S)
     printed = python("-c", "".join(blocks) + "import asyncio; print(asyncio.run(head()))").stdout
-    ends = [WEIGHTS[-8:], WEIGHTS[:8], WEIGHTS[:8]]
-    assert printed.splitlines()[-3:] == list(map(str, ends))
+    steps = [f"policy:{step} {len(WEIGHTS)}" for step in (1, 2)]
+    ends = [WEIGHTS[-8:], WEIGHTS[:8], *steps, WEIGHTS[:8]]
+    assert printed.splitlines()[-5:] == list(map(str, ends))
 
 
 FORKING = """
@@ -64,6 +66,23 @@ def test_a_program_that_forks_is_left_as_it_was(here: Path) -> None:
     write_model(here / "m")
     done = python("-W", "ignore::DeprecationWarning", "-c", FORKING)
     assert (done.stdout, done.stderr) == ("", "")
+
+
+LAST_ACTS = """
+import atexit, threading
+def push(tag):
+    threading.main_thread().join() if tag == "thread" else None
+    import strew
+    strew.get(strew.push("m", f"last:{tag}").reference, tag)
+threading.Thread(target=push, args=["thread"]).start()
+atexit.register(push, "atexit")
+"""
+
+
+def test_calls_work_while_the_interpreter_exits(here: Path) -> None:
+    write_model(here / "m")
+    assert python("-c", LAST_ACTS).stderr == ""
+    assert Path("thread/w.bin").read_bytes() == Path("atexit/w.bin").read_bytes() == WEIGHTS
 
 
 def test_the_data_loader(here: Path) -> None:

@@ -6,9 +6,11 @@ import os
 import pickle
 import random
 import socket
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import fsspec
 import pytest
@@ -16,10 +18,11 @@ import pytest
 import strew
 from strew.api import files
 from strew.api.client import NodeClient
-from strew.client import reading
+from strew.client import finding, reading
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
-from strew.library import filesystem
+from strew.library import addresses
+from strew.library.loop import process_loop
 from tests.cli.processes import until
 from tests.library.conftest import WEIGHTS
 from tests.machines import Fleet
@@ -64,6 +67,26 @@ def test_it_behaves_like_a_file(
     with strew.open("model:1", "empty") as empty:
         assert empty.read() == b""
     assert bool(requests) == (machine == "far")
+
+
+@pytest.mark.parametrize("machine", ["here", "far"])
+def test_open_files_share_threads_descriptors_and_memory(
+    machine: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request.getfixturevalue(machine)
+    monkeypatch.setattr("strew.library.file.DESCRIPTORS_MAX", 4)
+    monkeypatch.setattr(reading, "HELD_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(reading, "CACHE_BYTES", 0)
+    fs, before = fsspec.filesystem("strew"), len(os.listdir("/proc/self/fd"))
+    with ExitStack() as stack:
+        opened = [stack.enter_context(fs.open("model:1/w.bin")) for _ in range(40)]
+        for number, file in enumerate(opened):
+            file.seek(first := number * 150_000)
+            assert file.read(9) == WEIGHTS[first : first + 9]
+            assert (file.path is None) == (machine == "far")
+        assert len(os.listdir("/proc/self/fd")) < before + 20
+        assert reading._pools[process_loop()]._held_bytes <= 1 << 20
+        assert opened[0].read() == WEIGHTS[9:]
 
 
 def test_wrong_paths_are_named(here: Path) -> None:
@@ -246,28 +269,37 @@ def fails_loudly(fs: Any, version: str, kind: type[Exception]) -> None:
         assert not isinstance(raised.value, OSError | LookupError)
 
 
-def test_a_version_that_is_gone_is_no_missing_file(fleet: Fleet, here: Path) -> None:
+def test_a_version_that_is_gone_is_no_missing_file(
+    fleet: Fleet, far: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reading, "GONE_AFTER_S", -1.0)
     Path("array").mkdir()
     Path("array/w.bin").write_bytes(b"chunk")
-    strew.push("array", "array:1")
-    fs = fsspec.filesystem("strew", skip_instance_cache=True)
+    artifact = strew.push("array", "array:1").artifact
+    fs = fsspec.filesystem("strew")
     assert fs.get_mapper("array:1").getitems(["w.bin", "no"], "omit") == {"w.bin": b"chunk"}
     assert list(fs.cat(["array:1/w.bin", "array:1/no"], on_error="omit")) == ["array:1/w.bin"]
-    for_worker = pickle.dumps(fs)
-    assert fleet.run("rm", "array:1").code == 0
-    fs.clear_instance_cache()
-    for reader in (fs, pickle.loads(for_worker)):
-        fails_loudly(reader, "array:1", strew.NotFoundError)
-    assert not any(map(fs.exists, ["array:1", "array:2/w.bin"]))
+    strew.remove("array:1")
+    until(lambda: artifact not in str(fleet.api.json("artifacts")), "the deletion")
+    monkeypatch.setattr(reading, "_memory", type(reading._memory)())
+    with pytest.raises(strew.NotFoundError, match="gone") as raised:
+        fs.get_mapper("array:1").getitems(["w.bin"], on_error="omit")
+    assert not isinstance(raised.value, OSError)
+    worker = pickle.loads(pickle.dumps(fs))
+    with monkeypatch.context() as patch:  # a tracker keeps the manifest for a while
+        patch.setattr(NodeClient, "manifest", mock.AsyncMock(side_effect=strew.NotFoundError("no")))
+        fails_loudly(worker, "array:1", strew.NotFoundError)
+        assert not any(map(worker.exists, ["array:1", "array:2/w.bin"]))
     strew.push("array", "array:1")
-    assert fs.cat_file("array:1/w.bin") == b"chunk"
+    assert fs.cat_file("array:1/w.bin") == worker.cat_file("array:1/w.bin") == b"chunk"
 
 
 def test_an_outage_is_no_missing_file(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """`HOST:PORT` may also be a name, which the fleet of the settings answers that it lacks."""
+    monkeypatch.setattr(finding, "FIRST_ANSWER_S", -1.0)
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         at = f"127.0.0.1:{closed.getsockname()[1]}"
         fails_loudly(fsspec.filesystem("strew", at=at), "model:1", strew.UnavailableError)
-        monkeypatch.setattr(filesystem, "parse_ip", lambda _: None)  # as for a host name
+        monkeypatch.setattr(addresses, "parse_ip", lambda _: None)  # as for a host name
         fails_loudly(fsspec.filesystem("strew"), f"{at}/model:1", strew.UnavailableError)

@@ -20,7 +20,7 @@ from strew.client.connection import (
 )
 from strew.client.downloads import remembered_manifest, remembered_name
 from strew.client.this_machine import snapshots
-from strew.content.digest import ArtifactId
+from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Link, Name, Reference
 from strew.errors import DatabaseAwayError, NotFoundError, StrewError
@@ -79,11 +79,13 @@ async def find_version(settings: Settings, key: FleetKey, reference: Reference) 
     still trusted. Raises what `resolve_trusted` raises."""
     if not isinstance(reference, Name | Link):
         return Found(reference, "", None)
+    name = reference.name if isinstance(reference, Link) else reference
+    if str(name).startswith(ARTIFACT_ID_PREFIX):
+        return Found(ArtifactId(str(name)), "", None)
     try:
         async with connected(settings, reference) as client:
             return await resolve_trusted(client, reference, settings, key)
     except OUTAGE as error:
-        name = reference.name if isinstance(reference, Link) else reference
         for known in await _versions_here(settings, key, name):
             with suppress(StrewError):
                 await require_trusted(known, settings, key)

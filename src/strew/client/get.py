@@ -21,13 +21,14 @@ from strew.client.connection import (
     trackers_of,
 )
 from strew.client.download import Downloaded, Job, download, found_at_target
-from strew.client.downloads import remember_name
+from strew.client.downloads import remember_name, remembered_manifest
 from strew.client.finding import find_manifest, find_version, patiently
 from strew.client.fleetkey import fleet_key
 from strew.client.listener import Listener
 from strew.client.remote_sources import Import
 from strew.client.this_machine import node_with
 from strew.client.tickets.ticket import is_ticket, parse_ticket
+from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import (
     Address,
@@ -103,6 +104,9 @@ async def getting(
     async with AsyncExitStack() as running:
         if request.is_embedded or request.leaves_nothing:
             running.enter_context(_without_new_folders(request.output))
+        if ticket and (got := await _downloaded_earlier(request, settings, ticket.artifact)):
+            yield got
+            return
         model = fleet = None
         if ticket is not None:
             from strew.client.tickets.fleet import joined
@@ -156,6 +160,29 @@ async def getting(
             outcome = msgspec.structs.replace(outcome, artifact=manifest.id)
         reference = what.reference if wanted else ""
         yield Got(job, outcome, {"reference": reference, **msgspec.structs.asdict(outcome)})
+
+
+async def _downloaded_earlier(request: Get, settings: Settings, artifact: ArtifactId) -> Got | None:
+    """The result for a program whose target has the artifact of a ticket. The sharer may have gone
+    by the time the last rank of a job asks."""
+    if not request.is_embedded or request.selection:
+        return None
+    if (raw := await in_thread(remembered_manifest, settings.data, artifact)) is None:
+        return None
+    manifest = await in_thread(Manifest.parse, raw)
+    job = Job(
+        settings=settings,
+        key=None,
+        manifest=manifest,
+        shown=manifest.name,
+        target=_target(request.output, manifest, replace=request.replace),
+        trackers=(),
+        stays=request.stays,
+        is_recorded=True,
+    )
+    if (outcome := await found_at_target(job)) is None:
+        return None
+    return Got(job, outcome, {"reference": "", **msgspec.structs.asdict(outcome)})
 
 
 def _key_for(request: Get, settings: Settings, wanted: Reference | None) -> FleetKey | None:

@@ -1,6 +1,6 @@
 """The ways to write a version or a file in it, which are the same for all functions and for fsspec.
 
-    NAME:TAG[/PATH]    blake3:<64 hex digits>[/PATH]    HOST:PORT/NAME:TAG[/PATH]
+    NAME:TAG[/PATH]    blake3:<64 hex digits>[/PATH]    HOST:PORT/ before either
 
 Each may begin with `strew://`. Some texts have two meanings: `data:2026/a:b` is a file of a name,
 or else a link. The first meaning that exists counts."""
@@ -16,10 +16,12 @@ from strew.client.finding import find_version, patiently
 from strew.client.fleetkey import fleet_key
 from strew.client.reading import GoneError
 from strew.client.tickets.ticket import is_ticket
+from strew.content.digest import ARTIFACT_ID_PREFIX, parse_artifact_id
 from strew.content.reference import (
     LINK_PREFIX,
     Address,
     Link,
+    Name,
     Reference,
     parse_address,
     parse_reference,
@@ -64,7 +66,7 @@ def meanings_of_path(path: str) -> list[Meaning]:
     found: list[Meaning] = []
     for prefix, end in zip(("", LINK_PREFIX), ends, strict=False):
         with suppress(UsageError):
-            reference = parse_reference(prefix + "/".join(parts[:end]))
+            reference = _parse(prefix, parts[:end])
             meaning = Meaning(reference, "/".join(parts[end:]))
             if not isinstance(reference, Link):
                 found.append(meaning)
@@ -73,6 +75,14 @@ def meanings_of_path(path: str) -> list[Meaning]:
             elif reference.addresses[0].port >= PORT_MIN or not found:
                 found.append(meaning)
     return found
+
+
+def _parse(prefix: str, parts: list[str]) -> Reference:
+    """Commands know no link to an id. Here it is a link to the reserved name `blake3`."""
+    if prefix and len(parts) == 2 and parts[1].startswith(ARTIFACT_ID_PREFIX):
+        addresses = tuple(map(parse_address, parts[0].split(",")))
+        return Link(addresses, Name(*parse_artifact_id(parts[1]).split(":")))
+    return parse_reference(prefix + "/".join(parts))
 
 
 def meanings_of(text: str) -> list[Meaning]:
@@ -146,13 +156,15 @@ async def version_found(text: str, settings: Settings, limit: Deadline) -> tuple
     return (await first_found(versions_meant(text), existing, settings, limit))[0]
 
 
-async def version_meant(text: str, settings: Settings, limit: Deadline) -> str:
-    """A version as commands write it. The fleet is only asked if the text has two meanings. Raises
-    UsageError if it has none, and NotFoundError if neither exists."""
+async def version_meant(text: str, settings: Settings, limit: Deadline) -> tuple[str, Settings]:
+    """A version as commands write it, and settings with the trackers of a link. The fleet is only
+    asked if the text has two meanings. Raises UsageError if it has none, and NotFoundError if
+    neither exists."""
     if is_model(text) or is_ticket(text):
-        return text
+        return text, settings
     first, *others = versions_meant(text)
-    return str((await version_found(text, settings, limit))[0] if others else first.reference)
+    reference = (await version_found(text, settings, limit))[0] if others else first.reference
+    return _without_link(reference, settings)
 
 
 def pattern_meant(text: str, settings: Settings) -> tuple[str, Settings]:
@@ -169,9 +181,12 @@ def pattern_meant(text: str, settings: Settings) -> tuple[str, Settings]:
 def name_meant(text: str, settings: Settings) -> tuple[str, Settings]:
     """A name that is to be changed, without `strew://`, and settings with the trackers of a link.
     Raises UsageError if it is no version."""
-    if not text.startswith(LINK_PREFIX):
+    if not text.startswith(LINK_PREFIX) and (text.count(":") < 2 or "://" in text):
         return text, settings
-    reference = versions_meant(text)[0].reference
+    return _without_link(versions_meant(text)[0].reference, settings)
+
+
+def _without_link(reference: Reference, settings: Settings) -> tuple[str, Settings]:
     if isinstance(reference, Link):
         return str(reference.name), msgspec.structs.replace(settings, at=reference.addresses)
     return str(reference), settings

@@ -28,7 +28,7 @@ from strew.client.finding import patiently
 from strew.client.reading import GoneError, Located, gone, locate
 from strew.client.tree import NoEntryError
 from strew.content.digest import ARTIFACT_ID_PREFIX
-from strew.content.reference import LINK_PREFIX, Reference
+from strew.content.reference import LINK_PREFIX, Link, Reference
 from strew.errors import NotFoundError, StrewError
 from strew.library.addresses import first_found, meanings_of_path
 from strew.library.arrow import teach_pyarrow
@@ -39,6 +39,7 @@ from strew.library.options import Options, settings_of
 FSSPEC_KEYWORDS = frozenset(
     {"use_listings_cache", "listings_expiry_time", "max_paths", "skip_instance_cache"}
     | {"asynchronous", "loop", "batch_size", "auto_mkdir"}
+    | {"block_size", "cache_type", "cache_options", "default_block_size", "default_cache_type"}
 )
 """What fsspec, or a library that uses it, may give to any file system."""
 
@@ -136,6 +137,22 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         infos.sort(key=lambda info: info["name"])
         found = {info["name"]: info for info in infos if info["type"] in kinds}
         return found if detail else list(found)
+
+    def glob(self, path: str, maxdepth: int | None = None, **keywords: Any) -> Any:
+        """With `detail`, the paths know their version; see `_Listed`."""
+        found = super().glob(path, maxdepth=maxdepth, **keywords)
+        if not isinstance(found, dict):
+            return found
+        return {self._listed(name): info for name, info in found.items()}
+
+    def _listed(self, path: str) -> str:
+        for reference, inside, _ in meanings_of_path(path):
+            if (found := self._versions.get(reference)) is not None:
+                at = ",".join(map(str, reference.addresses)) if isinstance(reference, Link) else ""
+                listed = _Listed(path)
+                listed.url = LINK_PREFIX + "/".join(filter(None, (at, found.artifact, inside)))
+                return listed if inside else path
+        return path
 
     def exists(self, path: str, **_: Any) -> bool:
         return self._type(path) is not None
@@ -260,6 +277,19 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         if self._versions.setdefault(reference, located.found) != located.found:
             return await self._locate(reference)
         return self._located.setdefault(reference, located)
+
+
+class _Listed(str):
+    """A path that becomes the address of its version, by id, when `strew://` is put before it.
+
+    That is how Hugging Face's datasets makes addresses of what `glob` has found. It caches each
+    download by its address alone, whatever the ETag says, and opens each with a new file system.
+    With names it would return the rows of an old version, or those of two."""
+
+    url: str
+
+    def __radd__(self, before: str) -> str:
+        return self.url if before == LINK_PREFIX else before + str(self)
 
 
 class _Blocks(AbstractBufferedFile):  # type: ignore[misc]

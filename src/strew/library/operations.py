@@ -3,8 +3,14 @@ asynchronous one of it. They run what the commands run."""
 
 import dataclasses
 import os
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
 from functools import partial
 from pathlib import Path
 from typing import Unpack
@@ -30,11 +36,12 @@ from strew.library.results import Activated, Arrived, Fetched, Published, Pushed
 from strew.protocol.prefetches import is_image_address
 from strew.protocol.publication import Publication
 from strew.settings.quantity import parse_duration
+from strew.settings.settings import Settings
 from strew.store.ingest.scanning import KeptAttributes
 from strew.store.system.textfile import expanded
 
 
-def _absolute(path: str) -> str:
+def absolute(path: str) -> str:
     """The program may change its working folder while the call runs."""
     return str(expanded(path).absolute())
 
@@ -75,26 +82,36 @@ def get(
     cancelled, the next one resumes; if the files are there, it returns without reading them.
     `replace` allows to replace a folder with other content. `include` and `exclude` select files,
     each by one pattern or several."""
-    settings = settings_of(options)
-    output = os.fspath(into or "") or "./"
-    request = Get(
-        reference=ref,
-        output=_absolute(output) + ("/" if output.endswith("/") else ""),
-        replace=replace,
-        hf_cache=hf_cache,
-        selection=Selection.of(include, exclude),
-        is_embedded=True,
-    )
+    selection = Selection.of(include, exclude)
+    request = Get(reference=ref, replace=replace, hf_cache=hf_cache, selection=selection)
+    fetched = fetching(request, into, options)
 
     async def work(out: Reporter, limit: Deadline) -> Fetched:
-        meant = dataclasses.replace(request, reference=await version_meant(ref, settings, limit))
-        with _keeping_working_folder():
-            async with getting(meant, settings, out, limit) as got:
-                for note in got.outcome.notes:
-                    out.warn(note)
-                return result_of(got.facts, Fetched)
+        async with fetched(out, limit) as result:
+            return result
 
     return Operation(work, progress, timeout)
+
+
+def fetching(
+    request: Get, into: StrPath | None, options: Options
+) -> Callable[[Reporter, Deadline], AbstractAsyncContextManager[Fetched]]:
+    """Prepare a download for this program. Others are served while its context is open."""
+    settings, output = settings_of(options), os.fspath(into or "") or "./"
+    output = absolute(output) + ("/" if output.endswith("/") else "")
+
+    @asynccontextmanager
+    async def fetched(out: Reporter, limit: Deadline) -> AsyncIterator[Fetched]:
+        reference, own = await version_meant(request.reference, settings, limit)
+        meant = dataclasses.replace(request, reference=reference, output=output, is_embedded=True)
+        async with AsyncExitStack() as stack:
+            with _keeping_working_folder():
+                got = await stack.enter_async_context(getting(meant, own, out, limit))
+            for note in got.outcome.notes:
+                out.warn(note)
+            yield result_of(got.facts, Fetched)
+
+    return fetched
 
 
 def push(
@@ -132,7 +149,7 @@ def push(
     if name is not None:
         name, settings = name_meant(name, settings)
     request = Push(
-        source=_absolute(source) if is_path(source) else source,
+        source=absolute(source) if is_path(source) else source,
         name=name,
         wait=wait,
         expect=expect,
@@ -196,15 +213,17 @@ def status(
     """How far each machine is with an artifact, as `strew status REF` shows it."""
     settings = settings_of(options)
 
-    async def ask(text: str) -> Status:
-        wanted = await reference_in(text, settings)
-        async with connected(settings, wanted) as client:
+    async def ask(text: str, own: Settings) -> Status:
+        wanted = await reference_in(text, own)
+        async with connected(own, wanted) as client:
             state = await transfer_status(client, wanted, trackerless=trackerless)
         return result_of(state.facts(), Status)
 
     async def work(_out: Reporter, limit: Deadline) -> Status:
-        text = await version_meant(ref, settings, limit) if ref.startswith(LINK_PREFIX) else ref
-        return await patiently(partial(ask, text), settings.at, limit)
+        text, own = ref, settings
+        if ref.startswith(LINK_PREFIX) or ("://" not in ref and ref.count(":") > 1):
+            text, own = await version_meant(ref, settings, limit)
+        return await patiently(partial(ask, text, own), own.at, limit)
 
     return Operation(work, None, timeout)
 

@@ -3,17 +3,17 @@
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Generic, TypeVar, Unpack
 
 from strew.client.connection import Deadline
-from strew.client.get import Get, getting
+from strew.client.get import Get
 from strew.client.push import Push, is_path, times_of
 from strew.content.selection import Patterns, Selection
 from strew.library.calls import Call, OnProgress, Operation, Reporter
-from strew.library.operations import _absolute, _keeping_working_folder
+from strew.library.operations import absolute, fetching
 from strew.library.options import Options, StrPath, settings_of
-from strew.library.results import Fetched, result_of
+from strew.library.results import Fetched
 from strew.settings.setting import parse_listen
 from strew.store.ingest.scanning import KeptAttributes
 from strew.tasks import Tasks
@@ -27,7 +27,7 @@ class Serving(Generic[_T]):
 
     def __init__(
         self,
-        context: Callable[[Reporter], AbstractAsyncContextManager[_T]],
+        context: Callable[[Reporter, Deadline], AbstractAsyncContextManager[_T]],
         progress: OnProgress | None,
         timeout_s: float | None,
     ) -> None:
@@ -37,11 +37,11 @@ class Serving(Generic[_T]):
         self._is_over = asyncio.Event()
         self._pid = os.getpid()
 
-    async def _open(self, out: Reporter, _limit: Deadline) -> _T:
+    async def _open(self, out: Reporter, limit: Deadline) -> _T:
         """Start the task that is in the context, and wait until it has entered."""
         entered: asyncio.Future[_T] = asyncio.get_running_loop().create_future()
         self._is_over, self._pid = asyncio.Event(), os.getpid()
-        self._call = call = Call(self._stay(out, entered))
+        self._call = call = Call(self._stay(self._context(out, limit), entered))
         call.start()
         ends = (entered, asyncio.wrap_future(call.ended))
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
@@ -49,8 +49,10 @@ class Serving(Generic[_T]):
             call.result()
         return entered.result()
 
-    async def _stay(self, out: Reporter, entered: asyncio.Future[_T]) -> None:
-        async with self._context(out) as value:
+    async def _stay(
+        self, context: AbstractAsyncContextManager[_T], entered: asyncio.Future[_T]
+    ) -> None:
+        async with context as value:
             entered.set_result(value)
             await self._is_over.wait()
 
@@ -117,13 +119,13 @@ def share(
         selection=Selection.of(include, exclude),
     )
     request = Share(
-        push=Push(source=_absolute(source) if is_path(source) else source, kept=kept),
+        push=Push(source=absolute(source) if is_path(source) else source, kept=kept),
         listen=parse_listen(listen, port=0),
         encrypts=tls,
     )
 
     @asynccontextmanager
-    async def context(out: Reporter) -> AsyncIterator[str]:
+    async def context(out: Reporter, _limit: Deadline) -> AsyncIterator[str]:
         async with shared(request, settings, out) as offer, Tasks() as tasks:
             watch = tasks.submit(offer.watch())
             yield offer.ticket.text
@@ -146,23 +148,6 @@ def sharing(
 ) -> Serving[Fetched]:
     """Download a ticket or a name as `get` does, and serve it to other machines during a `with`
     block. Machines that come later then fetch it from this one too."""
-    settings, output = settings_of(options), os.fspath(into or "") or "./"
-    request = Get(
-        reference=ref,
-        output=_absolute(output) + ("/" if output.endswith("/") else ""),
-        replace=replace,
-        selection=Selection.of(include, exclude),
-        stays=True,
-        is_embedded=True,
-    )
-
-    @asynccontextmanager
-    async def context(out: Reporter) -> AsyncIterator[Fetched]:
-        async with AsyncExitStack() as stack:
-            with _keeping_working_folder():
-                got = await stack.enter_async_context(getting(request, settings, out))
-            for note in got.outcome.notes:
-                out.warn(note)
-            yield result_of(got.facts, Fetched)
-
-    return Serving(context, progress, timeout)
+    selection = Selection.of(include, exclude)
+    request = Get(reference=ref, replace=replace, selection=selection, stays=True)
+    return Serving(fetching(request, into, options), progress, timeout)
