@@ -60,7 +60,7 @@ class Pushes:
             )
 
     async def push(self, path: Path, tag: int, flags: Sequence[str]) -> float:
-        """Returns the time until all machines have it, and checks their copies."""
+        """Returns the time until all machines have it."""
         bench = self._bench
         await asyncio.sleep(SETTLE_S)
         bench.count_traffic()
@@ -74,10 +74,13 @@ class Pushes:
         seconds = time.monotonic() - began_s
         if push.returncode:
             raise SystemExit(f"the push failed: {json.loads(output.splitlines()[-1])}")
-        for host in bench.machines:
-            copy = host.folder / "into" / path.name
-            await _run(bench, host, "diff", "-rq", str(path), str(copy))
         return seconds
+
+    async def check(self, path: Path) -> None:
+        """Exit unless all machines have a true copy."""
+        for host in self._bench.machines:
+            copy = host.folder / "into" / path.name
+            await _run(self._bench, host, "diff", "-rq", str(path), str(copy))
 
 
 async def _run(bench: Bench, host: Host, *command: str) -> None:
@@ -96,7 +99,7 @@ async def _start_rsync(bench: Bench) -> str:
     return f"rsync://{host.address}:{RSYNC_PORT}/to/"
 
 
-def _print(bench: Bench, what: str, size_bytes: int, seconds: float, cpu_s: float) -> None:
+def _print(bench: Bench, what: str, size_bytes: int, seconds: float) -> None:
     hosts = [*bench.hosts, *filter(None, [bench.outside])]
     most_bytes = max(max(bench.sent_bytes(host), bench.received_bytes(host)) for host in hosts)
     rate = bench.goodput_bytes_per_s
@@ -104,7 +107,7 @@ def _print(bench: Bench, what: str, size_bytes: int, seconds: float, cpu_s: floa
     uploaded = f"{bench.sent_bytes(bench.outside) / size_bytes:6.4f} F" if bench.outside else ""
     print(
         f"{what:44} busiest link {most_bytes / size_bytes:6.4f} F  {seconds:6.1f} s  {over}  "
-        f"CPU {cpu_s:5.1f} s  {uploaded and 'publisher'} {uploaded}",
+        f"CPU {bench.cpu_s():5.1f} s  {uploaded and 'publisher'} {uploaded}",
         flush=True,
     )
 
@@ -124,16 +127,15 @@ async def measure(options: argparse.Namespace, program: str, folder: Path) -> No
         for tag, path in enumerate(options.version, 1):
             size_bytes = size_of(path) or 1
             seconds = await pushes.push(path, tag, shlex.split(options.push_flags))
-            _print(
-                bench, f"{Path(program).name}: version {tag}", size_bytes, seconds, bench.cpu_s()
-            )
+            _print(bench, f"{Path(program).name}: version {tag}", size_bytes, seconds)
+            await pushes.check(path)
             if target:
                 bench.count_traffic()
                 bench.mark()
                 began_s = time.monotonic()
                 await _run(bench, bench.origin, "rsync", "-azI", "--delete", str(path), target)
                 seconds = time.monotonic() - began_s
-                _print(bench, "rsync -z to one machine", size_bytes, seconds, bench.cpu_s())
+                _print(bench, "rsync -z to one machine", size_bytes, seconds)
 
 
 def main() -> None:

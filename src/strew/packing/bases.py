@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Sized
+from functools import partial
+from typing import TypeVar, cast
 
 from blake3 import blake3
 
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError
 from strew.limits.bounded import evicted
+from strew.packing.records import BaseRange, Dictionary, dictionary_of
 
-RECENT_BYTES_MAX = 8 << 20
-"""The chunks of bases that stay in memory, because neighbouring patches need the same ones."""
+RECENT_BYTES_MAX = 16 << 20
+"""What stays in memory of bases, because the patches of neighbouring chunks need the same bytes."""
+
+SHARED_BYTES_MIN = 2 << 20
+"""A range of this length is a wide dictionary, which many patches use."""
+
+_Piece = TypeVar("_Piece", bound=Sized)
 
 
 def key_of(manifest: Manifest) -> int:
@@ -24,32 +32,32 @@ def key_of(manifest: Manifest) -> int:
     return int.from_bytes(hashed.digest(8)) >> 1 | 1
 
 
-class RecentChunks:
-    """The chunks that were last read from any base. It is thread-safe."""
+class RecentPieces:
+    """The chunks and dictionaries that were last read from any base. It is thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._chunks: dict[tuple[int, int], bytes] = {}
+        self._pieces: dict[Hashable, Sized] = {}
         self._size_bytes = 0
 
-    def get(self, base: int, index: int, read: Callable[[int], bytes]) -> bytes:
-        """A chunk of the base with this key, from memory or by `read`."""
+    def get(self, key: Hashable, read: Callable[[], _Piece]) -> _Piece:
+        """The piece with this key, from memory or by `read`."""
         with self._lock:
-            data = self._chunks.pop((base, index), None)
-            self._size_bytes -= len(data or b"")
-        if data is None:
-            data = read(index)
+            if key in self._pieces:
+                self._pieces[key] = self._pieces.pop(key)
+                return cast(_Piece, self._pieces[key])
+        piece = read()
         with self._lock:
-            self._size_bytes += len(data) - len(self._chunks.pop((base, index), b""))
-            self._chunks[base, index] = data
-            for _, old in evicted(self._chunks, lambda: self._size_bytes > RECENT_BYTES_MAX):
+            self._size_bytes += len(piece) - len(self._pieces.pop(key, b""))
+            self._pieces[key] = piece
+            for _, old in evicted(self._pieces, lambda: self._size_bytes > RECENT_BYTES_MAX):
                 self._size_bytes -= len(old)
-        return data
+        return piece
 
     def clear(self) -> None:
         """Give the memory back."""
         with self._lock:
-            self._chunks.clear()
+            self._pieces.clear()
             self._size_bytes = 0
 
 
@@ -62,7 +70,7 @@ class Base:
         self.key = key_of(manifest)
         self._read_chunk = read_chunk
 
-    def read(self, offset_bytes: int, length_bytes: int, recent: RecentChunks) -> bytes:
+    def read(self, offset_bytes: int, length_bytes: int, recent: RecentPieces) -> bytes:
         """A range of the content. Raises StrewError if some of it is missing or damaged."""
         manifest, end_bytes = self.manifest, offset_bytes + length_bytes
         if end_bytes > manifest.size_bytes:
@@ -70,6 +78,14 @@ class Base:
         pieces = []
         for index in manifest.chunks_of(offset_bytes, length_bytes):
             start_bytes = manifest.offset(index)
-            chunk = memoryview(recent.get(self.key, index, self._read_chunk))
+            chunk = memoryview(recent.get((self.key, index), partial(self._read_chunk, index)))
             pieces.append(chunk[max(0, offset_bytes - start_bytes) : end_bytes - start_bytes])
         return b"".join(pieces)
+
+    def dictionary(self, source: BaseRange, recent: RecentPieces) -> Dictionary:
+        """A range as the decoder takes it. Raises as `read` does."""
+
+        def read() -> Dictionary:
+            return dictionary_of(self.read(source.offset_bytes, source.length_bytes, recent))
+
+        return recent.get(source, read) if source.length_bytes >= SHARED_BYTES_MIN else read()

@@ -10,7 +10,7 @@ from strew.content.manifest import Manifest
 from strew.errors import StrewError
 from strew.limits.bounded import BoundedMap
 from strew.packing.alignment import Alignment, Estimate
-from strew.packing.bases import Base, RecentChunks
+from strew.packing.bases import Base, RecentPieces
 from strew.packing.records import (
     BASE_BYTES_MAX,
     BASE_BYTES_MIN,
@@ -73,7 +73,7 @@ class Earlier(NamedTuple):
 class Packer:
     """Makes records. Only one thread at a time may use it."""
 
-    def __init__(self, recent: RecentChunks) -> None:
+    def __init__(self, recent: RecentPieces) -> None:
         self._recent = recent
         self._huffman = compressor_for(_HUFFMAN)
         self._by_effort = {

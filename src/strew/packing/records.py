@@ -120,7 +120,7 @@ def recipe_of(record: Data) -> Recipe:
     return Recipe(method, planes, source)
 
 
-def decode(record: Data, length_bytes: int, read_base: Callable[[BaseRange], bytes]) -> Data:
+def decode(record: Data, length_bytes: int, read_base: Callable[[BaseRange], Dictionary]) -> Data:
     """The chunk of this length that a record stands for, which the caller must verify.
 
     `read_base` returns all bytes of a range. Raises its errors, and IntegrityError if the record
@@ -129,10 +129,10 @@ def decode(record: Data, length_bytes: int, read_base: Callable[[BaseRange], byt
     source = recipe.source
     if source is not None and recipe.method is Method.XOR and source.length_bytes != length_bytes:
         raise _bad("its range of the base has another length than the chunk")
-    old = read_base(source) if source is not None else b""
+    old = read_base(source) if source is not None else None
     frame = memoryview(record)[_HEAD.size + (_RANGE.size if source is not None else 0) :]
     options: Options = {zstd.DecompressionParameter.window_log_max: WINDOW_LOG_MAX}
-    prefix = dictionary_of(old).as_prefix if recipe.method is Method.DICTIONARY else None
+    prefix = old.as_prefix if old is not None and recipe.method is Method.DICTIONARY else None
     decompressor = zstd.ZstdDecompressor(prefix, options)
     try:
         data: Data = decompressor.decompress(frame, length_bytes + 1)
@@ -142,7 +142,7 @@ def decode(record: Data, length_bytes: int, read_base: Callable[[BaseRange], byt
         raise _bad(f"it is not one frame of {length_bytes} bytes")
     if recipe.planes > 1:
         data = _joined(data, recipe.planes)
-    return xor(data, old) if recipe.method is Method.XOR else data
+    return xor(data, old.dict_content) if old is not None and prefix is None else data
 
 
 def xor(one: Data, other: Data) -> bytes:

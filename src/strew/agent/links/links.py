@@ -159,7 +159,8 @@ class Links:
         if link is not None:
             if type(action.message) is Join:
                 self.priorities.before_join(link, action.message.swarm)
-                self._packs.before_join(link, action.message.swarm)
+                if (manifest := self._swarms.manifests.get(action.message.swarm)) is not None:
+                    self._packs.before_join(link, manifest)
             link.send(action.message)
 
     def _send_chunk(self, action: SendChunk) -> None:

@@ -14,7 +14,7 @@ from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.limits.bounded import BoundedMap
-from strew.packing.bases import Base, RecentChunks
+from strew.packing.bases import Base, RecentPieces
 from strew.packing.packer import Earlier, Packer
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.packing import BASES_MAX, REFUSED_MAX, OfferedBase, PackMode, Unpacks
@@ -81,7 +81,7 @@ class Packs:
         self.records = records
         self._running = running
         self._downlink = downlink
-        self.recent = RecentChunks()
+        self.recent = RecentPieces()
         self.idle_packers: list[Packer] = []
         self.given: dict[int, Base] = {}
         """Bases outside the store, by key. A publisher adds its earlier version."""
@@ -127,10 +127,10 @@ class Packs:
             pack.refused.add(index)
             self._tell(pack, list(pack.told))
 
-    def before_join(self, link: PeerLink, swarm: int) -> None:
-        """This node is about to tell a peer that it takes part in a swarm."""
-        pack = self.by_swarm.get(swarm)
-        if pack is not None and pack.manifest.id in self._running and self.mode != "never":
+    def before_join(self, link: PeerLink, manifest: Manifest) -> None:
+        """This node is about to tell a peer that it takes part in the swarm of an artifact."""
+        if manifest.id in self._running and self.mode != "never":
+            pack = self.of(manifest)
             pack.told.add(link)
             self._tell(pack, [link])
 

@@ -7,7 +7,7 @@ from functools import partial
 from strew.agent.packs.packs import Packs, RecordKey
 from strew.content.manifest import Manifest
 from strew.errors import IntegrityError, NotFoundError, StrewError
-from strew.packing.records import BaseRange, Data, decode, recipe_of
+from strew.packing.records import BaseRange, Data, Dictionary, decode, recipe_of
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.packing import Form
 from strew.store.disk import DiskStore
@@ -51,12 +51,12 @@ class Unpacking:
         """`put` has raised UnfitPatchError."""
         self._packs.refuse(swarm, index)
 
-    def _read_base(self, swarm: int, source: BaseRange) -> bytes:
+    def _read_base(self, swarm: int, source: BaseRange) -> Dictionary:
         pack = self._packs.by_swarm.get(swarm)
         base = pack.bases.get(source.base) if pack is not None else None
         try:
             if base is None:
                 raise NotFoundError("its base was not offered")
-            return base.read(source.offset_bytes, source.length_bytes, self._packs.recent)
+            return base.dictionary(source, self._packs.recent)
         except StrewError as error:
             raise UnfitPatchError(error.message) from None

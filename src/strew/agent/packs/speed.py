@@ -10,11 +10,13 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Mapping
+from itertools import islice
 from weakref import WeakKeyDictionary
 
 from strew.packing.packer import Effort
 from strew.protocol.messages import PeerId
 from strew.transfer.limits import ByteRate
+from strew.transfer.paths import is_own_address
 from strew.transfer.peer import PeerLink
 
 QUICK_BYTES_PER_S, THOROUGH_BYTES_PER_S = 50e6, 16e6
@@ -25,31 +27,51 @@ UNPACKING_BYTES_PER_S = 150e6
 """No quicker link gets records made for it. A receiver decodes in one thread, at 200 to 500
 MB/s."""
 
-SAMPLES = 3
-"""A link is slow after so many slow samples in a row. Higher: more chunks travel unpacked; lower: a
-moment of congestion counts."""
+FIRST_SAMPLES, SLOW_SAMPLES = 8, 3
+"""A link is slow if so many of its first samples in a row are. Some of these are of a burst, and a
+patch of 1 % leaves room for only a few whole chunks."""
+
+LATER_SAMPLES, HIGH_SAMPLES = 32, 4
+"""After that its rate is the fourth highest of the last 32, so that neither a burst nor a receiver
+that waits for its processor counts."""
 
 MEASURED_FOR_S = 600.0
 """After this time a slow link is measured again."""
 
 
 class _Samples:
-    """The last rates of a link, or of all links of this node."""
+    """The last rates of a link, or of all links of this node, in bytes/s. Up to `slow_rate` the
+    first few suffice."""
 
-    def __init__(self) -> None:
-        self._rates: deque[float] = deque(maxlen=SAMPLES)
+    def __init__(self, slow_rate: float) -> None:
+        self._slow_rate = slow_rate
+        self._rates: deque[float] = deque(maxlen=LATER_SAMPLES)
+        self._rate: float | None = None
         self._added_s = -math.inf
 
     def add(self, rate: float, now: float) -> None:
-        if now - self._added_s >= MEASURED_FOR_S:
-            self._rates.clear()
-        self._rates.append(rate)
+        rates = self._rates
+        self._expire(now)
+        rates.append(rate)
         self._added_s = now
+        if len(rates) == LATER_SAMPLES:
+            self._rate = sorted(rates)[-HIGH_SAMPLES]
+        elif len(rates) <= FIRST_SAMPLES and self._rate is None:
+            last = max(islice(reversed(rates), SLOW_SAMPLES))
+            if len(rates) >= SLOW_SAMPLES and last <= self._slow_rate:
+                self._rate = last
+            elif len(rates) == FIRST_SAMPLES:
+                self._rate = max(rates)
 
     def rate(self, now: float) -> float | None:
-        """The highest one, in bytes/s; None if too few are recent."""
-        is_known = len(self._rates) == SAMPLES and now - self._added_s < MEASURED_FOR_S
-        return max(self._rates) if is_known else None
+        """None if it is too early to tell, or the samples are too old."""
+        self._expire(now)
+        return self._rate
+
+    def _expire(self, now: float) -> None:
+        if now - self._added_s >= MEASURED_FOR_S:
+            self._rates.clear()
+            self._rate = None
 
 
 class LinkSpeeds:
@@ -58,33 +80,40 @@ class LinkSpeeds:
     def __init__(self, links: Mapping[PeerId, PeerLink], uplink: ByteRate, threads: int) -> None:
         self._links = links
         self._uplink = uplink
-        self._threads = threads
-        self._by_link: WeakKeyDictionary[PeerLink, _Samples] = WeakKeyDictionary()
-        self._of_all = _Samples()
-        """These stand for links that have too few of their own."""
+        self._thorough_rate = threads * THOROUGH_BYTES_PER_S
+        self._slow_rate = min(threads * QUICK_BYTES_PER_S, UNPACKING_BYTES_PER_S)
+        self._by_link: WeakKeyDictionary[PeerLink, tuple[_Samples, ...]] = WeakKeyDictionary()
+        self._of_all = _Samples(self._slow_rate)
+        """These stand for links that have too few of their own, because they share the uplink."""
 
     def on_sent(self, link: PeerLink, now: float) -> None:
         """A chunk was sent as it is. Connections that send at the same time share the uplink, so a
         sample is the rate of one, times their number."""
         rate = link.delivery_rate or math.inf
-        if rate <= UNPACKING_BYTES_PER_S:
+        if rate <= self._slow_rate:
             rate *= 1 + sum(other.is_sending for other in self._links.values() if other is not link)
-        if link not in self._by_link:
-            self._by_link[link] = _Samples()
-        self._by_link[link].add(rate, now)
-        self._of_all.add(rate, now)
+        for samples in self._samples_of(link):
+            samples.add(rate, now)
 
     def rate_of(self, link: PeerLink, peer_limit: float, now: float) -> float | None:
         """The rate of a link in bytes/s; None if it must be measured first. `peer_limit` is the
         peer's limit for downloads, or 0."""
-        own = self._by_link.get(link)
-        measured = (own.rate(now) if own is not None else None) or self._of_all.rate(now)
+        measured = next(filter(None, (each.rate(now) for each in self._samples_of(link))), None)
         limits = (measured, peer_limit, self._uplink.rate_bytes_per_s, link.rate_limit)
         rate = min(filter(None, limits), default=math.inf)
-        return rate if measured or self.effort_at(rate) else None
+        return rate if measured or rate <= self._slow_rate else None
+
+    def _samples_of(self, link: PeerLink) -> tuple[_Samples, ...]:
+        """A link within this machine says nothing about the uplink. It is slow only if it leads
+        into a tunnel, so its first samples do not suffice."""
+        if link not in self._by_link:
+            is_local = is_own_address(link.host)
+            own = (_Samples(0.0),) if is_local else (_Samples(self._slow_rate), self._of_all)
+            self._by_link[link] = own
+        return self._by_link[link]
 
     def effort_at(self, rate: float | None) -> Effort | None:
         """The effort that pays at a rate; None if packing does not, or the rate is not known."""
-        if rate is None or rate > min(self._threads * QUICK_BYTES_PER_S, UNPACKING_BYTES_PER_S):
+        if rate is None or rate > self._slow_rate:
             return None
-        return Effort.THOROUGH if rate <= self._threads * THOROUGH_BYTES_PER_S else Effort.QUICK
+        return Effort.THOROUGH if rate <= self._thorough_rate else Effort.QUICK
