@@ -131,3 +131,17 @@ def test_what_cannot_be_selected(model: Published, tmp_path: Path) -> None:
         assert error["message"] == "no file of 'model' is selected by --include '*.gguf'"
     assert not os.listdir(tmp_path)
     model.call("push", model.artifact, "none:1", "--include", "*.bin", code=2)
+
+
+@pytest.mark.long
+def test_holders_of_a_ticket_with_the_same_selection_share(
+    model: Published, tmp_path: Path
+) -> None:
+    sharer = model.fleet.start("share", "model", "--listen", "127.0.0.1", "--rate-up", "1MB")
+    get = ("get", sharer.event("shared")["ticket"], "--include", "*.bin", "-o")
+    first = model.fleet.start(*get, str(tmp_path / "one"), "--stay")
+    first.event("fetched")
+    second = model.fleet.call(*get, str(tmp_path / "two")).final
+    assert first.stop() == sharer.stop() == 0
+    assert files_in(tmp_path / "two") == model.files("model.bin")
+    assert second["from_origin_ratio"] < 0.7
