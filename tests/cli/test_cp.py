@@ -75,7 +75,8 @@ class Hosts:
         return found
 
     def is_clean(self) -> bool:
-        return not (self.processes() or [*self.folder.glob("tmp/*"), *self.folder.glob("home/*")])
+        left = [*self.folder.glob("tmp/*"), *self.folder.glob("home/*")]
+        return not (left or self.processes())
 
 
 @pytest.fixture
@@ -218,8 +219,8 @@ def test_a_job_uses_srun_for_its_hosts(hosts: Hosts) -> None:
 CROWD = """#!/bin/sh
 touch logins/$1; ls logins | wc -l >> counts; rm logins/$1
 read script; echo '{"type":"shell"}'; echo '{"type":"ready"}'; read order
-echo '{"type":"fetched","artifact":"","path":"","size_bytes":1,"fetched_bytes":1,"reused_bytes":0,'\\
-'"seconds":1,"from_origin_ratio":1}'
+echo '{"type":"fetched","artifact":"","path":"","size_bytes":1,"fetched_bytes":1,'\\
+'"reused_bytes":0,"seconds":1,"from_origin_ratio":1}'
 read end
 """
 """A host that has the files at once, as no machine can run a thousand nodes."""

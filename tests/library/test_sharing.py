@@ -75,10 +75,12 @@ async def test_no_holder_of_the_ticket_can_have_the_files_of_others_deleted() ->
     """Each of them could sign the withdrawal of the name."""
     settings, out = load().settings, Reporter(None)
     request = Share(push=Push(source="m"), listen=Address(LOCAL, 0))
-    async with shared(request, settings, out) as source:
-        async with strew.aio.sharing(source.ticket.text, "one"):
-            await source.process.publisher.withdraw(str(NAME))
-            await asyncio.sleep(8)  # gossip and deletion take less
+    async with (
+        shared(request, settings, out) as source,
+        strew.aio.sharing(source.ticket.text, "one"),
+    ):
+        await source.process.publisher.withdraw(str(NAME))
+        await asyncio.sleep(8)  # gossip and deletion take less
     assert sorted(os.listdir("one")) == sorted(os.listdir("m")) == ["empty", "sub dir", "w.bin"]
 
 

@@ -194,11 +194,12 @@ class Session:
     async def _line(self) -> str:
         """Empty at the end."""
         while True:
+            had_ended = self._process.poll() is not None  # before the wait: it may write and end
             try:
                 async with asyncio.timeout(LOOK_EVERY_S):
                     return (await self._reader.readline()).decode("utf-8", "replace")
             except TimeoutError:
-                if self._process.poll() is not None:
+                if had_ended:
                     return ""
             except ValueError:
                 pass  # too long for a line of strew; it was dropped

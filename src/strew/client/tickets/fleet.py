@@ -48,8 +48,9 @@ NEXT_ADDRESS_S: Final = 0.25
 """Head start of an address before the next one of the ticket (RFC 8305, section 5)."""
 
 REACH_WITHIN_S: Final = 2 * CONNECT_WITHIN_S
+REACH_TRIES: Final = 4
 REACH_PAUSES: Final = Backoff(0.2, 2.0)
-"""For how long and how often the sharer is tried: hundreds of machines may come at once."""
+"""The sharer is tried at least this long and this often: hundreds of machines may come at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,7 +154,7 @@ async def _reach(ticket: Ticket, clients: Clients) -> tuple[Address, bytes]:
     """The first address of the ticket at which the sharer answers, and the manifest from there."""
     loop = asyncio.get_running_loop()
     until_s, failures = loop.time() + REACH_WITHIN_S, 0
-    while loop.time() < until_s:
+    while loop.time() < until_s or failures < REACH_TRIES:
         if (address := await _first_to_answer(ticket, clients)) is not None:
             with suppress(UnavailableError, NotFoundError):
                 return address, await clients.at(address).held_manifest(ticket.artifact)

@@ -84,7 +84,8 @@ def parse_ticket(text: str) -> Ticket:
         raise UsageError("the ticket is from a newer version of strew", hint="update strew here")
     try:
         _, encrypts, secret, digest, port = _HEAD.unpack_from(raw)
-        hosts, rest = [], raw[_HEAD.size :]
+        hosts: list[str] = []
+        rest = raw[_HEAD.size :]
         while rest and len(hosts) < HOSTS_MAX:
             hosts.append(str(ipaddress.ip_address(rest[1 : 1 + rest[0]])))
             rest = rest[1 + rest[0] :]
