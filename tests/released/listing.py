@@ -266,6 +266,11 @@ def _seen(folder: Path, commands: Collection[str]) -> Iterator[tuple[str, str]]:
                 result_of(f"token revoke {last['id']}", **token)
         until(lambda: result_of("show app:1 --report")["type"] == "result", "the report")
         result_of("get app:9")
+        running["share"] = Running("share", "file", "--listen", "127.0.0.1", env=env, cwd=folder)
+        (folder / "rsh").write_text('[ "$1" = up ] && exec sh')
+        remote = {"STREW_RSH": "sh rsh", "STREW_REMOTE_STREW": f"{sys.executable} -m strew"}
+        result_of("cp file up,down:copies --listen 127.0.0.1", **remote)
+        running["share"].event("shared")
         for line in RELEASES.splitlines():
             result_of(line)
         (folder / "root").mkdir()

@@ -45,6 +45,7 @@ _VALUES = {
 
 _OWN_VALUES = {
     "--as": "REFERENCE",
+    "--base": "PATH",
     "--ca": "FOLDER",
     "--deadline": "TIME",
     "--digest": "DIGEST",
