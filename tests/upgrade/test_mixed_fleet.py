@@ -1,6 +1,7 @@
 """Machines are upgraded one by one: all versions share a fleet for as long as that takes."""
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from strew.client.notice import LARGE_BYTES
 from tests.cli.processes import run, until
 from tests.members import Members, Process, make_file
+from tests.packing.contents import program, rebuilt
 
 Mixed = tuple[Members, Process, Process, Process, Process]
 
@@ -118,3 +120,19 @@ def test_a_name_that_is_taken_back_stays_so(
     until(lambda: late.shows(other), "another file at a node that came late", WITHIN_S)
     assert not after.names("app:1")
     assert not late.shows(file), "it was fetched by a name that was taken back"
+
+
+@pytest.mark.long
+def test_released_nodes_get_the_right_bytes_of_packed_pushes(fleet: Mixed, tmp_path: Path) -> None:
+    members, *nodes = fleet
+    first = program(3_000_000)
+    for tag, content in enumerate((first, rebuilt(first))):
+        (tmp_path / "app.bin").write_bytes(content)
+        words = ("push", str(tmp_path / "app.bin"), f"app:{tag}", "--pack", "always")
+        assert members.call(*words, "--at", nodes[-1].at).code == 0
+        for path in (node.into / "app.bin" for node in nodes):
+            until(partial(has_content, path, content), f"{path} is installed", WITHIN_S)
+
+
+def has_content(path: Path, content: bytes) -> bool:
+    return path.exists() and path.read_bytes() == content

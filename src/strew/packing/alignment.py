@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left
+from collections.abc import Iterable
+from itertools import islice
 from typing import NamedTuple
 
 from strew.content.manifest import Manifest
 
 FILES_TRIED_MAX = 8
-"""The files of a chunk, the longest first, that are looked up in the base."""
+"""The entries that are looked up in the base: of a chunk, and on each side of it."""
 
 
 class Anchor(NamedTuple):
@@ -54,8 +56,9 @@ class Alignment:
     def estimate(self, index: int) -> Estimate:
         """Where the predecessor of a chunk begins."""
         before, after = self._equal_chunks_around(index)
-        if (file := self._file_of(index)) is not None:
-            before, after = max(before, file[0]), min(after, file[1])
+        if self._new.is_tree and self._old.is_tree:
+            start, end = self._files_around(index)
+            before, after = max(before, start or before), min(after, end or after)
         offset = self._new.offset(index)
         growth = (after.old - before.old) / max(1, after.new - before.new)
         return Estimate(
@@ -74,20 +77,28 @@ class Alignment:
             after = Anchor(new.offset(news[at]), old.offset(olds[at]))
         return before, after
 
-    def _file_of(self, index: int) -> tuple[Anchor, Anchor] | None:
-        """The start and end of the file with most of a chunk, among those that the base has."""
+    def _files_around(self, index: int) -> tuple[Anchor | None, Anchor | None]:
+        """The start and end of the file with most of a chunk, among those that the base has. If its
+        files have new names, the end of a file before them and the start of one after them."""
+        spans = self._new.spans(index)
+        longest = sorted(spans, key=lambda span: -span[2])
+        if (own := self._first_in_base(span.entry_index for span in longest)) is not None:
+            return own
+        before = self._first_in_base(range(spans[0].entry_index - 1, -1, -1))
+        after = self._first_in_base(range(spans[-1].entry_index + 1, len(self._new.entries)))
+        return before[1] if before else None, after[0] if after else None
+
+    def _first_in_base(self, entry_indexes: Iterable[int]) -> tuple[Anchor, Anchor] | None:
+        """The start and end of the first of these files that has data in both versions."""
         new, old = self._new, self._old
-        if not (new.is_tree and old.is_tree):
-            return None
-        spans = sorted(new.spans(index), key=lambda span: -span[2])
-        for span in spans[:FILES_TRIED_MAX]:
-            entry = new.entries[span.entry_index]
+        for new_index in islice(entry_indexes, FILES_TRIED_MAX):
+            entry = new.entries[new_index]
             try:
                 old_index = old.find(entry.path)
             except KeyError:
                 continue
             earlier = old.entries[old_index]
-            if earlier.kind == "file" and earlier.data_bytes:
-                start = Anchor(new.file_offset(span.entry_index), old.file_offset(old_index))
+            if entry.kind == earlier.kind == "file" and entry.data_bytes and earlier.data_bytes:
+                start = Anchor(new.file_offset(new_index), old.file_offset(old_index))
                 return start, Anchor(start.new + entry.data_bytes, start.old + earlier.data_bytes)
         return None

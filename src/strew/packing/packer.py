@@ -29,6 +29,9 @@ from strew.packing.records import (
 WORTH_SHARE = 0.95
 """A record that is longer than this share of its chunk is not worth decoding."""
 
+GOOD_PATCH_SHARE = 0.25
+"""A longer patch is compared with compression alone."""
+
 SAMPLE_PIECES, SAMPLE_PIECE_BYTES = 8, 1024
 """Larger: content that does not compress costs more time; smaller: Huffman tables distort it."""
 
@@ -88,10 +91,11 @@ class Packer:
         if earlier is not None:
             with contextlib.suppress(StrewError):  # the base is damaged or gone
                 record = self._patch(data, planes, earlier, index, effort)
-        if not _is_worth(record, data) and planes:
+        if planes and not 0 < len(record) <= GOOD_PATCH_SHARE * len(data):
             compressor = self._huffman if planes > 1 else self._by_effort[effort]
-            record = encode(data, Recipe(planes=planes), compressor)
-        return record if _is_worth(record, data) else b""
+            compressed = encode(data, Recipe(planes=planes), compressor)
+            record = min(compressed, record or compressed, key=len)
+        return record if len(record) <= WORTH_SHARE * len(data) else b""
 
     def _planes_for(self, data: bytes) -> int:
         """The number of planes with which a chunk compresses best; 0 if it does not compress."""
@@ -160,10 +164,6 @@ class Packer:
 
     def _read(self, base: Base, source: BaseRange) -> bytes:
         return base.read(source.offset_bytes, source.length_bytes, self._recent)
-
-
-def _is_worth(record: bytes, data: bytes) -> bool:
-    return 0 < len(record) <= WORTH_SHARE * len(data)
 
 
 def _sample(data: bytes) -> bytes:

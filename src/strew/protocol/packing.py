@@ -17,7 +17,8 @@ BASES_MAX = 2
 versions share a patch, and each download reads more manifests first."""
 
 REFUSED_MAX = 64
-"""After so many patches that did not fit, a node offers no base for this download any more."""
+"""After so many records that did not give their chunks, a node offers no base for this download any
+more. Higher: a machine with an edited base gets more chunks as they are."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
@@ -40,8 +41,8 @@ class OfferedBase(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Unpacks(Wire, frozen=True, array_like=True, gc=False):
-    """The sender takes the chunks of this swarm as records, and patches against `bases`, except for
-    the `refused` chunks. It precedes a Join, and replaces the last one.
+    """The sender takes the chunks of this swarm as records, and patches against `bases`, but
+    the `refused` chunks only as they are. It precedes a Join, and replaces the last one.
 
     `rate` is the sender's limit for downloads in bytes/s, or 0.
     """

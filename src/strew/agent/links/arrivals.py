@@ -13,7 +13,7 @@ from strew.agent.driver import Driver
 from strew.agent.links.storing import SLOW_BESIDE_S, StoreThread, Work
 from strew.agent.observe.metrics import AgentMetrics
 from strew.agent.observe.sampling import Sampler
-from strew.agent.packs.receiving import UnfitPatchError, Unpacking
+from strew.agent.packs.receiving import UnfitRecordError, Unpacking
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, ProtocolError
@@ -347,9 +347,10 @@ class Arrivals:
                 self._unpacking.on_stored(arrival.manifest, arrival.index, arrival.form)
             self._driver.tell(ChunkStored(peer, arrival.swarm, arrival.index, saved_bytes))
             self._on_stored(arrival.artifact)
-        elif isinstance(error, UnfitPatchError):
-            _log.debug("patch refused", peer=peer, index=arrival.index, reason=str(error))
-            self._unpacking.on_unfit(arrival.swarm, arrival.index)
+        elif isinstance(error, UnfitRecordError) and self._unpacking.refuse(
+            arrival.swarm, arrival.index, error
+        ):
+            _log.debug("record refused", peer=peer, index=arrival.index, reason=str(error))
             self._aborted(peer, arrival)
         elif isinstance(error, IntegrityError):
             self._metrics.verify_failures.inc()
@@ -380,4 +381,6 @@ class Arrivals:
         self._metrics.chunk_received(source, total_bytes, saved_bytes)
         if part is None or arrival.index not in part.swarm.have:
             length_bytes = total_bytes + saved_bytes
-            self._sampler.chunk_received(arrival.artifact, arrival.index, source, length_bytes)
+            self._sampler.chunk_received(
+                arrival.artifact, arrival.index, source, length_bytes, saved_bytes
+            )

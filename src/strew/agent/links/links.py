@@ -220,7 +220,6 @@ class Links:
         manifest = self._swarms.manifests.get(action.swarm)
         if manifest is None:
             return
-        self._sending.on_doubted(action.swarm, action.index)
 
         def look() -> tuple[bool, bool]:
             """Whether the chunk is good, and whether somebody has edited the installed files."""
@@ -307,9 +306,9 @@ class Links:
             self._metrics.sent_bytes.inc(header.total)
             sent = self._swarms.manifests.get(header.swarm)
             length_bytes = sent.wire_length(header.chunk) if sent is not None else header.total
-            if sent is not None and sent.id not in self._swarms.unlisted:
-                self.sampler.chunk_sent(sent.id, length_bytes)
             saved_bytes = length_bytes - header.total
+            if sent is not None and sent.id not in self._swarms.unlisted:
+                self.sampler.chunk_sent(sent.id, length_bytes, saved_bytes)
             self._driver.tell(ChunkSent(link.peer, header.swarm, header.chunk, saved_bytes))
             return
         self._driver.tell(ChunkNotSent(link.peer, header.swarm, header.chunk))

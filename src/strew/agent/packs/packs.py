@@ -55,7 +55,8 @@ class Pack:
     bases: dict[int, Base] = field(default_factory=dict)
     """The bases that its download offers, by key."""
     refused: set[int] = field(default_factory=set)
-    """The chunks whose patches did not fit."""
+    """The chunks whose records did not fit."""
+    takes_patches: bool = True
     told: WeakSet[PeerLink] = field(default_factory=WeakSet)
     """The links that got its `Unpacks`."""
     earlier: BoundedMap[int, Earlier | None] = field(
@@ -119,13 +120,20 @@ class Packs:
         pack.bases = dict(list(found.items())[:BASES_MAX])
         self._tell(pack, list(pack.told))
 
-    def refuse(self, swarm: int, index: int) -> None:
-        """A patch did not give its chunk: this machine's base differs from the sender's, or the
-        sender is wrong. That chunk is to come without a base."""
+    def refuse(self, swarm: int, index: int, *, is_patch: bool) -> bool:
+        """A record did not give its chunk, so ask for that chunk as it is. Returns False if the
+        sender is to blame. It never is for a patch: the cause may be this machine's base."""
         pack = self.by_swarm.get(swarm)
-        if pack is not None and index not in pack.refused and len(pack.refused) <= REFUSED_MAX:
+        if pack is None or (is_patch and not pack.takes_patches):
+            return True
+        if index in pack.refused or (len(pack.refused) == REFUSED_MAX and not is_patch):
+            return is_patch
+        if len(pack.refused) == REFUSED_MAX:
+            pack.takes_patches, pack.refused = False, set()
+        else:
             pack.refused.add(index)
-            self._tell(pack, list(pack.told))
+        self._tell(pack, list(pack.told))
+        return True
 
     def before_join(self, link: PeerLink, manifest: Manifest) -> None:
         """This node is about to tell a peer that it takes part in the swarm of an artifact."""
@@ -136,10 +144,9 @@ class Packs:
 
     def _tell(self, pack: Pack, links: Iterable[PeerLink]) -> None:
         swarm, rate = swarm_key_of(pack.manifest.id), int(self._downlink.rate_bytes_per_s or 0)
-        message = Unpacks(swarm, rate=rate)
-        if len(pack.refused) <= REFUSED_MAX:
-            bases = tuple(OfferedBase(base.key, base.manifest.id) for base in pack.bases.values())
-            message = Unpacks(swarm, bases, frozenset(pack.refused), rate)
+        bases = pack.bases.values() if pack.takes_patches else ()
+        offered = tuple(OfferedBase(base.key, base.manifest.id) for base in bases)
+        message = Unpacks(swarm, offered, frozenset(pack.refused), rate)
         for link in links:
             link.send(message)
 
@@ -173,7 +180,7 @@ class Packs:
         for key, pack in list(self.by_swarm.items()):
             if pack.manifest.id in self._running or now - pack.used_s < SWEEP_EVERY_S:
                 continue
-            pack.bases, pack.refused = {}, set()
+            pack.bases, pack.refused, pack.takes_patches = {}, set(), True
             pack.earlier.clear()
             if now - pack.used_s >= KEPT_S or not any(pack.forms):
                 del self.by_swarm[key]

@@ -13,9 +13,12 @@ from strew.protocol.packing import Form
 from strew.store.disk import DiskStore
 
 
-class UnfitPatchError(StrewError):
-    """A patch did not give its chunk. Nobody is blamed, because the cause may be this machine's
-    own copy of the base."""
+class UnfitRecordError(IntegrityError):
+    """A record did not give its chunk."""
+
+    def __init__(self, message: str, *, is_patch: bool = False) -> None:
+        super().__init__(message)
+        self.is_patch = is_patch
 
 
 class Unpacking:
@@ -27,15 +30,14 @@ class Unpacking:
 
     def put(self, manifest: Manifest, index: int, record: Data) -> bool:
         """Decode, verify and write a chunk; any thread may call this. Returns False if the store
-        had it. Raises UnfitPatchError, and the errors of `DiskStore.put`."""
-        swarm, base = swarm_key_of(manifest.id), recipe_of(record).base
+        had it. Raises UnfitRecordError, and the other errors of `DiskStore.put`."""
+        swarm, base = swarm_key_of(manifest.id), 0
         try:
+            base = recipe_of(record).base
             data = decode(record, manifest.wire_length(index), partial(self._read_base, swarm))
             is_new = self._store.put(manifest.id, index, data)
         except IntegrityError as error:
-            if not base:
-                raise
-            raise UnfitPatchError(error.message) from None
+            raise UnfitRecordError(error.message, is_patch=bool(base)) from None
         if is_new:  # otherwise it was not verified
             self._packs.records.add(RecordKey(swarm, index, base), record)
         return is_new
@@ -47,9 +49,9 @@ class Unpacking:
         if form & Form.RECORD:
             pack.came_packed.add(index)
 
-    def on_unfit(self, swarm: int, index: int) -> None:
-        """`put` has raised UnfitPatchError."""
-        self._packs.refuse(swarm, index)
+    def refuse(self, swarm: int, index: int, error: UnfitRecordError) -> bool:
+        """Ask for a chunk as it is. Returns False if the sender of its record is to blame."""
+        return self._packs.refuse(swarm, index, is_patch=error.is_patch)
 
     def _read_base(self, swarm: int, source: BaseRange) -> Dictionary:
         pack = self._packs.by_swarm.get(swarm)
@@ -59,4 +61,4 @@ class Unpacking:
                 raise NotFoundError("its base was not offered")
             return base.dictionary(source, self._packs.recent)
         except StrewError as error:
-            raise UnfitPatchError(error.message) from None
+            raise IntegrityError(error.message) from None

@@ -121,10 +121,6 @@ class PackedSending:
         for key in [key for key in self._waiting if key[0] is link]:
             del self._waiting[key]
 
-    def on_doubted(self, swarm: int, index: int) -> None:
-        """A peer got wrong bytes for a chunk. A patch is never reported like that."""
-        self._packs.records.discard(RecordKey(swarm, index, 0))
-
     # --- choosing the form -----------------------------------------------------------------------
 
     def _taken_by(self, link: PeerLink, swarm: int) -> Unpacks | None:
@@ -139,7 +135,7 @@ class PackedSending:
 
     def _kept(self, taken: Unpacks, index: int) -> KeptRecord | None:
         """The best record of a chunk that a peer can decode."""
-        keys = (*(base.key for base in _bases_for(taken, index)), 0)
+        keys = (*(base.key for base in taken.bases), 0)
         found = (self._packs.records.find(RecordKey(taken.swarm, index, key)) for key in keys)
         return next(filter(None, found), None)
 
@@ -164,14 +160,14 @@ class PackedSending:
         first."""
         swarm, index = entry.action.swarm, entry.action.index
         taken = self._taken_by(link, swarm)
-        if taken is None:
+        if taken is None or index in taken.refused:
             return True
         rate = self._rate_of(link, taken)
         effort = self._speeds.effort_at(rate)
         if rate is not None and effort is None:
             return True
         pack = self._packs.of(entry.manifest)
-        bases = [base for base in _bases_for(taken, index) if pack.earlier.get(base.key, True)]
+        bases = [base for base in taken.bases if pack.earlier.get(base.key, True)]
         form = pack.forms[index]
         is_tried = form & (Form.PATCH_TRIED if bases else Form.COMPRESSION_TRIED)
         is_kept = form & Form.RECORD and self._kept(taken, index) is not None
@@ -195,7 +191,7 @@ class PackedSending:
         pack, taken = self._packs.by_swarm.get(swarm), self._taken_by(link, swarm)
         form, record = 0, None
         if pack is not None and taken is not None and not is_probe:
-            form = pack.forms[index]
+            form = 0 if index in taken.refused else pack.forms[index]
         if pack is not None and taken is not None and form & Form.RECORD:
             if index in pack.came_packed or self._speeds.effort_at(self._rate_of(link, taken)):
                 record = self._kept(taken, index)
@@ -265,7 +261,3 @@ class PackedSending:
         base = base or stored_base(self._store, ArtifactId(offered.artifact))
         is_same = base is not None and base.key == offered.key
         return Earlier.of(pack.manifest, base) if base is not None and is_same else None
-
-
-def _bases_for(taken: Unpacks, index: int) -> tuple[OfferedBase, ...]:
-    return () if index in taken.refused else taken.bases

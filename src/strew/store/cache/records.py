@@ -105,12 +105,6 @@ class RecordFiles:
                     return KeptRecord(file, *file.places[key])
         return None
 
-    def discard(self, key: Hashable) -> None:
-        """Do not find the records with this key again."""
-        with self._lock:
-            for file in self._files:
-                file.places.pop(key, None)
-
     def clear(self, older_than_s: float = 0.0) -> None:
         """Close the files that were not written to for so long."""
         before_s = time.monotonic() - older_than_s

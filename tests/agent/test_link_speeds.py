@@ -1,0 +1,80 @@
+"""Which links count as slower than packing. The samples are like those of real links, in MB/s."""
+
+import pytest
+
+from strew.agent.packs.speed import MEASURED_FOR_S, LinkSpeeds
+from strew.packing.packer import Effort
+from strew.transfer.limits import ByteRate
+
+
+class Link:
+    def __init__(self, host="", rate_limit=None):
+        self.host, self.rate_limit, self.is_sending, self.delivery_rate = host, rate_limit, False, 0
+
+
+def speeds_of(*links, threads=1, uplink=None):
+    return LinkSpeeds(dict(enumerate(links)), ByteRate(uplink, lambda: 0.0), threads)
+
+
+def verdict(speeds, link, *samples, now=0.0, peer_limit=0):
+    for sample in samples:
+        link.delivery_rate = sample * 1e6
+        speeds.on_sent(link, now)
+    rate = speeds.rate_of(link, peer_limit, now)
+    return "unknown" if rate is None else speeds.effort_at(rate) or "fast"
+
+
+@pytest.mark.parametrize(
+    ("samples", "expected"),
+    [
+        ([5, 2], "unknown"),
+        ([5, 2, 3], Effort.THOROUGH),
+        ([344, 344, 2, 5], "unknown"),
+        ([344, 344, 2, 5, 4], Effort.THOROUGH),
+        ([40, 45, 30], Effort.QUICK),
+        ([5, 2237, 3835, 3, 526, 2557, 1, 2557], "fast"),
+        ([2000] * 40 + [12] * 20, "fast"),
+        ([2000] * 40 + [4] * 15 + [280] + [4] * 16, Effort.THOROUGH),
+        ([0] * 8, "fast"),
+    ],
+)
+def test_samples(samples, expected):
+    link = Link()
+    assert verdict(speeds_of(link), link, *samples) == expected
+
+
+def test_more_cores_pack_for_faster_links():
+    link = Link()
+    assert verdict(speeds_of(link, threads=4), link, 118, 117, 118) is Effort.QUICK
+    assert verdict(speeds_of(link, threads=4), link, *[290] * 8) == "fast"
+
+
+def test_connections_that_share_a_fast_uplink_are_not_slow():
+    links = [Link() for _ in range(24)]
+    for link in links:
+        link.is_sending = True
+    assert verdict(speeds_of(*links), links[0], *[45] * 8) == "fast"
+
+
+def test_a_new_link_takes_the_verdict_of_the_others_until_that_expires():
+    one, other = Link(), Link()
+    speeds = speeds_of(one, other)
+    verdict(speeds, one, 5, 2, 3)
+    assert verdict(speeds, other) is Effort.THOROUGH
+    assert verdict(speeds, one, now=MEASURED_FOR_S) == "unknown"
+
+
+def test_a_busy_process_on_this_machine_is_no_slow_link():
+    local, remote = Link("127.0.0.1"), Link()
+    speeds = speeds_of(local, remote)
+    assert verdict(speeds, local, 1820, 2645, 14, 14, 23, 106, 106, 106) == "fast"
+    assert verdict(speeds, remote) == "unknown"
+    assert verdict(speeds, local, *[3] * 32) is Effort.THOROUGH  # a tunnel
+
+
+def test_limits_need_no_samples():
+    link, limited = Link(), Link(rate_limit=1e6)
+    assert verdict(speeds_of(link, uplink=1e6), link) is Effort.THOROUGH
+    assert verdict(speeds_of(link), link, peer_limit=1e6) is Effort.THOROUGH
+    assert verdict(speeds_of(limited), limited) is Effort.THOROUGH
+    assert verdict(speeds_of(link, uplink=1e9), link) == "unknown"
