@@ -41,7 +41,8 @@ WITHOUT_OWNER = {"create_task", "ensure_future", "gather", "to_thread", "run_in_
 
 STARTS_TASKS = (
     "tasks.py",
-    "library/calls.py",  # the main task of an event loop that is not running yet
+    "library/calls.py",  # tasks that belong to callers in other threads
+    "library/loop.py",  # gives the loop its threads
 )
 
 MODULES = sorted(SOURCE.parent.rglob("*.py"))

@@ -23,7 +23,7 @@ from strew.client.connection import Deadline, deadline
 from strew.client.listener import TransferState, Watch
 from strew.client.text import one_line
 from strew.errors import StrewError, UsageError
-from strew.library.loop import process_loop
+from strew.library.loop import process_loop, waiting_for_loop
 from strew.library.results import Progress
 from strew.logs import Logger
 
@@ -81,6 +81,7 @@ class Call(Generic[_T]):
         assert self._task is not None
         self._task.cancel()
 
+    @waiting_for_loop()
     def stop(self) -> None:
         """Cancel it, and wait for its end, unless the loop cannot run while this thread waits."""
         self.cancel()
@@ -174,6 +175,7 @@ class Operation(Generic[_T]):
         async with deadline(self.timeout_s, "use a longer timeout") as limit:
             return await self.work(out, limit)
 
+    @waiting_for_loop()
     def run(self) -> _T:
         """Block until it ends. Any exception in this thread cancels it, and waits for that."""
         reports: deque[Progress | None] = deque()

@@ -25,7 +25,7 @@ from strew.content.reference import LINK_PREFIX
 from strew.errors import UsageError
 from strew.library.addresses import Meaning, first_found, is_model, meanings_of
 from strew.library.calls import Operation, Reporter
-from strew.library.loop import process_loop
+from strew.library.loop import process_loop, waiting_for_loop
 from strew.library.options import Options, StrPath, settings_of
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
@@ -92,11 +92,12 @@ class RawFile(io.RawIOBase):
         view = view[: self.left(len(view))]
         count = self.from_disk(view) if view else 0
         if view and not count:
-            request = self.request(len(view))
-            try:
-                data = request.result()
-            finally:
-                request.cancel()  # after a KeyboardInterrupt
+            with waiting_for_loop():
+                request = self.request(len(view))
+                try:
+                    data = request.result()
+                finally:
+                    request.cancel()  # after a KeyboardInterrupt
             count = len(data)
             view[:count] = data
         self._position += count

@@ -7,8 +7,9 @@ import asyncio
 import os
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from strew.store.system.threads import ThreadPool
@@ -48,7 +49,8 @@ def process_loop() -> asyncio.AbstractEventLoop:
                 _start_thread(lambda: _run(new))
             except RuntimeError as error:
                 _fail(new, error)
-    return loop.result()
+    with waiting_for_loop():
+        return loop.result()
 
 
 def _run(started: Future[_Loop]) -> None:
@@ -70,8 +72,27 @@ def _fail(started: Future[_Loop], error: Exception) -> None:
 def _start_thread(run: Callable[[], None]) -> None:
     """Start a thread of the operating system. Under gevent, `threading` makes greenlets, and a loop
     in one of these would count as the running loop of all the others."""
-    monkey = sys.modules.get("gevent.monkey")
-    if monkey is not None and monkey.is_module_patched("threading"):
-        monkey.get_original("_thread", "start_new_thread")(run, ())
+    if _is_gevent():
+        sys.modules["gevent.monkey"].get_original("_thread", "start_new_thread")(run, ())
     else:
         threading.Thread(target=run, name="strew", daemon=True).start()
+
+
+@contextmanager
+def waiting_for_loop() -> Iterator[None]:
+    """The context in which a caller blocks until the loop wakes it. gevent raises LoopExit if all
+    greenlets of a thread wait, unless a watcher tells it that another thread can wake them."""
+    if not _is_gevent():
+        yield
+        return
+    with sys.modules["gevent"].get_hub().loop.async_() as watcher:
+        watcher.start(lambda: None)
+        try:
+            yield
+        finally:
+            watcher.stop()
+
+
+def _is_gevent() -> bool:
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and bool(monkey.is_module_patched("threading"))
