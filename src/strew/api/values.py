@@ -316,6 +316,8 @@ class SwarmSummary(msgspec.Struct, frozen=True, kw_only=True):
     away: int = 0
     """Machines that follow a name of the artifact and are away, also since before its publication.
     GET /api/v1/nodes?away=1 lists them."""
+    received_saved_bytes: int = 0
+    """The part of `received_bytes` that packing kept off the links."""
 
 
 class SwarmReport(msgspec.Struct, frozen=True, kw_only=True):

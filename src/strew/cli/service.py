@@ -82,6 +82,7 @@ class TransferReports:
             seconds=_seconds(transfer),
             installing_seconds=transfer.installing_s,
             fetched_bytes=transfer.fetched_bytes,
+            saved_bytes=transfer.saved_bytes,
             reused_bytes=size_bytes - transfer.fetched_bytes,
             from_origin_ratio=_from_origin_ratio(transfer),
         )
@@ -172,6 +173,7 @@ def _write_log(transfer: Transfer, error: BaseException | None) -> None:
         "size_bytes": _size_bytes(transfer),
         **{f"{source}_bytes": count for source, count in transfer.bytes_by_source.items()},
         "local_bytes": transfer.reused_bytes,
+        "saved_bytes": transfer.saved_bytes,
         "from_origin_ratio": round(_from_origin_ratio(transfer), 4),
     }
     if transfer.outcome == "failed" and isinstance(error, StrewError):

@@ -152,6 +152,8 @@ def _progress(report: SwarmReport, counted: list[SwarmNode]) -> Totals:
         ratio_end=None,
         rarest=None,
         over=over,
+        received_bytes=summary.received_bytes,
+        received_saved_bytes=summary.received_saved_bytes,
     )
 
 
@@ -181,4 +183,6 @@ def _row(node: SwarmNode, zone_index: int) -> MachineRow:
         cells="",
         site=node.site,
         entered_bytes=node.entered_bytes,
+        received_saved_bytes=node.received_saved_bytes,
+        sent_saved_bytes=node.sent_saved_bytes,
     )

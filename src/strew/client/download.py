@@ -66,6 +66,8 @@ class Downloaded(msgspec.Struct, frozen=True):
     from_origin_ratio: float
     notes: tuple[str, ...] = ()
     """Messages about files that were moved aside."""
+    saved_bytes: int = 0
+    """The part of `fetched_bytes` that packing kept off the links."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -359,4 +361,5 @@ def _outcome(
         seconds=ended_s - transfer.started_s,
         from_origin_ratio=origin_bytes / max(1, received_bytes),
         notes=notes,
+        saved_bytes=min(transfer.saved_bytes, fetched_bytes),
     )

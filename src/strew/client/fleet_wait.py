@@ -5,7 +5,7 @@ import asyncio
 from contextlib import aclosing, suppress
 from functools import partial
 from statistics import median
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -20,7 +20,7 @@ from strew.client.listener import TransferListener, TransferState
 from strew.client.naming import PublishedName
 from strew.client.pushing import Pushing
 from strew.client.rollout import returning_note
-from strew.client.text import counted, one_line
+from strew.client.text import counted, one_line, travelled
 from strew.client.waiting import NAMED_MAX, MachineFailure
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
@@ -40,6 +40,13 @@ an event when all nodes seem to be done."""
 
 POLL_AT_END_S: Final = 0.25
 """Interval once all nodes seem to be done, and at a node, which sends no events."""
+
+
+class _Received(NamedTuple):
+    """The content that the average machine has fetched, and what packing saved of it."""
+
+    fetched_bytes: int
+    saved_bytes: int
 
 
 class FleetWait:
@@ -87,12 +94,15 @@ class FleetWait:
         noted = [
             expected.node for expected in nodes.nodes if expected.done and expected.node.reason
         ]
-        done_s = self._done_times(report)
+        timed = self._timed_nodes(report)
+        done_s = sorted(node.done_s for node in timed if node.done_s is not None)
+        received = _mean_received(timed)
         self._print_notes(noted)
         counted_ids = {expected.node.id for expected in nodes.nodes}
         away = await self._pushing.at_tracker(lambda tracker: away_from(tracker, name, counted_ids))
         if nodes.total:
-            out.note(_summary(nodes, done_s, None if is_image_name(name) else sent_ratio))
+            traffic = _traffic(received, self._publication.size_bytes, sent_ratio)
+            out.note(_summary(nodes, done_s) + ("" if is_image_name(name) else traffic))
         elif not (self._replaced or away or is_image_name(name)):  # its push has said so
             out.warn(
                 f"no node follows {name}: check the name; 'strew status' lists what the nodes "
@@ -104,6 +114,8 @@ class FleetWait:
             "seconds_last": done_s[-1] if done_s else None,
             "seconds_median": median(done_s) if done_s else None,
             "origin_sent_ratio": sent_ratio,
+            "fetched_bytes_mean": received.fetched_bytes if received else None,
+            "saved_bytes_mean": received.saved_bytes if received else None,
             "nodes_expected": nodes.total,
             "missing": list(map(_missing_facts, missing)),
             "notes": [
@@ -180,13 +192,13 @@ class FleetWait:
         self._nodes.update(report, self._updated_s)
         return report
 
-    def _done_times(self, report: SwarmReport) -> list[float]:
-        """When each node was done since the publication. Times of an earlier transfer of the same
-        artifact do not belong to it."""
+    def _timed_nodes(self, report: SwarmReport) -> list[SwarmNode]:
+        """The nodes that finished after the publication. Times and counts of an earlier transfer of
+        the same artifact do not belong to it."""
         if (report.published_s or 0.0) < self._publication.published_s:
             return []
         done = (expected.node for expected in self._nodes.nodes if expected.done)
-        return sorted(node.done_s for node in done if node.done_s is not None)
+        return [node for node in done if node.done_s is not None]
 
     def _failure(self, missing: list[MachineFailure[SwarmNode]]) -> PartialError | None:
         """Why the transfer has failed, if it has."""
@@ -304,15 +316,35 @@ def _progress_of(nodes: ExpectedNodes, report: SwarmReport) -> TransferState:
     )
 
 
-def _summary(nodes: ExpectedNodes, done_s: list[float], sent_ratio: float | None) -> str:
+def _mean_received(nodes: list[SwarmNode]) -> _Received | None:
+    """None if no node has reported counts, which gossip does not carry."""
+    takers = [node for node in nodes if node.received_bytes and not node.origin]
+    if not takers:
+        return None
+    return _Received(
+        sum(node.received_bytes for node in takers) // len(takers),
+        sum(node.received_saved_bytes for node in takers) // len(takers),
+    )
+
+
+def _traffic(received: _Received | None, size_bytes: int, sent_ratio: float) -> str:
+    """The end of the summary: what travelled to a machine, if that was less than the artifact, and
+    what the origin sent."""
+    sent = f"; the origin sent {sent_ratio:.2f} times its size"
+    if received is None or received.fetched_bytes - received.saved_bytes >= size_bytes:
+        return sent
+    each = travelled(*received, reused_bytes=size_bytes - received.fetched_bytes)
+    return f"; each received {each}{sent}{' before packing' if received.saved_bytes else ''}"
+
+
+def _summary(nodes: ExpectedNodes, done_s: list[float]) -> str:
     times = ""
     if done_s:
         times = (
             f"; the last after {format_duration(done_s[-1])}, "
             f"half of them after {format_duration(median(done_s))}"
         )
-    sent = f"; the origin sent {sent_ratio:.2f} times its size" if sent_ratio is not None else ""
-    return f"{nodes.done} of {nodes.total} nodes have it{times}{sent}"
+    return f"{nodes.done} of {nodes.total} nodes have it{times}"
 
 
 def _missing_facts(missing: MachineFailure[SwarmNode]) -> dict[str, str]:

@@ -48,6 +48,11 @@ def first_few(texts: Sequence[str], most: int, separator: str = ", ") -> str:
     return separator.join(texts[:most]) + more
 
 
+def travelled(count_bytes: int, saved_bytes: int, reused_bytes: int = 0) -> str:
+    """The size that `count_bytes` of content had on the links, and its `savings`."""
+    return format_size(max(0, count_bytes - saved_bytes)) + savings(reused_bytes, saved_bytes)
+
+
 def savings(reused_bytes: int, saved_bytes: int) -> str:
     """Why fewer bytes travelled than the content has, in brackets; empty if all did."""
     reasons = [f"{format_size(reused_bytes)} were there"] if reused_bytes > 0 else []

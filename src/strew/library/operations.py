@@ -125,6 +125,7 @@ def push(
     fail_if_away: bool = False,
     stage: bool = False,
     background: bool = False,
+    base: StrPath | None = None,
     digest: str | None = None,
     hf_cache: bool = False,
     file_name: str | None = None,
@@ -143,7 +144,11 @@ def push(
     `wait` returns once all nodes that follow the name have it, `expect` once so many have. Both
     raise PartialError otherwise. With `stage` they keep it for `activate`. An image (oci://) is
     fetched by the mirrors of `zone` and `wave`, by default by all. With `background` the transfer
-    yields to other traffic."""
+    yields to other traffic.
+
+    `pack` is "auto", "always" or "never": whether chunks travel compressed or as patches. `base` is
+    the path of the version that the origin has, to upload only a patch against it; by default that
+    is a copy of the last push of NAME."""
     settings = settings_of(options)
     source = os.fspath(path)
     if name is not None:
@@ -156,6 +161,7 @@ def push(
         fail_if_away=fail_if_away,
         stage=stage,
         background=background,
+        base=absolute(os.fspath(base)) if base is not None else None,
         digest=digest,
         hf_cache=hf_cache,
         file_name=file_name,

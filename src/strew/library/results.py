@@ -23,7 +23,8 @@ class Progress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fetched:
-    """A download; can be used as a path. `reused_bytes` were on this machine already."""
+    """A download; can be used as a path. `reused_bytes` were on this machine already, and packing
+    kept `saved_bytes` of the `fetched_bytes` off the links."""
 
     path: Path
     reference: str
@@ -34,6 +35,7 @@ class Fetched:
     seconds: float
     notes: tuple[str, ...]
     """Messages about files that were moved aside."""
+    saved_bytes: int = 0
 
     def __fspath__(self) -> str:
         return str(self.path)
@@ -86,18 +88,22 @@ class AwayNode:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pushed:
-    """A publication. `new_bytes` were uploaded; `digest` is that of a container image. The fields
-    after it are only set after a wait."""
+    """A publication. `new_bytes` were uploaded, and packing kept `saved_bytes` of them off the
+    link. `digest` is that of a container image. The fields after it are only set after a wait;
+    `*_mean` are what `Fetched` has, for the average machine."""
 
     reference: str
     artifact: str
     size_bytes: int
     new_bytes: int
+    saved_bytes: int = 0
     digest: str = ""
     nodes_done: int | None = None
     nodes_expected: int | None = None
     seconds_last: float | None = None
     origin_sent_ratio: float | None = None
+    fetched_bytes_mean: int | None = None
+    saved_bytes_mean: int | None = None
     away: tuple[AwayNode, ...] = ()
 
 

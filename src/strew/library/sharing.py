@@ -97,6 +97,7 @@ def share(
     exclude: Patterns = None,
     listen: str = ":0",
     tls: bool = True,
+    base: StrPath | None = None,
     times: str = "",
     follow_links: bool = False,
     any_name: bool = False,
@@ -108,7 +109,8 @@ def share(
     The block gets the ticket, a secret string for `get` and `sharing` on any machine.
 
     `listen` is an address or a port such as ":7311"; by default any free port. Leaving the block
-    raises InputChangedError if the files were modified while machines fetched them."""
+    raises InputChangedError if the files were modified while machines fetched them. `base` is the
+    path of the version that the machines have, to send them patches."""
     from strew.client.tickets.share import Share, shared  # a node takes long to import
 
     settings, source = settings_of(options), os.fspath(path)
@@ -119,7 +121,11 @@ def share(
         selection=Selection.of(include, exclude),
     )
     request = Share(
-        push=Push(source=absolute(source) if is_path(source) else source, kept=kept),
+        push=Push(
+            source=absolute(source) if is_path(source) else source,
+            kept=kept,
+            base=absolute(os.fspath(base)) if base is not None else None,
+        ),
         listen=parse_listen(listen, port=0),
         encrypts=tls,
     )

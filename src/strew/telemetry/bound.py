@@ -1,5 +1,5 @@
 """The lower bound for the duration of a transfer, and when a duration is compared with it. Used by
-boards, reports and recordings."""
+boards, reports and recordings. All bytes are counted as they travel, after packing."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import median_high
@@ -127,11 +127,11 @@ def links_of(fetches: Sequence[BoundedDownload]) -> tuple[list[float], LinkFrom]
 
 
 def least_s(
-    line_s: float, machines: int, chunks: int, size_bytes: int, origin_rates: Sequence[float]
+    line_s: float, machines: int, chunks: int, once_bytes: float, origin_rates: Sequence[float]
 ) -> float:
-    """T*, or the time that the origins need to upload the file once, if their rates are configured
-    and that is longer."""
-    once_s = size_bytes / sum(origin_rates) if origin_rates and all(origin_rates) else 0.0
+    """T*, or the time that the origins need to upload `once_bytes`, if their rates are configured
+    and that is longer. `once_bytes` is the most that one machine needs."""
+    once_s = once_bytes / sum(origin_rates) if origin_rates and all(origin_rates) else 0.0
     return max(equal_links_s(line_s, machines, chunks), once_s)
 
 

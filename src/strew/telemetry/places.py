@@ -9,6 +9,7 @@ import msgspec
 
 from strew.telemetry.bound import needed_of
 from strew.telemetry.stragglers import SITE_LINK
+from strew.telemetry.traffic import received_share, wanted_link_bytes
 from strew.telemetry.view import MachineRow
 
 
@@ -54,8 +55,13 @@ def _place(name: str, rows: list[MachineRow], size_bytes: int, chunk_count: int)
     times_s = [row.done_s for row in done if row.done_s is not None]
     whole = len(counted) * chunk_count
     entered_bytes = sum(row.entered_bytes for row in rows)
+    share = received_share(counted)
     needed_bytes = needed_of(
-        row.received_bytes if row.state == "seeding" else size_bytes - row.reused_bytes
+        wanted_link_bytes(
+            row,
+            row.received_bytes if row.state == "seeding" else size_bytes - row.reused_bytes,
+            share,
+        )
         for row in counted
     )
     # gossip carries no byte counts: without a tracker, a process knows only its own

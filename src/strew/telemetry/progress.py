@@ -26,6 +26,7 @@ from strew.telemetry.bound import (
 from strew.telemetry.rows import CountedState, Row, rounded
 from strew.telemetry.steps import Steps
 from strew.telemetry.stragglers import FleetMedians
+from strew.telemetry.traffic import received_share, wanted_link_bytes
 from strew.telemetry.view import Cause, RarestChunk, Totals
 
 STUCK: Final[frozenset[Cause]] = frozenset(
@@ -76,13 +77,14 @@ def progress_of(
     counted = counted_of(facts, rows, now)
     yield
     states = dict.fromkeys(("seeding", "failed", "paused", "fetching", "waiting"), 0)
-    chunks = received = from_origin = duplicate = missing = 0
+    chunks = received = saved = from_origin = duplicate = missing = 0
     rate = 0.0
     for row, standing in counted:
         states[standing] += 1
         missing += standing == "failed" and not row.is_live
         chunks += row.have_chunks
         received += row.traffic.received_bytes
+        saved += row.traffic.received_saved_bytes
         from_origin += row.traffic.received_origin_bytes
         duplicate += row.traffic.duplicate_bytes
         rate += row.received_bytes_per_s
@@ -126,6 +128,8 @@ def progress_of(
         ratio_end=ratio_of(last_s if over else None, bound),
         rarest=rarest,
         over=over,
+        received_bytes=received,
+        received_saved_bytes=saved,
     )
 
 
@@ -181,21 +185,22 @@ def least_of(
     beginning. Calculated as in reports."""
     fetching = [row for row, _ in counted if row.state != "seeding" or row.done_unix_s is not None]
     # an origin may have got it from a publisher on the same machine
-    found = [
-        _fetch_of(row, facts) for row in fetching if row.telemetry is not None and not row.is_origin
-    ]
+    takers = [row for row in fetching if not row.is_origin]
+    share = received_share(row.traffic for row in takers)
+    found = [_fetch_of(row, facts, share) for row in takers if row.telemetry is not None]
     fetches = [fetch for fetch in found if fetch.is_compared]
     links, link_from = links_of(fetches)
     if not any(links):
         return None
-    sites = site_links_of((_inflow_of(row, facts) for row in rows if row.site), site_rates)
+    sites = site_links_of((_inflow_of(row, facts, share) for row in rows if row.site), site_rates)
     last, own_link = _last_of(list(zip(fetches, links, strict=True)), sites)
     link = _limited(last, own_link, sites)
     site = last.site if link < own_link else ""
     link_from = sites[site].link_from if site else link_from
     line_s = last.wanted_bytes / link
     origin_rates = [row.rates[1] for row in rows if row.is_origin and row.telemetry is not None]
-    bound_s = least_s(line_s, len(fetching), facts.chunk_count, facts.size_bytes, origin_rates)
+    once_bytes = max(fetch.wanted_bytes for fetch in fetches)
+    bound_s = least_s(line_s, len(fetching), facts.chunk_count, once_bytes, origin_rates)
     waits = any(fetch.done_s is None and not fetch.is_compared for fetch in found)
     return Least(line_s, bound_s, link, link_from, last.done_s, waits, site)
 
@@ -217,12 +222,14 @@ def _limited(fetch: BoundedDownload, link: float, sites: Mapping[str, SiteLink])
     return sites[fetch.site].limit(fetch.wanted_bytes, link) if fetch.site in sites else link
 
 
-def _wanted_bytes(row: Row, facts: Facts) -> int:
+def _wanted_bytes(row: Row, facts: Facts, usual_share: float) -> float:
+    """What has to pass the link of a machine; see `wanted_link_bytes`."""
     is_whole = row.have_chunks == row.chunk_count and row.traffic.received_bytes
-    return row.traffic.received_bytes if is_whole else facts.size_bytes - row.reused_bytes
+    wanted_bytes = row.traffic.received_bytes if is_whole else facts.size_bytes - row.reused_bytes
+    return wanted_link_bytes(row.traffic, wanted_bytes, usual_share)
 
 
-def _inflow_of(row: Row, facts: Facts) -> Inflow:
+def _inflow_of(row: Row, facts: Facts, usual_share: float) -> Inflow:
     """Machines that announce to another tracker have no telemetry here, but their bytes count."""
     telemetry, published_s = row.telemetry, facts.published_unix_s
     began_s = row.telemetry_s - telemetry.elapsed_s - published_s if telemetry else 0.0
@@ -231,7 +238,7 @@ def _inflow_of(row: Row, facts: Facts) -> Inflow:
         site=row.site,
         is_origin=row.is_origin,
         is_done=is_done,
-        wanted_bytes=_wanted_bytes(row, facts),
+        wanted_bytes=_wanted_bytes(row, facts, usual_share),
         entered_bytes=row.entered_bytes,
         fastest=telemetry.fastest_entered_bytes_per_s if telemetry else 0.0,
         began_s=0.0 if row.is_origin else max(0.0, began_s),
@@ -239,11 +246,11 @@ def _inflow_of(row: Row, facts: Facts) -> Inflow:
     )
 
 
-def _fetch_of(row: Row, facts: Facts) -> BoundedDownload:
+def _fetch_of(row: Row, facts: Facts, usual_share: float) -> BoundedDownload:
     telemetry = row.telemetry
     assert telemetry is not None
     return BoundedDownload(
-        _wanted_bytes(row, facts),
+        _wanted_bytes(row, facts, usual_share),
         row.done_s(facts.published_unix_s),
         row.rates[0],
         max(telemetry.fastest_received_bytes_per_s, telemetry.fastest_sent_bytes_per_s),

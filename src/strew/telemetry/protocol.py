@@ -105,7 +105,8 @@ class Timeline(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     `down_ticks` has a row for each state of Downlink, and `up_ticks` of Uplink, with the time in
     that state. `awaiting_ticks` is the part of RECEIVING in which all other missing chunks were
     only at an origin, or on their way by push. `hash_ticks` and `write_ticks` are the store's time.
-    `received_bytes` counts each chunk once, in the bin in which it was completed."""
+    `received_bytes` counts each chunk once, in the bin in which it was completed. Bytes are counted
+    as they travelled, packed or not."""
 
     width_s: Width
     elapsed_s: Seconds
@@ -119,10 +120,18 @@ class Timeline(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     write_ticks: Bins = ()
 
 
+def link_share(count_bytes: int, saved_bytes: int) -> float:
+    """The share of some payload that travelled, if packing kept `saved_bytes` of it off the
+    links. It is 1 if there was no payload."""
+    return min(1.0, max(0.0, 1.0 - saved_bytes / count_bytes)) if count_bytes > 0 else 1.0
+
+
 class PayloadCounters(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Payload of one artifact at one node since the download began. `fastest_*` are the best rates
     over a second. `bad_chunks` did not match their digest. `entered_bytes` came from other sites,
-    duplicates included; their rates are over several seconds."""
+    duplicates included; their rates are over several seconds. `fastest_*` and `entered_bytes` are
+    measured on the links. The other counts are of content, of which packing kept `*_saved_bytes`
+    off the links."""
 
     received_origin_bytes: Count = 0
     received_near_bytes: Count = 0
@@ -135,11 +144,23 @@ class PayloadCounters(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=T
     fastest_sent_bytes_per_s: Rate = 0.0
     entered_bytes: Count = 0
     fastest_entered_bytes_per_s: Rate = 0.0
+    received_saved_bytes: Count = 0
+    sent_saved_bytes: Count = 0
 
     @property
     def fetched_bytes(self) -> int:
         """Payload from other nodes, each chunk once."""
         return self.received_origin_bytes + self.received_near_bytes + self.received_far_bytes
+
+    @property
+    def fetched_link_bytes(self) -> int:
+        """What `fetched_bytes` took on the links."""
+        return max(0, self.fetched_bytes - self.received_saved_bytes)
+
+    @property
+    def sent_link_bytes(self) -> int:
+        """What `sent_bytes` took on the links."""
+        return max(0, self.sent_bytes - self.sent_saved_bytes)
 
 
 class SwarmTelemetry(PayloadCounters, frozen=True, omit_defaults=True, kw_only=True):

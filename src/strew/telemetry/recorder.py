@@ -24,6 +24,7 @@ from strew.telemetry.recording import (
     Kind,
     RecordedMachine,
     Recording,
+    link_share_of,
 )
 from strew.telemetry.site_map import ONE_SITE, SiteMap
 from strew.telemetry.timeline import BinLog
@@ -103,7 +104,8 @@ class _Sums(NamedTuple):
 class FleetUplinks(NamedTuple):
     """Implements strew.telemetry.causes.Uplinks from recorded data."""
 
-    size_bytes: int
+    once_bytes: float
+    """What the origin must send at least."""
     chunk_bytes: float
     capacity_bytes_per_s: float
     all_s: _Sums
@@ -123,7 +125,7 @@ class FleetUplinks(NamedTuple):
 
     def ungiven(self, begin_s: float, end_s: float, link_bytes_per_s: float) -> float:
         """How far the origin sent less than a link can take, until it has sent everything."""
-        if self.origin_sent.until(begin_s) >= GIVEN_RATIO * self.size_bytes:
+        if self.origin_sent.until(begin_s) >= GIVEN_RATIO * self.once_bytes:
             return 0.0
         over_s = max(GIVEN_OVER_S, GIVEN_OVER_CHUNKS * self.chunk_bytes / link_bytes_per_s)
         spare_s = max(0.0, over_s - (end_s - begin_s)) / 2.0
@@ -159,8 +161,11 @@ class FleetLog:
             amounts += [(ORIGIN, seconds), (ORIGIN_BUSY, busy * seconds), (ORIGIN_SENT, sent_bytes)]
         self._log.add(begin_s, end_s, amounts)
 
-    def uplinks(self, publication: Publication, capacity_bytes_per_s: float) -> FleetUplinks:
-        """Prepare queries; `capacity_bytes_per_s` is that of all uplinks together."""
+    def uplinks(
+        self, publication: Publication, capacity_bytes_per_s: float, share: float = 1.0
+    ) -> FleetUplinks:
+        """Prepare queries; `capacity_bytes_per_s` is that of all uplinks together, and `share` is
+        the share of the content that travels after packing."""
         rows = self._log.rows
         steps = max(map(len, rows))
 
@@ -172,8 +177,8 @@ class FleetLog:
             return _Sums(list(accumulate(amounts, initial=0.0)), self._log.width_s)
 
         return FleetUplinks(
-            publication.size_bytes,
-            publication.size_bytes / max(1, publication.chunk_count),
+            share * publication.size_bytes,
+            share * publication.size_bytes / max(1, publication.chunk_count),
             capacity_bytes_per_s,
             summed(*Uplink),
             summed(*BUSY),
@@ -241,9 +246,9 @@ class Recorder:
             machine.sent_bytes = sum(timeline.sent_bytes)
             self._log.timeline(timeline, max(0.0, over_s - timeline.elapsed_s))
         if have.complete:
-            sent_bytes = max(0, swarm.sent_bytes - machine.sent_bytes)
+            sent_bytes = max(0, swarm.sent_link_bytes - machine.sent_bytes)
             self._log.message(max(0.0, since_s), at_s, swarm, sent_bytes)
-            machine.sent_bytes = max(machine.sent_bytes, swarm.sent_bytes)
+            machine.sent_bytes = max(machine.sent_bytes, swarm.sent_link_bytes)
         machine.reported_s = at_s
         machine.complete = have.complete
         machine.rates = (telemetry.rate_down_bytes_per_s, telemetry.rate_up_bytes_per_s)
@@ -301,7 +306,7 @@ class Recorder:
             partial=partial,
         )
         timelines = [machine.timeline for machine in machines]
-        uplinks = self._log.uplinks(publication, carried)
+        uplinks = self._log.uplinks(publication, carried, link_share_of(rows))
         return Snapshot(base, rows, timelines, links, uplinks)
 
 
@@ -371,7 +376,7 @@ def _behind_site_links(
             site=sites.site_of(row.id),
             is_origin=row.origin,
             is_done=machine.complete,
-            wanted_bytes=row.fetched_bytes,
+            wanted_bytes=row.fetched_link_bytes,
             entered_bytes=row.entered_bytes,
             fastest=row.fastest_entered_bytes_per_s,
             began_s=0.0 if row.origin else machine.began_s,
@@ -384,7 +389,7 @@ def _behind_site_links(
     def limited(row: RecordedMachine) -> RecordedMachine:
         site, own = sites.site_of(row.id), links[row.id]
         link = site_links.get(site)
-        if link is None or (rate := link.limit(row.fetched_bytes, own)) >= own:
+        if link is None or (rate := link.limit(row.fetched_link_bytes, own)) >= own:
             return row
         return msgspec.structs.replace(
             row, link_bytes_per_s=rate, link_site=site, site_link_from=link.link_from
@@ -398,7 +403,7 @@ def _links(rows: list[RecordedMachine]) -> tuple[dict[PeerId, float], LinkFrom]:
     fetching = [row for row in rows if not (row.origin or row.held)]
     fetches = [
         BoundedDownload(
-            row.fetched_bytes,
+            row.fetched_link_bytes,
             row.done_s,
             row.rate_down_bytes_per_s,
             max(row.fastest_received_bytes_per_s, row.fastest_sent_bytes_per_s),

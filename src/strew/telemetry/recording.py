@@ -6,6 +6,7 @@ except for those named unix."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Annotated, Final, Literal
 
 import msgspec
@@ -29,6 +30,7 @@ from strew.telemetry.protocol import (
     Timeline,
     Uplink,
     Width,
+    link_share,
 )
 
 RECORDING_BYTES_MAX: Final = 8 << 20
@@ -123,6 +125,13 @@ class Recording(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     def followers(self) -> list[RecordedMachine]:
         """Machines that had to download it."""
         return [machine for machine in self.machines if not (machine.origin or machine.held)]
+
+
+def link_share_of(machines: Iterable[RecordedMachine]) -> float:
+    """The share of the content that travelled to the machines other than origins."""
+    takers = [machine for machine in machines if not machine.origin]
+    saved_bytes = sum(machine.received_saved_bytes for machine in takers)
+    return link_share(sum(machine.fetched_bytes for machine in takers), saved_bytes)
 
 
 _encoder = msgspec.json.Encoder()

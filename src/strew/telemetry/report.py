@@ -30,11 +30,16 @@ class LostTime(msgspec.Struct, frozen=True):
 
 
 class LastMachine(msgspec.Struct, frozen=True):
+    """The machine that finished last. Packing kept `saved_bytes` of its `fetched_bytes` off its
+    link."""
+
     id: str
     host: str
     zone: str
     done_s: float
     port: int = 0
+    fetched_bytes: int = 0
+    saved_bytes: int = 0
 
 
 class UplinkShares(msgspec.Struct, frozen=True):
@@ -45,7 +50,7 @@ class UplinkShares(msgspec.Struct, frozen=True):
 
 
 class OriginShares(msgspec.Struct, frozen=True):
-    """Shares of the origin's uplink time, and data sent as a multiple of the artifact."""
+    """Shares of the origin's uplink time, and content sent as a multiple of the artifact."""
 
     busy: float = 0.0
     idle: float = 0.0
@@ -94,7 +99,7 @@ def report_of(recording: Recording) -> Report:
     line_s = last_s = bound_s = lost_s = None
     if last is not None and last.done_s is not None:
         last_s = last.done_s
-        line_s = last.fetched_bytes / last.link_bytes_per_s
+        line_s = last.fetched_link_bytes / last.link_bytes_per_s
         lost_s = last_s - line_s
         bound_s = recording.bound_s
         if bound_s is None:
@@ -133,8 +138,9 @@ def report_of(recording: Recording) -> Report:
 def _bound_s(last: RecordedMachine, nodes: int, recording: Recording) -> float:
     """The lower bound, as on boards."""
     ups = [machine.rate_up_bytes_per_s for machine in recording.machines if machine.origin]
-    line_s = last.fetched_bytes / last.link_bytes_per_s
-    return least_s(line_s, nodes, recording.chunk_count, recording.size_bytes, ups)
+    line_s = last.fetched_link_bytes / last.link_bytes_per_s
+    once_bytes = max(machine.fetched_link_bytes for machine in recording.followers)
+    return least_s(line_s, nodes, recording.chunk_count, once_bytes, ups)
 
 
 def _lost_times(lost_s: Sequence[float]) -> tuple[LostTime, ...]:
@@ -156,7 +162,15 @@ def _mean(machines: Sequence[RecordedMachine]) -> list[float]:
 def _last(machine: RecordedMachine | None) -> LastMachine | None:
     if machine is None or machine.done_s is None:
         return None
-    return LastMachine(machine.id, machine.host, machine.zone, machine.done_s, machine.port)
+    return LastMachine(
+        machine.id,
+        machine.host,
+        machine.zone,
+        machine.done_s,
+        machine.port,
+        machine.fetched_bytes,
+        machine.received_saved_bytes,
+    )
 
 
 def _uplinks(recording: Recording) -> UplinkShares:

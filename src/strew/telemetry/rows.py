@@ -286,6 +286,8 @@ class Row:
             name=self.name,
             site=self.site,
             entered_bytes=self.entered_bytes,
+            received_saved_bytes=traffic.received_saved_bytes,
+            sent_saved_bytes=traffic.sent_saved_bytes,
         )
 
     def done_s(self, published_s: float) -> float | None:

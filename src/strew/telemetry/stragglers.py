@@ -15,7 +15,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from strew.telemetry.protocol import Downlink, SwarmTelemetry, Uplink
+from strew.telemetry.protocol import Downlink, SwarmTelemetry, Uplink, link_share
 from strew.telemetry.view import Cause, MachineState
 
 Probe = Literal["", "refused", "cut-off", "stalled", "answers"]
@@ -369,7 +369,7 @@ def _uplink(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMedia
         return FINE  # it sends to other sites, or no faster than chunks enter its own
     best, middle = telemetry.fastest_sent_bytes_per_s, medians.sent_bytes_per_s
     busy = _share(machine.up, Uplink.SENDING) + _share(machine.up, Uplink.LIMITED)
-    has_held = telemetry.sent_bytes >= SETTLING_S * best > 0
+    has_held = telemetry.sent_link_bytes >= SETTLING_S * best > 0
     if has_held and busy >= SENDING_SHARE and best < SLOW_RATIO * middle:
         return Diagnosis(
             "slow-up",
@@ -380,9 +380,10 @@ def _uplink(machine: Observation, telemetry: SwarmTelemetry, medians: FleetMedia
 
 
 def _now(telemetry: SwarmTelemetry, best: float) -> float:
-    """Its best receiving rate, unless it has become much slower since."""
+    """The best receiving rate on its link, unless it has become much slower since."""
     mean = telemetry.fetched_bytes / max(telemetry.elapsed_s, 1.0)
-    return min(best, max(telemetry.received_bytes_per_s, mean))
+    share = link_share(telemetry.fetched_bytes, telemetry.received_saved_bytes)
+    return min(best, share * max(telemetry.received_bytes_per_s, mean))
 
 
 def _is_behind(machine: Observation, medians: FleetMedians) -> bool:

@@ -4,13 +4,14 @@ Announces, rows of boards and the reports of swarms and machines inherit or hold
 JSON has its fields. A new count needs a field here, and its value in `Swarm.traffic`.
 """
 
+from collections.abc import Iterable
 from operator import attrgetter
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 
 from strew.protocol.publication import Count
-from strew.telemetry.protocol import SwarmTelemetry
+from strew.telemetry.protocol import SwarmTelemetry, link_share
 
 
 class Traffic(msgspec.Struct, frozen=True):
@@ -29,6 +30,19 @@ class Traffic(msgspec.Struct, frozen=True):
     """The parts of `received_bytes` and `sent_bytes` that packing kept off the links."""
 
 
+class Counts(Protocol):
+    """Traffic, or a row with the same fields."""
+
+    @property
+    def received_bytes(self) -> int: ...
+    @property
+    def received_saved_bytes(self) -> int: ...
+    @property
+    def sent_bytes(self) -> int: ...
+    @property
+    def sent_saved_bytes(self) -> int: ...
+
+
 NO_TRAFFIC: Final = Traffic()
 
 _NAMES: Final = Traffic.__struct_fields__
@@ -39,6 +53,31 @@ _values: Final = attrgetter(*_NAMES)
 def counts_of(traffic: Traffic) -> dict[str, int]:
     """The counts by name, for the constructor of a subclass."""
     return dict(zip(_NAMES, _values(traffic), strict=True))
+
+
+def received_share(machines: Iterable[Counts]) -> float:
+    """The share of what these machines received that travelled; see `link_share`."""
+    received_bytes = saved_bytes = 0
+    for machine in machines:
+        received_bytes += machine.received_bytes
+        saved_bytes += machine.received_saved_bytes
+    return link_share(received_bytes, saved_bytes)
+
+
+def link_rates(machine: Counts, received: float, sent: float) -> tuple[float, float]:
+    """A machine's rates of content as rates on its links, by what packing has saved so far."""
+    return (
+        received * link_share(machine.received_bytes, machine.received_saved_bytes),
+        sent * link_share(machine.sent_bytes, machine.sent_saved_bytes),
+    )
+
+
+def wanted_link_bytes(machine: Counts, wanted_bytes: int, usual_share: float) -> float:
+    """What so much content takes on a machine's link. Until it has received something, it is
+    expected to save as much as others do, which is `usual_share`."""
+    if not machine.received_bytes:
+        return wanted_bytes * usual_share
+    return wanted_bytes * link_share(machine.received_bytes, machine.received_saved_bytes)
 
 
 def highest(one: Traffic, other: Traffic) -> Traffic:

@@ -18,6 +18,7 @@ from strew.telemetry.protocol import (
     SwarmTelemetry,
     Timeline,
     Uplink,
+    link_share,
 )
 from strew.telemetry.timeline import (
     AWAITING,
@@ -96,6 +97,9 @@ class TransferStats:
         """Verified payload by source; LOCAL was already on this machine."""
         self.duplicate_bytes = 0
         self.sent_bytes = 0
+        self.received_saved_bytes = 0
+        self.sent_saved_bytes = 0
+        """The parts of `received_bytes` and `sent_bytes` that packing kept off the links."""
         self.entered_bytes = 0
         """Received from other sites, duplicates included."""
         self.bad_chunks = 0
@@ -150,9 +154,12 @@ class TransferStats:
         self._sources = SourceMap(0)
         self._converted_bytes = self.received_bytes
 
-    def received(self, index: int, source: ChunkSource, length_bytes: int) -> None:
-        """A chunk was verified and stored."""
+    def received(
+        self, index: int, source: ChunkSource, length_bytes: int, saved_bytes: int = 0
+    ) -> None:
+        """A chunk was verified and stored. It took `saved_bytes` fewer on the link than it has."""
         self.by_source[source] += length_bytes
+        self.received_saved_bytes += saved_bytes
         if index < len(self._sources):
             self._sources[index] = source
 
@@ -192,10 +199,13 @@ class TransferStats:
         if over_s <= 0.0:
             return
         before_s, self._sampled_s = self._sampled_s, now
+        received_bytes = self.received_bytes
+        share = link_share(received_bytes, self.received_saved_bytes)
         counts = (
-            self.received_bytes,
-            self.duplicate_bytes,
-            self.sent_bytes,
+            received_bytes - self.received_saved_bytes,
+            # duplicates are counted by their content, and are packed like other chunks
+            max(self._before[1], round(self.duplicate_bytes * share)),
+            self.sent_bytes - self.sent_saved_bytes,
             self.hash_s,
             self.write_s,
         )
@@ -204,7 +214,7 @@ class TransferStats:
         self._down_s[link_states.down] += over_s
         self._up_s[link_states.up] += over_s
         self._shares_s += over_s
-        self.throughput.add(now, counts[0] + counts[1], counts[2])
+        self.throughput.add(now, received_bytes + self.duplicate_bytes, self.sent_bytes)
         if self.entered_bytes:
             self._sample_entering(now)
         if self._log is None or self.ended_s is not None:
@@ -278,6 +288,8 @@ class TransferStats:
             reused_bytes=self.by_source[ChunkSource.LOCAL],
             duplicate_bytes=self.duplicate_bytes,
             sent_bytes=self.sent_bytes,
+            received_saved_bytes=self.received_saved_bytes,
+            sent_saved_bytes=self.sent_saved_bytes,
             bad_chunks=self.bad_chunks,
             received_bytes_per_s=round(self.throughput.received_bytes_per_s),
             sent_bytes_per_s=round(self.throughput.sent_bytes_per_s),

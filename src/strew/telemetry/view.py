@@ -78,6 +78,9 @@ class MachineRow(msgspec.Struct, array_like=True, kw_only=True):
     """The name of its site; empty if that is unknown, or the fleet is one site."""
     entered_bytes: int = 0
     """Received from other sites, duplicates included."""
+    received_saved_bytes: int = 0
+    sent_saved_bytes: int = 0
+    """As in Traffic."""
 
 
 class RarestChunk(msgspec.Struct, frozen=True):
@@ -106,7 +109,7 @@ class Totals(msgspec.Struct, frozen=True, kw_only=True):
     rate_bytes_per_s: float
     origin_rate_bytes_per_s: float
     origin_sent_ratio: float
-    """Data sent by origins, as a multiple of the artifact."""
+    """Content sent by origins, as a multiple of the artifact."""
     peer_share: float
     """Share of the received data that did not come from an origin."""
     duplicate_ratio: float
@@ -129,6 +132,9 @@ class Totals(msgspec.Struct, frozen=True, kw_only=True):
     """Machines that follow the name and are away, also since before the publication."""
     link_site: str = ""
     """The site whose link B is; empty if it is a machine's own."""
+    received_bytes: int = 0
+    received_saved_bytes: int = 0
+    """The content that all machines received, and the part that packing kept off the links."""
 
 
 class Previous(msgspec.Struct, frozen=True, kw_only=True):

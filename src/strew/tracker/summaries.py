@@ -133,6 +133,7 @@ class Tally:
         self._done_s: list[float] = []
         self._have_chunks = 0
         self._received_bytes = 0
+        self._saved_bytes = 0
         self._duplicate_bytes = 0
         self._origin_sent_bytes = 0
 
@@ -149,6 +150,7 @@ class Tally:
             self._done_s.append(node.done_s)
         self._have_chunks += node.have_chunks
         self._received_bytes += node.received_bytes
+        self._saved_bytes += node.received_saved_bytes
         self._duplicate_bytes += node.duplicate_bytes
 
     def summary(
@@ -176,6 +178,7 @@ class Tally:
             following_failed=following.get("failed", 0),
             have_chunks=self._have_chunks,
             received_bytes=self._received_bytes,
+            received_saved_bytes=self._saved_bytes,
             duplicate_bytes=self._duplicate_bytes,
             origin_sent_bytes=self._origin_sent_bytes,
             done_s_median=median(self._done_s) if self._done_s else None,

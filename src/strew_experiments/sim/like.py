@@ -13,7 +13,7 @@ from statistics import median
 from typing import Final
 
 from strew.errors import UsageError
-from strew.telemetry.recording import RecordedMachine, Recording
+from strew.telemetry.recording import RecordedMachine, Recording, link_share_of
 from strew_experiments.sim.fleet import Machine, SimConfig
 from strew_experiments.sim.scenarios import Scenario, fluid_bound
 
@@ -46,7 +46,7 @@ def like(recording: Recording, seed: int) -> tuple[SimConfig, Scenario]:
     latency_s = recording.latency_s or SimConfig().latency_s
     config = SimConfig(
         nodes=len(followers),
-        size_bytes=recording.size_bytes,
+        size_bytes=_packed_bytes(recording),
         chunks=recording.chunk_count,
         rate_bytes_per_s=rate,
         origin_ratio=_origin_ratio(recording, rate),
@@ -67,6 +67,14 @@ def like(recording: Recording, seed: int) -> tuple[SimConfig, Scenario]:
         machines=machines,
     )
     return config, scenario
+
+
+def _packed_bytes(recording: Recording) -> int:
+    """The size of the artifact on the links. The simulator does not pack."""
+    share = link_share_of(recording.machines)
+    if share == 1.0:
+        return recording.size_bytes
+    return max(recording.chunk_count, round(share * recording.size_bytes))
 
 
 def _machine(

@@ -322,12 +322,17 @@ class Sampler:
         self.on_change()
 
     def chunk_received(
-        self, artifact: ArtifactId, index: int, source: ChunkSource, length_bytes: int
+        self,
+        artifact: ArtifactId,
+        index: int,
+        source: ChunkSource,
+        length_bytes: int,
+        saved_bytes: int = 0,
     ) -> None:
-        """A chunk that was missing is verified and stored."""
+        """A chunk that was missing is verified and stored. Packing saved `saved_bytes` of it."""
         stats = self.all_stats.get(artifact)
         if stats is not None:
-            stats.received(index, source, length_bytes)
+            stats.received(index, source, length_bytes, saved_bytes)
 
     def _add_entered(self, artifact: ArtifactId, length_bytes: int) -> None:
         stats = self.all_stats.get(artifact)
@@ -359,11 +364,13 @@ class Sampler:
         if stats is not None:
             stats.bad_chunks += 1
 
-    def chunk_sent(self, artifact: ArtifactId, length_bytes: int) -> None:
-        """A chunk was sent."""
+    def chunk_sent(self, artifact: ArtifactId, length_bytes: int, saved_bytes: int = 0) -> None:
+        """A chunk was sent. Packing saved `saved_bytes` of it."""
         if artifact not in self.all_stats:
             self._survey_due_s = 0.0
-        self.stats_of(artifact, fetches=False).sent_bytes += length_bytes
+        stats = self.stats_of(artifact, fetches=False)
+        stats.sent_bytes += length_bytes
+        stats.sent_saved_bytes += saved_bytes
         if self._timer is None:
             self.wake()
 

@@ -137,6 +137,7 @@ def _attributes(transfer: Transfer) -> dict[str, Any]:
         "strew.size_bytes": size_bytes,
         **{f"strew.{source}_bytes": count for source, count in transfer.bytes_by_source.items()},
         "strew.local_bytes": transfer.reused_bytes,
+        "strew.saved_bytes": transfer.saved_bytes,
     }
 
 

@@ -68,10 +68,12 @@ def judge(address: Address, node: NodeSnapshot) -> Finding:
     swarms = list(node.swarms.values())
     sent_bytes = _sum(swarms, "sent_bytes")
     received_bytes = _sum(swarms, "received_bytes")
+    sent = format_size(sent_bytes - _sum(swarms, "sent_saved_bytes"))
+    received = format_size(received_bytes - _sum(swarms, "received_saved_bytes"))
     members = int(node.gossip.get("living", 0))
     detail = (
         f"{address}: {len(swarms)} artifacts, {node.links} peers, {members} other members, "
-        f"sent {format_size(sent_bytes)}, received {format_size(received_bytes)}"
+        f"sent {sent}, received {received}"
     )
     announcer = node.announcer
     if not members and announcer.get("trackers") and announcer.get("stale"):

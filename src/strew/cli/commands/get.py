@@ -33,6 +33,7 @@ from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
 from strew.client.download import Downloaded, Job
 from strew.client.get import STANDARD_OUTPUT, Get, getting
+from strew.client.text import travelled
 from strew.client.tickets.ticket import is_ticket
 from strew.content.reference import (
     NODE_PORT,
@@ -40,7 +41,7 @@ from strew.content.reference import (
     parse_address,
 )
 from strew.errors import UsageError, quoted
-from strew.settings.quantity import format_duration, format_size
+from strew.settings.quantity import format_duration
 from strew.tasks import in_detached_thread
 
 app = command_app(
@@ -183,8 +184,8 @@ async def _copy_out(outcome: Downloaded) -> None:
 def _summary(job: Job, outcome: Downloaded) -> str:
     path = outcome.path if job.target is not None else "standard output"
     origin = f", {100 * outcome.from_origin_ratio:.0f} % from the origin"
-    reused = f", {format_size(outcome.reused_bytes)} were here" if outcome.reused_bytes else ""
+    fetched = travelled(outcome.fetched_bytes, outcome.saved_bytes, outcome.reused_bytes)
     return (
-        f"{job.shown} -> {path}: fetched {format_size(outcome.fetched_bytes)} "
-        f"in {format_duration(outcome.seconds)}{origin if outcome.fetched_bytes else ''}{reused}"
+        f"{job.shown} -> {path}: fetched {fetched} "
+        f"in {format_duration(outcome.seconds)}{origin if outcome.fetched_bytes else ''}"
     )

@@ -10,6 +10,7 @@ from strew.cli.inputs.sharing import AS_IT_IS, SOURCE, ShareFlags
 from strew.cli.signals import EXIT_BY_SIGNAL, end_with_terminal, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
+from strew.client.text import travelled
 from strew.client.tickets.share import shared
 from strew.settings.quantity import format_size
 from strew.tasks import Tasks
@@ -56,7 +57,7 @@ async def share(
                 await asyncio.wait((stopped, watch), return_when=asyncio.FIRST_COMPLETED)
                 if watch.done():
                     watch.result()
-        sent_bytes = offer.sent_bytes
-    out.note(f"stopped; this machine sent {format_size(sent_bytes)}")
-    out.result(sent_bytes=sent_bytes, **facts)
+        sent_bytes, saved_bytes = offer.sent_bytes, offer.saved_bytes
+    out.note(f"stopped; this machine sent {travelled(sent_bytes, saved_bytes)}")
+    out.result(sent_bytes=sent_bytes, saved_bytes=saved_bytes, **facts)
     return EXIT_BY_SIGNAL[stopped.result()]

@@ -34,12 +34,13 @@ from strew.client.addresses import address_of, name_of
 from strew.client.connection import connected
 from strew.client.sites import Site, sites_of
 from strew.client.status import FleetStatus, find, fleet_status, reference_in, transfer_status
-from strew.client.text import counted, first_few, one_line, short_id
+from strew.client.text import counted, first_few, one_line, short_id, travelled
 from strew.content.reference import Reference
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name, is_mirror_pattern
 from strew.protocol.publication import Publication
 from strew.settings.quantity import format_duration, format_rate, format_size
+from strew.telemetry.traffic import link_rates
 from strew.telemetry.view import MachineRow
 from strew.version import rank
 
@@ -286,6 +287,9 @@ def _swarm(
         drops=("NODE", "OUT", "IN", "ZONE"),
         notes=[row[-1] for row in rows],
     )
+    if summary.received_saved_bytes:
+        received = travelled(summary.received_bytes, summary.received_saved_bytes)
+        lines.append(f"all machines received {received}")
     return [head, *lines]
 
 
@@ -306,8 +310,7 @@ def _row(node: SwarmNode, chunk_count: int, machine: MachineRow | None) -> tuple
         node.zone or "-",
         state,
         "-" if state == "verifying" else f"{100 * share:.1f} %",
-        format_rate(node.received_bytes_per_s),
-        format_rate(node.sent_bytes_per_s),
+        *map(format_rate, link_rates(node, node.received_bytes_per_s, node.sent_bytes_per_s)),
         "-" if node.done_s is None or node.origin else format_duration(node.done_s),
         why,
     )

@@ -229,7 +229,8 @@ async def _repair(found: Configuration, subject: _Subject, out: Output) -> dict[
     )
     async with download(job, out) as outcome:
         pass
-    out.line(f"repaired: {format_size(outcome.fetched_bytes)} downloaded")
+    sent = format_size(outcome.fetched_bytes - outcome.saved_bytes)
+    out.line(f"repaired: {sent} downloaded")
     return {"repaired": True, "fetched_bytes": outcome.fetched_bytes}
 
 

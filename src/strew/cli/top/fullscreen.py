@@ -27,6 +27,7 @@ from strew.cli.views.transfer import (
     figures,
     name_of,
     rate,
+    rates_of,
     reason_of,
     size,
     state_of,
@@ -38,7 +39,7 @@ from strew.cli.views.transfer import (
 )
 from strew.client.addresses import label_of
 from strew.client.board_stream import fetch_board, follow_board
-from strew.client.text import clean, counted, one_line
+from strew.client.text import clean, counted, one_line, travelled
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError
 from strew.telemetry.board_copy import BoardCopy
@@ -161,8 +162,8 @@ Sorting = tuple[str, Callable[[MachineRow], Any]]
 
 SORTINGS: tuple[Sorting, ...] = (
     ("progress", lambda row: (row.state == "seeding", row.have_chunks)),
-    ("in", lambda row: -row.received_bytes_per_s),
-    ("out", lambda row: -row.sent_bytes_per_s),
+    ("in", lambda row: -rates_of(row)[0]),
+    ("out", lambda row: -rates_of(row)[1]),
     ("zone", lambda row: (row.site, row.zone_index, row.have_chunks)),
     ("address", lambda row: (row.host, row.port)),
     ("silence", lambda row: -row.silent_s),
@@ -279,12 +280,12 @@ class TransferScreen(Screen[None]):
         if row.is_origin:
             return ((name, ""), ("   origin", "accent"))
         done = "-" if row.done_s is None else duration(row.done_s)
-        sent = rate(row.sent_bytes_per_s)
+        received, sent = map(rate, rates_of(row))
         word = word_of(row)
         return (
             (name, ""),
             (f"{100 * ratio:7.1f} %", "good" if row.state == "seeding" else ""),
-            (f"{rate(row.received_bytes_per_s):>13}", ""),
+            (f"{received:>13}", ""),
             (f"{sent:>13}{done:>10}" if self._is_wide else "", "dim"),
             (
                 f"  {'' if word == 'fetching' else word}",
@@ -300,8 +301,8 @@ class TransferScreen(Screen[None]):
         row = self._selected()
         lines: list[Line] = []
         if row is not None and not row.is_origin:
-            received = size(row.received_bytes)
-            sent = size(row.sent_bytes)
+            received = travelled(row.received_bytes, row.received_saved_bytes)
+            sent = size(row.sent_bytes - row.sent_saved_bytes)
             lines.append((
                 (f"{label_of(row)}, node {row.id[:12]}: {row.state}, ", ""),
                 (f"{row.neighbours} neighbours, received ", ""),

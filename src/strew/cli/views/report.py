@@ -8,7 +8,7 @@ from typing import Final
 
 from strew.cli.terminal.text import blocks
 from strew.cli.views.transfer import LINK_SOURCES, duration
-from strew.client.text import counted
+from strew.client.text import counted, travelled
 from strew.settings.quantity import format_duration, format_rate_both, format_size
 from strew.telemetry.causes import CAUSES
 from strew.telemetry.report import UPLINK_TEXTS, LostTime, Report
@@ -32,6 +32,9 @@ def report_lines(report: Report) -> list[str]:
     known = LINK_SOURCES.get(report.link_from, "")
     link = f"the link of the site {report.link_site}," if report.link_site else "its link of"
     lines.append(f"line    {_seconds(report.line_seconds)}   through {link} {rate}{known}")
+    if report.last.saved_bytes:
+        received = travelled(report.last.fetched_bytes, report.last.saved_bytes)
+        lines.append(f"{'':19}for {received}")
     if report.bound_seconds and report.ratio_to_bound:
         ratio = f"the last machine took {report.ratio_to_bound:.3f} of it"
         lines.append(f"bound   {_seconds(report.bound_seconds)}   {ratio}")
@@ -83,6 +86,8 @@ def _links(report: Report) -> list[str]:
         share = uplinks.idle.get(state.name.lower(), 0.0)
         rows.append(f"  idle {_percent(share)}: {text}")
     sent = f"sent {report.origin.sent_ratio:.2f} times the size"
+    if report.last is not None and report.last.saved_bytes:
+        sent += " before packing"
     rows.append(f"origin: busy {_percent(report.origin.busy)} of the time, {sent}")
     return rows
 

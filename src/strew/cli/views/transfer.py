@@ -17,13 +17,15 @@ from strew.cli.terminal.tables import table
 from strew.cli.terminal.text import Line, Span, Style, bar, columns_of, padded, sparkline
 from strew.client.addresses import label_of
 from strew.client.expected_nodes import SILENT
-from strew.client.text import counted, first_few, one_line, short_id
+from strew.client.text import counted, first_few, one_line, short_id, travelled
 from strew.protocol.prefetches import is_image_name
 from strew.protocol.zones import common_zone
 from strew.settings import quantity
 from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.places import Place
+from strew.telemetry.protocol import link_share
 from strew.telemetry.stragglers import INSTALLING, VERIFYING
+from strew.telemetry.traffic import link_rates
 from strew.telemetry.view import MachineRow, Totals, TransferSummary
 
 STRAGGLERS_MAX = 8
@@ -183,6 +185,22 @@ def stragglers(board: BoardCopy) -> list[MachineRow]:
     return found
 
 
+def rates_of(row: MachineRow) -> tuple[float, float]:
+    """The rates at which a machine receives and sends, on its links."""
+    return link_rates(row, row.received_bytes_per_s, row.sent_bytes_per_s)
+
+
+def _link_share(progress: Totals) -> float:
+    return link_share(progress.received_bytes, progress.received_saved_bytes)
+
+
+def _received(progress: Totals) -> str:
+    """What has travelled to all machines together; empty if packing has saved nothing."""
+    if progress.received_saved_bytes <= 0:
+        return ""
+    return f"received {travelled(progress.received_bytes, progress.received_saved_bytes)}"
+
+
 def share_done(progress: Totals) -> float:
     """Share of all bytes that have arrived, 0 to 1."""
     if progress.total_bytes:
@@ -246,6 +264,8 @@ def _figures(board: BoardCopy) -> list[Line]:
     if _is_image(board):
         return [_counts(progress)]
     lines: list[Line] = [_counts(progress), _rates(board)]
+    if received := _received(progress):
+        lines.append(((f"all machines {received}", ""),))
     bound = _bound(board)
     if bound:
         lines.append(bound)
@@ -275,7 +295,8 @@ def _counts(progress: Totals) -> Line:
 
 def _rates(board: BoardCopy) -> Line:
     progress = board.progress
-    spans: list[Span] = [(f"fleet {rate(progress.rate_bytes_per_s)}", "bold")]
+    share = _link_share(progress)
+    spans: list[Span] = [(f"fleet {rate(share * progress.rate_bytes_per_s)}", "bold")]
     sent = ratio(progress.origin_sent_ratio)
     sent = "" if sent == "-" else f", {sent} file"
     if progress.peer_share or progress.origin_sent_ratio:  # else nothing is known after a restart
@@ -283,7 +304,7 @@ def _rates(board: BoardCopy) -> Line:
     spark = sparkline(board.rates.fleet, SPARK_COLUMNS)
     if spark:
         spans.append((f" {spark}", "accent"))
-    spans.append((f"   origin {rate(progress.origin_rate_bytes_per_s)}{sent}", ""))
+    spans.append((f"   origin {rate(share * progress.origin_rate_bytes_per_s)}{sent}", ""))
     return spans
 
 
@@ -322,7 +343,7 @@ def _places(board: BoardCopy, columns: int) -> list[Line]:
     bar_columns = max(10, columns - name_columns - (54 if sites else 38))
     lines: list[Line] = []
     for name, place in zip(names, shown, strict=True):
-        end = rate(place.received_bytes_per_s)
+        end = rate(_link_share(board.progress) * place.received_bytes_per_s)
         if sites:
             end = end if place.done_s_last is None else duration(place.done_s_last)
             copies = "" if ratio(place.copies) == "-" else f"  {ratio(place.copies)} entered"
@@ -374,7 +395,7 @@ def _lagging(board: BoardCopy, room: int, lines_each: int, columns: int) -> list
             (
                 (padded(where_of(board, row), max(20, columns - 48)), ""),
                 (f"  {100 * ratio:5.1f} %", ""),
-                (padded(rate(row.received_bytes_per_s), 13, right=True) + "  ", "dim"),
+                (padded(rate(rates_of(row)[0]), 13, right=True) + "  ", "dim"),
                 (padded(word_of(row), 20), _style_of(row)),
             )
         )
@@ -430,13 +451,15 @@ def line(board: BoardCopy, shown: str) -> Line:
         if progress.ratio_end is not None:
             parts.append(f"{progress.ratio_end:.2f} x bound")
     elif not _is_image(board):
-        parts.append(rate(progress.rate_bytes_per_s))
+        parts.append(rate(_link_share(progress) * progress.rate_bytes_per_s))
         if progress.eta_s is not None:
             parts.append(f"ETA {duration(progress.eta_s)}")
     if progress.origin_sent_ratio >= RATIO_SHOWN:
         parts.append(f"origin {progress.origin_sent_ratio:.2f} x file")
     if not _is_image(board):
         parts.append(f"peers {100 * progress.peer_share:.1f} %")
+    if received := _received(progress):
+        parts.append(received)
     lag = stragglers(board)
     if lag:
         named = [f"{label_of(row)} {word_of(row)}" for row in lag]

@@ -21,7 +21,7 @@ from strew.client.copy.receiver import Order
 from strew.client.copy.shells import BusyError, Session, Shell, session_with
 from strew.client.download import Downloaded
 from strew.client.listener import Listener, TransferListener, TransferState
-from strew.client.text import counted, first_few, one_line
+from strew.client.text import counted, first_few, one_line, travelled
 from strew.client.tickets.share import Share, Shared, shared
 from strew.content.manifest import Manifest
 from strew.errors import PartialError, ProtocolError, StrewError
@@ -84,6 +84,7 @@ class _Host:
             "host": self.name,
             "path": self.outcome.path,
             "fetched_bytes": self.outcome.fetched_bytes,
+            "saved_bytes": self.outcome.saved_bytes,
             "reused_bytes": self.outcome.reused_bytes,
             "seconds": self.after_s,
         }
@@ -124,7 +125,7 @@ class _Copying:
         self._rng = random.Random()
         self._manifest: Manifest | None = None
         """None until the source is read; all hosts may fail before that."""
-        self._sent_bytes = 0
+        self._sent_bytes = self._saved_bytes = 0
 
     async def share(self, settings: Settings) -> None:
         """Share the source and show the progress, until cancelled. Raises StrewError if the source
@@ -143,7 +144,7 @@ class _Copying:
                             self._show(source, progress)
                         watch.result()
                 finally:
-                    self._sent_bytes = source.sent_bytes
+                    self._sent_bytes, self._saved_bytes = source.sent_bytes, source.saved_bytes
                     self._show(source, progress)
 
     async def visit(self, host: _Host) -> None:
@@ -256,12 +257,13 @@ class _Copying:
             out.line(
                 f"{manifest.name} ({format_size(manifest.size_bytes)}) is on {len(copied)} of "
                 f"{counted(len(self.hosts), 'host')} after {format_duration(seconds)}; "
-                f"this machine sent {format_size(sent_bytes)}"
+                f"this machine sent {travelled(sent_bytes, self._saved_bytes)}"
             )
         out.result(
             artifact=manifest.id if manifest is not None else None,
             size_bytes=manifest.size_bytes if manifest is not None else None,
             sent_bytes=sent_bytes,
+            saved_bytes=self._saved_bytes,
             seconds=seconds,
             copied=[host.facts() for host in copied],
             failed=[host.facts() for host in failed],

@@ -90,6 +90,11 @@ class Shared:
         """The payload that this machine has sent."""
         return self.process.swarms.traffic(self.manifest.id).get("sent_bytes", 0)
 
+    @property
+    def saved_bytes(self) -> int:
+        """The part of `sent_bytes` that packing kept off the links."""
+        return self.process.swarms.traffic(self.manifest.id).get("sent_saved_bytes", 0)
+
     async def watch(self) -> Never:
         """Run until cancelled. Raises InputChangedError once the files were modified, as no machine
         could complete them any more."""

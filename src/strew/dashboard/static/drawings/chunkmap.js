@@ -5,7 +5,7 @@
 // changed are written again, and a frame copies the visible part, so hidden lines cost nothing.
 // With more lines than pixels, the lines of a pixel are averaged. Of their states the worst is
 // shown, so that a single straggler among thousands is visible.
-import { NOTHING } from "../live/board.js";
+import { NOTHING, rateIn } from "../live/board.js";
 import { labelOf, nameOf } from "../live/machines.js";
 import { mixed, onPalette, palette, pixel, rgb } from "./palette.js";
 
@@ -384,7 +384,7 @@ export function linesOf(board, sort, zone) {
   const order = {
     zone: (a, b) => b.is_origin - a.is_origin || b.have_chunks - a.have_chunks || a.row - b.row,
     progress: (a, b) => b.have_chunks - a.have_chunks || a.row - b.row,
-    rate: (a, b) => b.received_bytes_per_s - a.received_bytes_per_s || a.row - b.row,
+    rate: (a, b) => rateIn(b) - rateIn(a) || a.row - b.row,
     trouble: (a, b) => b.lags - a.lags || a.have_chunks - b.have_chunks || a.row - b.row,
     name: byName,
   }[sort];

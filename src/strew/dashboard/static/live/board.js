@@ -26,7 +26,17 @@ export const FIELDS = [
   "name",
   "site",
   "entered_bytes",
+  "received_saved_bytes",
+  "sent_saved_bytes",
 ];
+
+// The share of some payload that travelled, if packing kept `saved` bytes of it off the links.
+export const linkShare = (bytes, saved = 0) => (bytes > 0 ? Math.max(0, 1 - saved / bytes) : 1);
+
+// The same for a machine or for all machines, and the rates of a machine on its links.
+export const receivedShare = (counts) => linkShare(counts.received_bytes, counts.received_saved_bytes);
+export const rateIn = (machine) => machine.received_bytes_per_s * receivedShare(machine);
+export const rateOut = (machine) => machine.sent_bytes_per_s * linkShare(machine.sent_bytes, machine.sent_saved_bytes);
 
 const PLACE = Object.fromEntries(FIELDS.map((name, place) => [name, place]));
 

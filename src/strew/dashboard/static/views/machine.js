@@ -1,5 +1,6 @@
 // One machine: its artifacts, neighbours and events.
 import { PieceBar } from "../drawings/piecebar.js";
+import { rateIn, rateOut } from "../live/board.js";
 import { diskTone, hostOf, machineOf, nameOf, useMachines } from "../live/machines.js";
 import { link } from "../live/route.js";
 import { useAsked } from "../live/watching.js";
@@ -59,8 +60,8 @@ export function Machine({ subject }) {
       ${node.version && html`<${Figure} name="strew" value=${html`<${Version} version=${node.version} />`} note="version" tone="long" />`}
       ${node.disk_bytes > 0 &&
       html`<${Figure} name="Disk" value=${format.size(node.free_bytes)} note=${`free of ${format.size(node.disk_bytes)}`} tone=${diskTone(node)} />`}
-      <${Figure} name="Receives" value=${format.rate(total(value, "received_bytes_per_s"))} />
-      <${Figure} name="Sends" value=${format.rate(total(value, "sent_bytes_per_s"))} />
+      <${Figure} name="Receives" value=${format.rate(total(value, rateIn))} />
+      <${Figure} name="Sends" value=${format.rate(total(value, rateOut))} />
     </dl></section>
     ${value.swarms.map((swarm) => html`<${Part} key=${swarm.artifact} swarm=${swarm} />`)}
     <div class="pair">
@@ -70,7 +71,7 @@ export function Machine({ subject }) {
   </main>`;
 }
 
-const total = (value, name) => value.swarms.reduce((all, swarm) => all + (swarm[name] ?? 0), 0);
+const total = (value, rateOf) => value.swarms.reduce((all, swarm) => all + (rateOf(swarm) || 0), 0);
 
 function Part({ swarm }) {
   const share = swarm.chunk_count ? swarm.have_chunks / swarm.chunk_count : 0;
@@ -78,7 +79,7 @@ function Part({ swarm }) {
   const chunks = `${format.count(swarm.have_chunks)} of ${format.plural(swarm.chunk_count, "chunk")}`;
   return html`<section class="panel" aria-label=${swarm.reference || swarm.artifact}>
     <header><h2>${title} <${State} state=${swarm.state} origin=${swarm.origin} /></h2>
-      <div class="note">${format.progress(share)} · ${chunks} · ↓ ${format.rate(swarm.received_bytes_per_s)} · ↑ ${format.rate(swarm.sent_bytes_per_s)}</div></header>
+      <div class="note">${format.progress(share)} · ${chunks} · ↓ ${format.rate(rateIn(swarm))} · ↑ ${format.rate(rateOut(swarm))}</div></header>
     ${swarm.reason && html`<p class="why">${swarm.reason}</p>`}
     ${swarm.cells && html`<${PieceBar} cells=${swarm.cells} label=${chunks} />`}
     <div class="pair tight">

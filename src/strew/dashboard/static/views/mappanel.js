@@ -1,7 +1,7 @@
 // The map of chunks with its controls: pointer, zoom, keyboard and sorting. The visible part is
 // kept in the address.
 import { ChunkMap, linesOf } from "../drawings/chunkmap.js";
-import { SOURCES } from "../live/board.js";
+import { SOURCES, rateIn, rateOut } from "../live/board.js";
 import { nameOf } from "../live/machines.js";
 import { link, show } from "../live/route.js";
 import * as format from "../parts/format.js";
@@ -294,7 +294,7 @@ function Tip({ board, at, map }) {
     <p class="head"><span><${MachineName} machine=${machine} isLink=${false} /></span>
       <${State} state=${machine.state} origin=${machine.is_origin} /></p>
     <p>${board.placeOf(machine) || "no zone"} · ${format.progress(board.share(machine))} ·
-      ↓ ${format.rate(machine.received_bytes_per_s)} ↑ ${format.rate(machine.sent_bytes_per_s)}</p>
+      ↓ ${format.rate(rateIn(machine))} ↑ ${format.rate(rateOut(machine))}</p>
     ${machine.cause && html`<p><${Cause} cause=${machine.cause} /> ${machine.why}</p>`}
     <p class="cell"><i class=${source}></i>${chunks(board, at.column)}: ${machine.is_origin ? "here from the start" : level === 0 ? "not here" : level === 9 ? sourceText(source) : `partly here, ${sourceText(source)}`}
       ${many !== null && html`<small> · whole on ${format.plural(many, "machine")}</small>`}</p>

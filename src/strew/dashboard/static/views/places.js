@@ -1,6 +1,6 @@
 // The progress of each site and each zone, so that a slow branch or rack shows as one row. The
 // terminal has the same figures in strew/telemetry/places.py.
-import { SITE_LINK } from "../live/board.js";
+import { SITE_LINK, linkShare, rateIn, receivedShare } from "../live/board.js";
 import { show } from "../live/route.js";
 import * as format from "../parts/format.js";
 import { html } from "../parts/html.js";
@@ -80,8 +80,10 @@ function placeOf(board, name, machines) {
   const counted = machines.filter((machine) => !machine.is_origin && !machine.isGone);
   const done = counted.filter((machine) => machine.isDone);
   const last = done.reduce((latest, machine) => Math.max(latest, machine.done_s ?? 0), 0);
+  const usual = linkShare(sum(counted, "received_bytes"), sum(counted, "received_saved_bytes"));
+  const onLink = (machine, bytes) => bytes * (machine.received_bytes ? receivedShare(machine) : usual);
   const wanted = counted
-    .map((machine) => (machine.isDone ? machine.received_bytes : board.size_bytes - machine.reused_bytes))
+    .map((machine) => onLink(machine, machine.isDone ? machine.received_bytes : board.size_bytes - machine.reused_bytes))
     .filter((bytes) => bytes > 0)
     .sort((a, b) => a - b);
   // gossip carries no byte counts: without a tracker, a process knows only its own
@@ -94,7 +96,7 @@ function placeOf(board, name, machines) {
     total: counted.length,
     done: done.length,
     part: whole ? sum(counted, "have_chunks") / whole : 1,
-    rate: sum(counted, "received_bytes_per_s"),
+    rate: counted.reduce((total, machine) => total + rateIn(machine), 0),
     last: last && done.length === counted.length ? last : null,
     copies: name && isKnown && wanted.length ? sum(machines, "entered_bytes") / wanted[wanted.length >> 1] : null,
     lagging: counted.filter((machine) => machine.lags).length,

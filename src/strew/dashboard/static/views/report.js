@@ -92,6 +92,8 @@ function Numbers({ report }) {
   const from = { rate: "the configured rate", measured: "as measured" }[report.link_from] ?? "";
   return html`<section class="panel figures row" aria-label="numbers"><dl>
     <${Figure} name="Last machine" value=${format.exact(report.seconds_last)} note=${`median ${format.exact(report.seconds_median)}`} />
+    ${report.last?.saved_bytes > 0 &&
+    html`<${Figure} name="It received" value=${format.size(report.last.fetched_bytes - report.last.saved_bytes)} note=${`packing saved ${format.size(report.last.saved_bytes)}`} />`}
     <${Figure} name="File over link" value=${format.exact(report.line_seconds)} note=${`${format.rate(report.link_bytes_per_s)} ${report.link_site ? `into ${report.link_site}, ` : ""}${from}`} />
     <${Figure} name="Bound" value=${format.exact(report.bound_seconds)} note="the least for all machines" />
     <${Figure} name="Against the bound" value=${ratio(report.ratio_to_bound)} note=${report.ratio_to_bound ? `${ratio(report.ratio_to_line)} the file over the link` : "too little data to compare"} />

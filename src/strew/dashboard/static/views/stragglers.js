@@ -1,4 +1,5 @@
 // The machines that lag, with the cause and the remedy.
+import { rateIn } from "../live/board.js";
 import * as format from "../parts/format.js";
 import { html } from "../parts/html.js";
 import { Cause, MachineName, Panel, Table } from "../parts/pieces.js";
@@ -22,7 +23,7 @@ export function Stragglers({ board }) {
           "label",
         ],
         ["Has", (machine) => format.progress(board.share(machine)), "number"],
-        ["Rate", (machine) => format.rate(machine.received_bytes_per_s), "number"],
+        ["Rate", (machine) => format.rate(rateIn(machine)), "number"],
         [
           "Cause, and what is done about it",
           (machine) => html`<${Cause} cause=${machine.cause} /> <span class="why">${machine.why}</span>

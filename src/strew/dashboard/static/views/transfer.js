@@ -1,5 +1,6 @@
 // One transfer, live: figures, the map of chunks, charts, stragglers, and traffic between machines.
 import { Completion, Throughput } from "../drawings/curves.js";
+import { receivedShare } from "../live/board.js";
 import { useMachines } from "../live/machines.js";
 import { link } from "../live/route.js";
 import { useBoard } from "../live/watching.js";
@@ -33,7 +34,7 @@ export function Transfer({ subject, query }) {
         <${Completion} board=${board} version=${version} />
       <//>
       ${!isImage &&
-      html`<${Panel} title="Throughput" note="of useful bytes, each second">
+      html`<${Panel} title="Throughput" note=${`of useful bytes, each second${board.progress.received_saved_bytes ? ", before packing" : ""}`}>
         <${Throughput} board=${board} version=${version} />
       <//>`}
     </div>
@@ -115,6 +116,8 @@ function Figures({ board, isImage }) {
   const elapsed = board.elapsed();
   const last = board.lastDone();
   const rarest = progress.rarest;
+  const saved = progress.received_saved_bytes;
+  const travelled = progress.received_bytes - saved;
   const bytes = progress.total_bytes ? progress.done_bytes / progress.total_bytes : 0;
   return html`<section class="panel figures" aria-label="numbers">
     <div class="lead">
@@ -141,13 +144,13 @@ function Figures({ board, isImage }) {
         name="Origin sent"
         tone=${progress.origin_sent_ratio > TOO_MUCH ? "warn" : ""}
         value=${ratio(progress.origin_sent_ratio)}
-        note="the file"
+        note=${saved ? "the file, before packing" : "the file"}
         title="What the origin sent, as a multiple of the file: 1 is the least"
       />
       <${Figure} name="From peers" tone="near" value=${progress.peer_share || progress.origin_sent_ratio ? format.percent(progress.peer_share, 1) : format.DASH} note="of what was received" />
       ${progress.over
-        ? html`<${Figure} name="Rate" value=${format.rate(progress.done_bytes / last)} note="on average, all machines" />`
-        : html`<${Figure} name="Rate" value=${isImage ? format.DASH : format.rate(progress.rate_bytes_per_s)} note="all machines together" />`}
+        ? html`<${Figure} name="Rate" value=${format.rate((saved ? travelled : progress.done_bytes) / last)} note="on average, all machines" />`
+        : html`<${Figure} name="Rate" value=${isImage ? format.DASH : format.rate(progress.rate_bytes_per_s * receivedShare(progress))} note="all machines together" />`}
       <${Figure}
         name="Rarest chunk"
         value=${rarest ? format.plural(rarest.copies, "copy", "copies") : format.DASH}
@@ -155,6 +158,13 @@ function Figures({ board, isImage }) {
         tone=${rarest && rarest.copies === 0 && !progress.over ? "bad" : ""}
         title="Number of machines that have the rarest chunk"
       />
+      ${saved > 0 &&
+      html`<${Figure}
+        name="Received"
+        value=${format.size(travelled)}
+        note=${`packing saved ${format.size(saved)}`}
+        title="What travelled on the links to all machines together"
+      />`}
       <${Figure} name="Received twice" value=${isImage ? format.DASH : format.percent(progress.duplicate_ratio, 1)} note="of the bytes" />
     </dl>
   </section>`;
