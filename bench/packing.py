@@ -107,7 +107,8 @@ def _print(bench: Bench, what: str, size_bytes: int, seconds: float) -> None:
     uploaded = f"{bench.sent_bytes(bench.outside) / size_bytes:6.4f} F" if bench.outside else ""
     print(
         f"{what:44} busiest link {most_bytes / size_bytes:6.4f} F  {seconds:6.1f} s  {over}  "
-        f"CPU {bench.cpu_s():5.1f} s  {uploaded and 'publisher'} {uploaded}",
+        f"CPU {bench.cpu_s():5.1f} s  {bench.rss_peak_bytes() >> 20} MiB  "
+        f"{uploaded and 'publisher'} {uploaded}",
         flush=True,
     )
 

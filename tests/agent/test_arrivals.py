@@ -8,8 +8,6 @@ from typing import Any
 import pytest
 
 from strew.agent.links.arrivals import Arrivals
-from strew.agent.packs.packs import Packs
-from strew.agent.packs.receiving import Unpacking
 from strew.errors import DiskError, ProtocolError
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import (
@@ -111,7 +109,7 @@ class Parts:
             {self.key: self.manifest},
             sampler,
             metrics,
-            Unpacking(Packs("auto", driver, self.store.records, {}, None), self.store),
+            None,  # no chunk is packed here
             lambda artifact, error: self.disk_errors.append(error),
         )
 

@@ -12,8 +12,8 @@ class Link:
         self.host, self.rate_limit, self.is_sending, self.delivery_rate = host, rate_limit, False, 0
 
 
-def speeds_of(*links, threads=1, uplink=None):
-    return LinkSpeeds(dict(enumerate(links)), ByteRate(uplink, lambda: 0.0), threads)
+def speeds_of(*links, cores=1, uplink=None):
+    return LinkSpeeds(dict(enumerate(links)), ByteRate(uplink, lambda: 0.0), cores)
 
 
 def verdict(speeds, link, *samples, now=0.0, peer_limit=0):
@@ -45,8 +45,8 @@ def test_samples(samples, expected):
 
 def test_more_cores_pack_for_faster_links():
     link = Link()
-    assert verdict(speeds_of(link, threads=4), link, 118, 117, 118) is Effort.QUICK
-    assert verdict(speeds_of(link, threads=4), link, *[290] * 8) == "fast"
+    assert verdict(speeds_of(link, cores=4), link, 118, 117, 118) is Effort.QUICK
+    assert verdict(speeds_of(link, cores=4), link, *[290] * 8) == "fast"
 
 
 def test_connections_that_share_a_fast_uplink_are_not_slow():

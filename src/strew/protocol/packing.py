@@ -3,8 +3,7 @@ releases skip it, so they get every chunk as it is."""
 
 from __future__ import annotations
 
-from enum import IntFlag
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
@@ -23,14 +22,14 @@ more. Higher: a machine with an edited base gets more chunks as they are."""
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 
-class Form(IntFlag):
-    """The byte in a chunk's header that says how it travels. With what was tried, no machine that
-    passes the chunk on tries that again."""
+class Form:
+    """The bits in a chunk's header that say how it travels, and what was tried, so that no machine
+    that passes the chunk on tries that again. An IntFlag would be too slow for each chunk."""
 
-    RECORD = 1
+    RECORD: Final = 1
     """The payload is a record."""
-    COMPRESSION_TRIED = 2
-    PATCH_TRIED = 4
+    COMPRESSION_TRIED: Final = 2
+    PATCH_TRIED: Final = 4
 
 
 class OfferedBase(msgspec.Struct, frozen=True, array_like=True, gc=False):

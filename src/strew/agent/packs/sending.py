@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -73,8 +73,8 @@ class PackedSending:
         self._store = store
         self._mode_of = mode_of
         self._before_sending = before_sending
-        threads = min(THREADS_MAX, max(1, available_cores() - 1))
-        self._speeds = LinkSpeeds(links, uplink, threads)
+        threads = min(THREADS_MAX, available_cores())
+        self._speeds = LinkSpeeds(links, uplink, max(1, threads - 1))  # the loop needs a core
         self._threads = asyncio.Semaphore(threads)
         self._relating = asyncio.Lock()
         self._making: dict[tuple[int, int, tuple[int, ...]], asyncio.Task[None]] = {}
@@ -86,11 +86,13 @@ class PackedSending:
 
     def send(self, link: PeerLink, manifest: Manifest, action: SendChunk) -> None:
         """Send a chunk now, or when its record is made."""
-        if self._taken_by(link, action.swarm) is None and not self._waiting:
-            self._send_now(link, manifest, action)
-            return
-        self._waiting.setdefault((link, action.swarm), deque()).append(_Waiting(manifest, action))
-        self._advance(link, action.swarm)
+        entry, queue = _Waiting(manifest, action), (link, action.swarm)
+        entry.is_decided = queue not in self._waiting and self._decide(link, entry)
+        if entry.is_decided and entry.making is None:
+            self._send_now(link, entry)
+        else:
+            self._waiting.setdefault(queue, deque()).append(entry)
+            self._advance(*queue)
 
     def cancel(self, link: PeerLink, swarm: int, index: int) -> None:
         """Do not send a chunk, unless that has begun."""
@@ -106,7 +108,7 @@ class PackedSending:
 
     def on_sent(self, link: PeerLink, header: ChunkHeader, *, is_done: bool) -> None:
         """A chunk has left, or will not."""
-        if is_done and not header.form & Form.RECORD and self._taken_by(link, header.swarm):
+        if is_done and not header.form & Form.RECORD and self._speeds.measures(link):
             self._speeds.on_sent(link, self._driver.now())
         if link in self._probes:
             self._probes[link].discard((header.swarm, header.chunk))
@@ -150,8 +152,7 @@ class PackedSending:
         while waiting and waiting[0].is_decided and not link.closed:
             if waiting[0].making is not None and not waiting[0].making.done():
                 break
-            entry = waiting.popleft()
-            self._send_now(link, entry.manifest, entry.action, is_probe=entry.is_probe)
+            self._send_now(link, waiting.popleft())
         if not self._waiting.get((link, swarm), True):
             del self._waiting[link, swarm]
 
@@ -162,19 +163,20 @@ class PackedSending:
         taken = self._taken_by(link, swarm)
         if taken is None or index in taken.refused:
             return True
+        pack = self._packs.by_swarm.get(swarm)
+        bases, form = taken.bases, 0
+        if pack is not None:
+            bases = tuple(base for base in bases if pack.earlier.get(base.key, True))
+            form = pack.forms[index]
+        is_tried = form & (Form.PATCH_TRIED if bases else Form.COMPRESSION_TRIED)
+        if is_tried and (not form & Form.RECORD or self._kept(taken, index) is not None):
+            return True
         rate = self._rate_of(link, taken)
         effort = self._speeds.effort_at(rate)
         if rate is not None and effort is None:
             return True
-        pack = self._packs.of(entry.manifest)
-        bases = [base for base in taken.bases if pack.earlier.get(base.key, True)]
-        form = pack.forms[index]
-        is_tried = form & (Form.PATCH_TRIED if bases else Form.COMPRESSION_TRIED)
-        is_kept = form & Form.RECORD and self._kept(taken, index) is not None
-        if is_tried and (is_kept or not form & Form.RECORD):
-            return True
         if effort is not None:
-            entry.making = self._making_of(pack, entry.action, bases, effort)
+            entry.making = self._making_of(entry.manifest, entry.action, bases, effort)
             entry.making.add_done_callback(lambda _: self._advance(link, swarm))
             return True
         probes = self._probes.setdefault(link, set())
@@ -184,13 +186,12 @@ class PackedSending:
         entry.is_probe = True
         return True
 
-    def _send_now(
-        self, link: PeerLink, manifest: Manifest, action: SendChunk, *, is_probe: bool = False
-    ) -> None:
+    def _send_now(self, link: PeerLink, entry: _Waiting) -> None:
+        manifest, action = entry.manifest, entry.action
         swarm, index = action.swarm, action.index
         pack, taken = self._packs.by_swarm.get(swarm), self._taken_by(link, swarm)
         form, record = 0, None
-        if pack is not None and taken is not None and not is_probe:
+        if pack is not None and taken is not None and not entry.is_probe:
             form = 0 if index in taken.refused else pack.forms[index]
         if pack is not None and taken is not None and form & Form.RECORD:
             if index in pack.came_packed or self._speeds.effort_at(self._rate_of(link, taken)):
@@ -208,9 +209,10 @@ class PackedSending:
     # --- making records --------------------------------------------------------------------------
 
     def _making_of(
-        self, pack: Pack, action: SendChunk, bases: list[OfferedBase], effort: Effort
+        self, manifest: Manifest, action: SendChunk, bases: Sequence[OfferedBase], effort: Effort
     ) -> asyncio.Task[None]:
         """The task that makes the record of a chunk, for all peers with the same bases."""
+        pack = self._packs.of(manifest)
         key = (action.swarm, action.index, tuple(base.key for base in bases))
         if key not in self._making:
             self._packs.has_packed.set()
@@ -221,7 +223,7 @@ class PackedSending:
         return self._making[key]
 
     async def _make(
-        self, pack: Pack, action: SendChunk, bases: list[OfferedBase], effort: Effort
+        self, pack: Pack, action: SendChunk, bases: Sequence[OfferedBase], effort: Effort
     ) -> None:
         earlier, packs = await self._earlier_of(pack, bases), self._packs
         async with self._threads:
@@ -246,7 +248,7 @@ class PackedSending:
             self._packs.records.add(key, record)
         return bool(record)
 
-    async def _earlier_of(self, pack: Pack, bases: list[OfferedBase]) -> Earlier | None:
+    async def _earlier_of(self, pack: Pack, bases: Sequence[OfferedBase]) -> Earlier | None:
         """The first of a peer's bases that this machine has too."""
         async with self._relating:
             for offered in bases:

@@ -20,8 +20,8 @@ from strew.transfer.paths import is_own_address
 from strew.transfer.peer import PeerLink
 
 QUICK_BYTES_PER_S, THOROUGH_BYTES_PER_S = 50e6, 16e6
-"""Each effort is used on links up to this rate for each thread. One thread packs about twice as
-quickly as that on a 2 GHz core."""
+"""Each effort is used on links up to this rate for each core. A core packs about twice as
+quickly as that at 2 GHz."""
 
 UNPACKING_BYTES_PER_S = 150e6
 """No quicker link gets records made for it. A receiver decodes in one thread, at 200 to 500
@@ -75,16 +75,20 @@ class _Samples:
 
 
 class LinkSpeeds:
-    """Measures the links of a node that packs with so many threads. `links` is a live view."""
+    """Measures the links of a node that has so many cores for packing. `links` is a live view."""
 
-    def __init__(self, links: Mapping[PeerId, PeerLink], uplink: ByteRate, threads: int) -> None:
+    def __init__(self, links: Mapping[PeerId, PeerLink], uplink: ByteRate, cores: int) -> None:
         self._links = links
         self._uplink = uplink
-        self._thorough_rate = threads * THOROUGH_BYTES_PER_S
-        self._slow_rate = min(threads * QUICK_BYTES_PER_S, UNPACKING_BYTES_PER_S)
+        self._thorough_rate = cores * THOROUGH_BYTES_PER_S
+        self._slow_rate = min(cores * QUICK_BYTES_PER_S, UNPACKING_BYTES_PER_S)
         self._by_link: WeakKeyDictionary[PeerLink, tuple[_Samples, ...]] = WeakKeyDictionary()
         self._of_all = _Samples(self._slow_rate)
         """These stand for links that have too few of their own, because they share the uplink."""
+
+    def measures(self, link: PeerLink) -> bool:
+        """Whether the rate of a link was ever needed."""
+        return link in self._by_link
 
     def on_sent(self, link: PeerLink, now: float) -> None:
         """A chunk was sent as it is. Connections that send at the same time share the uplink, so a
