@@ -23,6 +23,7 @@ from strew.discovery.dht import krpc
 from strew.discovery.dht.contact import Contact, Key, NodeId
 from strew.discovery.gossip import protocol as gossip
 from strew.fleet import FleetKey, Role
+from strew.packing import records
 from strew.protocol import codec
 from strew.protocol.gateways import Enrol, Gateway
 from strew.protocol.messages import (
@@ -36,6 +37,7 @@ from strew.protocol.messages import (
     Unfit,
     swarm_key_of,
 )
+from strew.protocol.packing import Form, OfferedBase, Unpacks
 from strew.protocol.publication import Publication
 from strew.security.access import signing
 from strew.security.certificates.authority import request_of
@@ -76,6 +78,8 @@ MEMBER = gossip.Member(NODE, "10.0.0.1", 7301, "rack-1", ("app:*",), 1_795_404_2
 NAMED = gossip.Named(PUBLICATION, (gossip.Holder(OTHER, "10.0.0.2", 7301),))
 HELD = gossip.Held(NODE, SWARM, 1, 2, b"12345678", 3)
 SUMS = tuple(range(gossip.BUCKETS))
+BASE = b"".join(b"line %d of the version before\n" % number for number in range(40))
+"""The content that patches refer to."""
 
 
 def board() -> BoardView:
@@ -232,9 +236,30 @@ def _frames() -> list[bytes]:
         Gone(SWARM, [NODE]),
         Gateway(SWARM, 1, False, NODE),
         Enrol(SWARM, [(PlanMember(NODE, "", 0), "eu/fra")]),
+        Unpacks(SWARM, (OfferedBase(7, ARTIFACT),), frozenset((1, 4)), 1000),
     )
     frames = [codec.encode(message) for message in messages]
     return [*frames, b"".join(frames)]
+
+
+def _records() -> list[bytes]:
+    """Records of each method and number of planes, after the length of their chunk less one."""
+    source = records.BaseRange(7, 100, 301)
+    old = BASE[source.offset_bytes : source.offset_bytes + source.length_bytes]
+    chunk = old.replace(b"9", b"x")
+    methods = (
+        (records.Method.COMPRESSED, None, chunk, b""),
+        (records.Method.DICTIONARY, source, chunk, old),
+        (records.Method.XOR, source, records.xor(chunk, old), b""),
+    )
+    found = []
+    for method, base, data, dictionary in methods:
+        for planes in records.PLANES:
+            compressor = records.compressor_for({}, dictionary)
+            record = records.encode(data, records.Recipe(method, planes, base), compressor)
+            assert records.decode(record, len(chunk), lambda _: records.dictionary_of(old)) == chunk
+            found.append((len(chunk) - 1).to_bytes(2, "big") + record)
+    return found
 
 
 def _table() -> list[bytes]:
@@ -326,6 +351,7 @@ def seeds() -> dict[str, list[bytes]]:
     problem = Problem(type="urn:strew:usage", title="Bad", status=400, detail="no", code="usage")
     hello = codec.Hello(1, NODE, "e1", "5e", "control", 7301, "rack-1", b"n" * 32)
     header = codec.ChunkHeader(codec.TYPE_CHUNK, SWARM, 1, 0, 150, 1, 1, 150)
+    packed = header._replace(form=Form.RECORD | Form.PATCH_TRIED)
     certificate, request = _certified()
     telemetry, recording = _telemetry()
     gossiped = (
@@ -346,7 +372,7 @@ def seeds() -> dict[str, list[bytes]]:
         "bitfield": [b"\0\0\x09" + Bitfield(9, 0b101).to_wire(), b"\0\x20\0" + b"\x01"],
         "certificate": [certificate],
         "certificate-request": [request, SIGNING.pem],
-        "chunk-header": [codec.pack_chunk_header(header)],
+        "chunk-header": [codec.pack_chunk_header(header), codec.pack_chunk_header(packed)],
         "data-file": [
             b'{"form":1,"trusted":[{"key":"%s","pattern":"app:*"}],"revoked":["%s"]}'
             % (SIGNING.public.text.encode(), SIGNING.public.id.encode()),
@@ -379,6 +405,7 @@ def seeds() -> dict[str, list[bytes]]:
             msgspec.json.encode([PUBLICATION, TAKEN_BACK, ODD]),
             msgspec.json.encode([NAMED, gossip.Named(ODD)]),
         ],
+        "packed-chunk": _records(),
         "probe": [
             msgspec.json.encode(ProbeRequest(port=7301, nonce="0123456789abcdef", padding="x" * 9)),
         ],

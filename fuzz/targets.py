@@ -49,11 +49,13 @@ from strew.errors import (
     DeniedError,
     DiskError,
     IntegrityError,
+    NotFoundError,
     ProtocolError,
     StrewError,
     UsageError,
 )
 from strew.fleet import FleetKey
+from strew.packing import records
 from strew.protocol import codec
 from strew.protocol.publication import Publication
 from strew.security.access import signing
@@ -138,6 +140,27 @@ def chunk_header(data: bytes) -> None:
         assert 0 <= header.slice_bytes <= codec.SLICE_BYTES_MAX
         assert header.offset + header.slice_bytes <= header.total <= codec.CHUNK_BYTES_MAX
         assert codec.unpack_chunk_header(codec.pack_chunk_header(header)) == header
+
+
+def packed_chunk(data: bytes) -> None:
+    """A record, after two bytes with the length of its chunk. It is decoded by a node that has the
+    base of a patch, and by one that has none."""
+    length_bytes, packed = 1 + int.from_bytes(data[:2], "big"), data[2:]
+
+    def read_base(source: records.BaseRange) -> records.Dictionary:
+        assert records.BASE_BYTES_MIN <= source.length_bytes <= records.BASE_BYTES_MAX
+        found = seeds.BASE[source.offset_bytes : source.offset_bytes + source.length_bytes]
+        return records.dictionary_of(found) if len(found) == source.length_bytes else lack(source)
+
+    def lack(source: records.BaseRange) -> records.Dictionary:
+        raise NotFoundError(f"no base {source.base}")
+
+    chunks = []
+    for read in (read_base, lack):
+        with contextlib.suppress(IntegrityError, NotFoundError):
+            chunks.append(records.decode(packed, length_bytes, read))
+    assert all(len(chunk) == length_bytes and chunk == chunks[0] for chunk in chunks)
+    assert not chunks or len(chunks) == (1 if records.recipe_of(packed).base else 2)
 
 
 def handshake(data: bytes) -> None:
@@ -533,6 +556,7 @@ TARGETS: dict[str, Target] = {
         manifest,
         mark,
         names,
+        packed_chunk,
         probe,
         publication,
         quantities,

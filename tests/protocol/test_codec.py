@@ -269,8 +269,8 @@ def test_a_chunk_header_survives_the_round_trip(header: ChunkHeader) -> None:
 
 def test_reserved_bytes_of_a_header_are_ignored() -> None:
     data = header()
-    assert data[-5:] == bytes(5)
-    assert unpack_chunk_header(data[:-5] + b"later") == unpack_chunk_header(data)
+    assert data[-4:] == bytes(4)
+    assert unpack_chunk_header(data[:-4] + b"next") == unpack_chunk_header(data)
 
 
 def header(**fields: int) -> bytes:
