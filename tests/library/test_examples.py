@@ -3,13 +3,14 @@
 import os
 import random
 import re
+import runpy
 import subprocess
 import sys
 from pathlib import Path
 
 import numpy as np
 import pytest
-from safetensors.numpy import save_file
+from safetensors.numpy import load_file, save_file
 
 import strew
 from tests.library.conftest import WEIGHTS, write_model
@@ -102,6 +103,36 @@ def test_the_weights(here: Path) -> None:
     strew.push("net", "net:1")
     printed = python(EXAMPLES / "weights.py", "net:1", "net.safetensors").stdout
     assert printed == "a (512, 512) 262144.0\nb (5,) 10\n"
+
+
+@pytest.mark.long
+def test_the_training_loop(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("STREW_PACK", "always")  # loopback is faster than packing
+    training = runpy.run_path(str(EXAMPLES / "training.py"))
+    words = (sys.executable, EXAMPLES / "training.py", "load", "steps", "3")
+    with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as loading:
+        try:
+            pushed = python(EXAMPLES / "training.py", "train", "steps", "3").stdout
+            loaded = loading.communicate(timeout=200)[0]
+        finally:
+            loading.kill()
+    first, *later = (int(sent) / int(size) for sent, size in re.findall(r"(\d+) of (\d+)", pushed))
+    assert first < 0.75 and len(later) == 2 and max(later) < 0.05, pushed
+    layer = training["to_float32"](load_file(strew.get("steps:3", "last"))["layer"])
+    assert loaded.splitlines()[-1] == f"steps:3: sum {layer.sum(dtype=np.float64):.6f}"
+
+
+def test_results_say_what_packing_saved(here: Path) -> None:
+    old = random.Random(2).randbytes(300_000)
+    Path("old").write_bytes(old)
+    strew.push("old", "patched:1", pack="never")
+    Path("new").write_bytes(old.replace(b"a", b"b"))
+    pushed = strew.push("new", "patched:2", base=Path("old"), pack="always")
+    assert pushed.new_bytes == len(old) and pushed.saved_bytes > 0.9 * len(old)
+    Path("text").write_text("".join(f"line {number}\n" for number in range(50_000)))
+    fetched = strew.get(strew.push("text", "text:1", pack="always").reference, "in", pack="always")
+    assert fetched.size_bytes == fetched.fetched_bytes > fetched.saved_bytes
+    assert fetched.saved_bytes > fetched.size_bytes / 2
 
 
 def test_the_release(fleet: Fleet, here: Path) -> None:
