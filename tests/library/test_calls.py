@@ -95,6 +95,7 @@ def test_a_cancelled_download_is_resumed(here: Path, way: str) -> None:
         if progress.done_bytes and way == "ctrl-c":
             signal.raise_signal(signal.SIGINT)
 
+    Path("new/in").mkdir(parents=True)
     timeout = 0.3 if way == "timeout" else None
     with pytest.raises(strew.DeadlineExceededError if timeout else KeyboardInterrupt):
         strew.get("model:1", "new/in/", rate_down=200_000, progress=stop, timeout=timeout)

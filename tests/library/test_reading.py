@@ -270,21 +270,28 @@ def fails_loudly(fs: Any, version: str, kind: type[Exception]) -> None:
 
 
 def test_a_version_that_is_gone_is_no_missing_file(
-    fleet: Fleet, far: Path, monkeypatch: pytest.MonkeyPatch
+    far: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reading, "GONE_AFTER_S", -1.0)
     Path("array").mkdir()
     Path("array/w.bin").write_bytes(b"chunk")
-    artifact = strew.push("array", "array:1").artifact
+    strew.push("array", "array:1")
     fs = fsspec.filesystem("strew")
     assert fs.get_mapper("array:1").getitems(["w.bin", "no"], "omit") == {"w.bin": b"chunk"}
     assert list(fs.cat(["array:1/w.bin", "array:1/no"], on_error="omit")) == ["array:1/w.bin"]
     strew.remove("array:1")
-    until(lambda: artifact not in str(fleet.api.json("artifacts")), "the deletion")
-    monkeypatch.setattr(reading, "_memory", type(reading._memory)())
-    with pytest.raises(strew.NotFoundError, match="gone") as raised:
-        fs.get_mapper("array:1").getitems(["w.bin"], on_error="omit")
-    assert not isinstance(raised.value, OSError)
+
+    def failure() -> Exception | None:
+        """Until its files are deleted, the version is read as before."""
+        monkeypatch.setattr(reading, "_memory", type(reading._memory)())
+        try:
+            assert fs.get_mapper("array:1").getitems(["w.bin"], "omit") == {"w.bin": b"chunk"}
+        except strew.NotFoundError as error:
+            return error
+        return None
+
+    error = until(failure, "the deletion")
+    assert "gone" in str(error) and not isinstance(error, OSError)
     worker = pickle.loads(pickle.dumps(fs))
     with monkeypatch.context() as patch:  # a tracker keeps the manifest for a while
         patch.setattr(NodeClient, "manifest", mock.AsyncMock(side_effect=strew.NotFoundError("no")))

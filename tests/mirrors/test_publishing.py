@@ -15,6 +15,7 @@ from urllib.request import urlopen
 
 import pytest
 
+import strew
 from strew.errors import InputChangedError
 from tests.cli.processes import Running, until
 from tests.members import Members, Process
@@ -64,6 +65,12 @@ def test_get_a_model(origin: Origin, tmp_path: Path) -> None:
         origin.call("get", "HF://org/model@main", "--output", str(tmp_path / name))
         assert content_of(tmp_path / name) == FILES
     assert origin.hub.sent_bytes < 1.02 * sum(map(len, FILES.values())), "the hub is read once"
+
+
+def test_a_program_opens_a_file_of_a_model(origin: Origin, tmp_path: Path) -> None:
+    options = strew.Options(at=origin.at.at, fleet_key=origin.fleet.key, data=tmp_path)
+    with strew.open("hf://org/model", "model.safetensors", **options) as file:
+        assert file.read() == LARGE
 
 
 def test_a_model_as_a_cache_loads_offline(origin: Origin, tmp_path: Path) -> None:
