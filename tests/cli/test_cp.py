@@ -75,7 +75,9 @@ class Hosts:
         return found
 
     def is_clean(self) -> bool:
-        left = [*self.folder.glob("tmp/*"), *self.folder.glob("home/*")]
+        """Only the copy that later patches are made against may stay."""
+        files = [path for path in self.folder.glob("home/**/*") if path.is_file()]
+        left = [*self.folder.glob("tmp/*"), *(p for p in files if p.parent.name != "pushed")]
         return not (left or self.processes())
 
 
