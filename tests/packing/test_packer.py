@@ -1,14 +1,13 @@
 """The share of its size that each kind of content needs."""
 
 import random
-from functools import partial
 
 import pytest
 
-from strew.packing.bases import Base, RecentPieces, key_of
+from strew.packing.bases import Base, RecentRanges, key_of
 from strew.packing.packer import Earlier, Effort, Packer
-from strew.packing.records import decode
-from strew.store.chunks.reader import chunk_reader
+from strew.packing.records import decode, dictionary_of
+from strew.store.chunks.reader import range_reader
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import scan
 from tests.packing.contents import program, rebuilt, trained, weights
@@ -29,19 +28,18 @@ def saved(path, content):
 def share(tmp_path):
     def share(new, old=None, effort=Effort.THOROUGH, then=lambda path: None):
         manifest, earlier, known = saved(tmp_path / "new", new), None, set()
-        recent, read_base = RecentPieces(), None
         if old is not None:
             before = saved(tmp_path / "old", old)
-            base = Base(before, chunk_reader(before, tmp_path / "old"))
+            base = Base(before, range_reader(before, tmp_path / "old"))
             earlier, known = Earlier.of(manifest, base), set(before.digests())
-            read_base = partial(base.dictionary, recent=recent)
             then(tmp_path / "old")
-        read, packer, total = chunk_reader(manifest, tmp_path / "new"), Packer(recent), 0
+        read, packer, total = range_reader(manifest, tmp_path / "new"), Packer(RecentRanges()), 0
         for index in range(manifest.chunk_count):
             if manifest.digest(index) not in known:
-                data = read(index)
+                data = bytes(read(manifest.offset(index), manifest.lengths[index]))
                 record = packer.pack(data, index, earlier, effort)
-                assert not record or decode(record, len(data), read_base) == data
+                if record:
+                    assert decode(record, len(data), lambda r: dictionary_of(base.read(r))) == data
                 total += len(record or data)
         return total / manifest.size_bytes
 
@@ -106,8 +104,8 @@ def test_a_base_may_be_of_any_size(share, old):
     assert share(PROGRAM[:200_001], old) < 0.45
 
 
-def test_a_damaged_base_leaves_compression(share):
-    assert 0.2 < share(rebuilt(PROGRAM), PROGRAM, then=lambda old: old.write_bytes(NOISE)) < 0.45
+def test_a_base_that_is_gone_leaves_compression(share):
+    assert 0.2 < share(rebuilt(PROGRAM), PROGRAM, then=lambda old: old.unlink()) < 0.45
 
 
 def test_the_key_of_a_base_depends_on_its_content_alone(tmp_path):

@@ -20,7 +20,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-from strew.content.digest import digest_of
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.errors import NotFoundError, StrewError
 from strew.settings.settings import Settings
@@ -119,12 +118,12 @@ def delete_old(folder: Path, bytes_max: float = float("inf")) -> None:
 
 def _read_base(path: Path, kept: KeptAttributes, step: Step) -> Base:
     from strew.packing.bases import Base
-    from strew.store.chunks.reader import chunk_reader
+    from strew.store.chunks.reader import range_reader
     from strew.store.ingest.ingest import read_manifest
 
     source = scan(path, None, kept)
     manifest = read_manifest(source, lambda done_bytes, size_bytes: step())
-    return Base(manifest, chunk_reader(manifest, Path(source.root)))
+    return Base(manifest, range_reader(manifest, Path(source.root)))
 
 
 def _kept_base(file: BinaryIO) -> Base:
@@ -134,11 +133,12 @@ def _kept_base(file: BinaryIO) -> Base:
     length_bytes = min(int.from_bytes(file.read(_LENGTH_BYTES)), MANIFEST_BYTES_MAX)
     manifest = Manifest.parse(file.read(length_bytes))
 
-    def read(index: int) -> bytes:
-        offset_bytes = _LENGTH_BYTES + length_bytes + manifest.offset(index)
+    start_bytes = _LENGTH_BYTES + length_bytes
+
+    def read(offset_bytes: int, wanted_bytes: int) -> bytes:
         with contextlib.suppress(OSError):
-            data = os.pread(file.fileno(), manifest.lengths[index], offset_bytes)
-            if digest_of(data) == manifest.digest(index):
+            data = os.pread(file.fileno(), wanted_bytes, start_bytes + offset_bytes)
+            if len(data) == wanted_bytes:
                 return data
         raise NotFoundError(f"the copy of the last push, {file.name!r}, is damaged")
 
@@ -146,8 +146,8 @@ def _kept_base(file: BinaryIO) -> Base:
 
 
 def _write(path: Path, manifest: Manifest, store: DiskStore, step: Step) -> None:
-    """Replace the copy at a path, if its disk has room. It is not flushed, because each chunk is
-    verified when it is read. Raises OSError or StrewError."""
+    """Replace the copy at a path, if its disk has room. It is not flushed, because damage
+    costs only some patches. Raises OSError or StrewError."""
     folder = path.parent
     make_private_folder(folder)
     path.unlink(missing_ok=True)  # it stays readable for this push

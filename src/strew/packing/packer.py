@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import threading
 from enum import Enum
 from typing import NamedTuple
 
 from strew.content.manifest import Manifest
 from strew.errors import StrewError
-from strew.limits.bounded import BoundedMap
 from strew.packing.alignment import Alignment, Estimate
-from strew.packing.bases import Base, RecentPieces
+from strew.packing.bases import Base, RecentRanges
 from strew.packing.records import (
     BASE_BYTES_MAX,
     BASE_BYTES_MIN,
     PLANES,
     BaseRange,
     Compressor,
+    Data,
     Method,
     Options,
     Parameter,
@@ -73,16 +74,22 @@ class Earlier(NamedTuple):
         return cls(base, Alignment(manifest, base.manifest))
 
 
-class Packer:
-    """Makes records. Only one thread at a time may use it."""
+class WideCompressor(NamedTuple):
+    """A compressor with a wide dictionary, which threads use in turns."""
 
-    def __init__(self, recent: RecentPieces) -> None:
-        self._recent = recent
+    compressor: Compressor
+    lock: threading.Lock
+
+
+class Packer:
+    """Makes records. Only one thread at a time may use it; `wide` is shared by all packers."""
+
+    def __init__(self, wide: RecentRanges[WideCompressor]) -> None:
+        self._wide = wide
         self._huffman = compressor_for(_HUFFMAN)
         self._by_effort = {
             effort: compressor_for({Parameter.compression_level: effort.value}) for effort in Effort
         }
-        self._wide: BoundedMap[BaseRange, Compressor] = BoundedMap(2)
 
     def pack(self, data: bytes, index: int, earlier: Earlier | None, effort: Effort) -> bytes:
         """The record of a chunk; empty if none is worth it."""
@@ -121,7 +128,7 @@ class Packer:
             return b""
         if planes > 1:
             source = BaseRange(base.key, in_place, len(data))
-            changes = xor(data, self._read(base, source))
+            changes = xor(data, base.read(source))
             return encode(changes, Recipe(Method.XOR, planes, source), self._huffman)
         record = self._narrow(data, _around(base, estimate.scaled, len(data), NEAR_BYTES), base)
         if planes and effort is Effort.THOROUGH and len(record) > WIDE_FROM_SHARE * len(data):
@@ -136,7 +143,7 @@ class Packer:
         best, sample = (0.0, 0), _sample(data)
         for offset in dict.fromkeys((estimate.from_start, estimate.from_end)):
             if 0 <= offset <= base.manifest.size_bytes - len(data) and best[0] < SAME_SHARE:
-                old = _sample(self._read(base, BaseRange(base.key, offset, len(data))))
+                old = _sample(base.read(BaseRange(base.key, offset, len(data))))
                 best = max(best, (xor(sample, old).count(0) / len(sample), offset))
         return best
 
@@ -147,9 +154,11 @@ class Packer:
     def _widely(self, data: bytes, middle: int, base: Base) -> bytes:
         middle = round(middle / WIDE_STEP_BYTES) * WIDE_STEP_BYTES
         source = _around(base, middle, 0, WIDE_BYTES + base.manifest.params.max_bytes // 2)
-        compressor = self._wide.get(source) or self._compressor_with(base, source)
-        self._wide[source] = compressor
-        return encode(data, Recipe(Method.DICTIONARY, 1, source), compressor)
+        wide = self._wide.get(
+            source, lambda: WideCompressor(self._compressor_with(base, source), threading.Lock())
+        )
+        with wide.lock:
+            return encode(data, Recipe(Method.DICTIONARY, 1, source), wide.compressor)
 
     def _compressor_with(self, base: Base, source: BaseRange) -> Compressor:
         """Its tables are large enough to find all of the dictionary."""
@@ -160,17 +169,14 @@ class Packer:
             Parameter.hash_log: max(15, bits - 3),
             Parameter.chain_log: max(15, bits - 4),
         }
-        return compressor_for(options, self._read(base, source))
-
-    def _read(self, base: Base, source: BaseRange) -> bytes:
-        return base.read(source.offset_bytes, source.length_bytes, self._recent)
+        return compressor_for(options, base.read(source))
 
 
-def _sample(data: bytes) -> bytes:
+def _sample(data: Data) -> bytes:
     """Pieces from all over a chunk. They begin at multiples of the widest number."""
     step = len(data) // SAMPLE_PIECES // max(PLANES) * max(PLANES)
     if step <= SAMPLE_PIECE_BYTES:
-        return data
+        return bytes(data)
     starts = range(0, SAMPLE_PIECES * step, step)
     return b"".join(data[start : start + SAMPLE_PIECE_BYTES] for start in starts)
 

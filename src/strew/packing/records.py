@@ -78,13 +78,13 @@ class Recipe(NamedTuple):
         return self.source.base if self.source is not None else 0
 
 
-def compressor_for(options: Options, dictionary: bytes = b"") -> Compressor:
+def compressor_for(options: Options, dictionary: Data = b"") -> Compressor:
     """A compressor for any number of records. It indexes the dictionary once."""
     loaded = dictionary_of(dictionary).as_undigested_dict if dictionary else None
     return zstd.ZstdCompressor(options=options, zstd_dict=loaded)
 
 
-def dictionary_of(data: bytes) -> Dictionary:
+def dictionary_of(data: Data) -> Dictionary:
     """A range of a base in the form that zstd takes."""
     return zstd.ZstdDict(data, is_raw=True)
 

@@ -357,6 +357,14 @@ class DiskStore:
         """The data of a chunk. Raises NotFoundError if the store does not have it."""
         return self._catalogue.read(artifact, index, LocalCopy.read)
 
+    def read_unverified(
+        self, artifact: ArtifactId, offset_bytes: int, length_bytes: int
+    ) -> bytearray:
+        """What is in the place of a range of a complete artifact, even if it was edited. Raises
+        NotFoundError if some of it cannot be read."""
+        copy = self._catalogue.places(artifact)[0]
+        return copy.placement.read_range(copy.manifest, offset_bytes, length_bytes)
+
     def recheck(self, artifact: ArtifactId, index: int) -> bool:
         """Hash a chunk again. If it is damaged, it counts as missing, and False is returned."""
         return self._catalogue.place_of_chunk(artifact, index).recheck(index)

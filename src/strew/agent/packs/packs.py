@@ -14,8 +14,9 @@ from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.limits.bounded import BoundedMap
-from strew.packing.bases import Base, RecentPieces
-from strew.packing.packer import Earlier, Packer
+from strew.packing.bases import Base, RecentRanges
+from strew.packing.packer import Earlier, Packer, WideCompressor
+from strew.packing.records import Dictionary
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.packing import BASES_MAX, REFUSED_MAX, OfferedBase, PackMode, Unpacks
 from strew.store.cache.records import RecordFiles
@@ -82,7 +83,8 @@ class Packs:
         self.records = records
         self._running = running
         self._downlink = downlink
-        self.recent = RecentPieces()
+        self.dictionaries: RecentRanges[Dictionary] = RecentRanges()
+        self.compressors: RecentRanges[WideCompressor] = RecentRanges()
         self.idle_packers: list[Packer] = []
         self.given: dict[int, Base] = {}
         """Bases outside the store, by key. A publisher adds its earlier version."""
@@ -185,7 +187,8 @@ class Packs:
             if now - pack.used_s >= KEPT_S or not any(pack.forms):
                 del self.by_swarm[key]
         self.records.clear(KEPT_S)
-        self.recent.clear()
+        self.dictionaries.clear()
+        self.compressors.clear()
         self.idle_packers.clear()
         self._sweep = None
         if self.by_swarm or not self.records.is_empty:

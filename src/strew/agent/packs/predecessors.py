@@ -15,7 +15,7 @@ from strew.errors import StrewError
 from strew.lifecycle.holds import Inside
 from strew.packing.bases import Base
 from strew.protocol.packing import BASES_MAX
-from strew.store.chunks.reader import chunk_reader
+from strew.store.chunks.reader import range_reader
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
@@ -42,7 +42,7 @@ class Predecessors:
 
     async def offer_unknown(self, manifest: Manifest, old: Manifest, path: Path) -> None:
         """Offer the old content of a target, which the store does not list."""
-        self._packs.offer(manifest, [await in_thread(Base, old, chunk_reader(old, path))])
+        self._packs.offer(manifest, [await in_thread(Base, old, range_reader(old, path))])
 
     def _find(self, manifest: Manifest, versions: Iterable[ArtifactId]) -> list[Base]:
         replaced, alike = self._store.predecessors(manifest.id)
@@ -61,6 +61,6 @@ def stored_base(store: DiskStore, artifact: ArtifactId) -> Base | None:
         stored = store.find(artifact)
         if stored is None or stored.state != "complete" or stored.provisional:
             return None
-        return Base(store.manifest(artifact), partial(store.read, artifact))
+        return Base(store.manifest(artifact), partial(store.read_unverified, artifact))
     except StrewError:
         return None

@@ -6,11 +6,14 @@ from functools import partial
 
 from strew.agent.packs.packs import Packs, RecordKey
 from strew.content.manifest import Manifest
-from strew.errors import IntegrityError, NotFoundError, StrewError
-from strew.packing.records import BaseRange, Data, Dictionary, decode, recipe_of
+from strew.errors import IntegrityError, StrewError
+from strew.packing.records import BaseRange, Data, Dictionary, decode, dictionary_of, recipe_of
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.packing import Form
 from strew.store.disk import DiskStore
+
+WIDE_OVER_CHUNK = 4
+"""A range that is so much longer than a chunk is kept, because other patches need it too."""
 
 
 class UnfitRecordError(IntegrityError):
@@ -56,9 +59,13 @@ class Unpacking:
     def _read_base(self, swarm: int, source: BaseRange) -> Dictionary:
         pack = self._packs.by_swarm.get(swarm)
         base = pack.bases.get(source.base) if pack is not None else None
+        if base is None:
+            raise IntegrityError("its base was not offered")
         try:
-            if base is None:
-                raise NotFoundError("its base was not offered")
-            return base.dictionary(source, self._packs.recent)
+            if source.length_bytes > WIDE_OVER_CHUNK * base.manifest.params.max_bytes:
+                return self._packs.dictionaries.get(
+                    source, lambda: dictionary_of(base.read(source))
+                )
+            return dictionary_of(base.read(source))
         except StrewError as error:
             raise IntegrityError(error.message) from None

@@ -35,7 +35,7 @@ from strew.transfer.limits import ByteRate
 from strew.transfer.peer import PeerLink
 
 THREADS_MAX = 4
-"""Each thread that packs takes up to 30 MB for dictionaries and their tables."""
+"""Each thread that packs takes about six times the size of a chunk in memory."""
 
 PROBES_MAX = 2
 """The chunks that are queued on a link whose rate is not known yet. With fewer the link idles; with
@@ -227,7 +227,7 @@ class PackedSending:
     ) -> None:
         earlier, packs = await self._earlier_of(pack, bases), self._packs
         async with self._threads:
-            packer = packs.idle_packers.pop() if packs.idle_packers else Packer(packs.recent)
+            packer = packs.idle_packers.pop() if packs.idle_packers else Packer(packs.compressors)
             try:
                 is_kept = await in_thread(self._pack, packer, pack, action, earlier, effort)
             except (StrewError, OSError):

@@ -15,6 +15,7 @@ from functools import partial
 
 from strew.content.listing import Entry, Span
 from strew.content.manifest import MODE_MASK, Manifest
+from strew.errors import NotFoundError
 from strew.store.chunks.loans import Loans
 from strew.store.system.folders import (
     OPEN_FOLDER,
@@ -248,8 +249,32 @@ class Placement:
         """Read a chunk into the buffer; False if a file is too short."""
         if (borrowed := self.acquire_borrowed(index)) is not None:
             return self.read_released(*borrowed, buffer)
+        return self._read_spans(manifest, manifest.spans(index), buffer)
+
+    def read_range(self, manifest: Manifest, offset_bytes: int, length_bytes: int) -> bytearray:
+        """What is in the place of a range of the content, unverified. Raises NotFoundError if some
+        of it cannot be read."""
+        data, end_bytes = bytearray(length_bytes), offset_bytes + length_bytes
+        with contextlib.suppress(OSError):
+            if self.loans is None:
+                spans = manifest.spans_of(offset_bytes, length_bytes)
+                if self._read_spans(manifest, spans, memoryview(data)):
+                    return data
+            else:  # borrowed chunks lie elsewhere
+                chunks = manifest.chunks_of(offset_bytes, length_bytes)
+                first_bytes = manifest.offset(chunks.start)
+                whole = memoryview(bytearray(manifest.offset(chunks.stop) - first_bytes))
+                starts = ((index, manifest.offset(index) - first_bytes) for index in chunks)
+                if all(
+                    self.read_into(manifest, index, whole[start : start + manifest.lengths[index]])
+                    for index, start in starts
+                ):
+                    data[:] = whole[offset_bytes - first_bytes : end_bytes - first_bytes]
+                    return data
+        raise NotFoundError(f"some files of {self.root!r} are missing or too short")
+
+    def _read_spans(self, manifest: Manifest, spans: list[Span], buffer: memoryview) -> bool:
         position = 0
-        spans = manifest.spans(index)
         first, last = spans[0].entry_index, spans[-1].entry_index
         with self._parents() as parents:
             for number, (entry_index, inside_bytes, length_bytes) in enumerate(spans):

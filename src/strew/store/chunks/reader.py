@@ -4,9 +4,7 @@ import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from strew.content.digest import digest_of
 from strew.content.manifest import Manifest
-from strew.errors import NotFoundError
 from strew.store.chunks.placement import Placement
 from strew.store.system.linux import memfd_create
 from strew.store.system.pool import FilePool, OpenFile
@@ -74,21 +72,14 @@ class FileReader:
         self.close()
 
 
-def chunk_reader(manifest: Manifest, path: Path) -> Callable[[int], bytes]:
-    """A function that reads the chunks of a manifest from the file or folder at a path, and leaves
-    no file open. It raises NotFoundError if a chunk is missing there or differs."""
+def range_reader(manifest: Manifest, path: Path) -> Callable[[int, int], bytearray]:
+    """`Placement.read_range` for the file or folder at a path. It leaves no file open."""
     placement = Placement(FilePool(0), str(path), manifest.is_tree)
 
-    def read(index: int) -> bytes:
-        buffer = bytearray(manifest.lengths[index])
+    def read(offset_bytes: int, length_bytes: int) -> bytearray:
         try:
-            is_whole = placement.read_into(manifest, index, memoryview(buffer))
-        except OSError:
-            is_whole = False
+            return placement.read_range(manifest, offset_bytes, length_bytes)
         finally:
             placement.close_files()
-        if not is_whole or digest_of(buffer) != manifest.digest(index):
-            raise NotFoundError(f"{str(path)!r} has changed")
-        return bytes(buffer)
 
     return read
