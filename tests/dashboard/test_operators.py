@@ -2,12 +2,14 @@
 
 import os
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.cli.processes import until
 from tests.dashboard.browser import PHONE, WIDE, Look, Theme, browser, looking
 from tests.machines import Fleet
+from tests.packing.contents import program
 
 DOMAIN = ".rack-12.compute.eu-central.example.internal"
 
@@ -74,6 +76,26 @@ def test_failed_and_away_machines_are_on_the_first_page(troubled: Fleet) -> None
         look.has("see (the wiki)")
         assert [text for text in look.complaints if "404" in text] == look.complaints
         look.complaints.clear()
+
+
+@pytest.mark.long
+def test_a_packed_transfer_shows_what_travelled(tmp_path: Path) -> None:
+    with Fleet(tmp_path) as fleet:
+        node = fleet.node("one")
+        (tmp_path / "app").write_bytes(program(600_000))
+        pushed = fleet.result("push", "./app", "app:1", "--expect", "1", "--pack", "always")
+        saved = f"packing saved {pushed['saved_bytes_mean'] / 1024:.0f}"
+        until(lambda: fleet.run("show", "app:1", "--report").code == 0, "the report")
+        with browser() as chromium, looking(chromium, root_of(fleet)) as look:
+            opened(fleet, look, "/transfer/app:1")
+            look.has(saved)
+            look.has("the file, before packing")
+            look.go(f"/report/{pushed['artifact']}")
+            look.has("It received")
+            look.has(saved)
+            look.go(f"/machine/{node.running.event('listening')['node']}")
+            look.has("Receives")
+            assert "NaN" not in look.text("main")
 
 
 @pytest.mark.parametrize(("size", "theme"), [(WIDE, "light"), (PHONE, "dark")])

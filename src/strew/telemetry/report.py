@@ -187,6 +187,8 @@ def _origin(recording: Recording) -> OriginShares:
     all_ticks = sum(fleet.origin_ticks)
     busy = sum(fleet.origin_busy_ticks) / all_ticks if all_ticks else 0.0
     sent_bytes = sum(machine.sent_bytes for machine in recording.machines if machine.origin)
+    # a patch may have reached all machines before the origin's next message
+    sent_bytes = max(sent_bytes, sum(taker.received_origin_bytes for taker in recording.followers))
     sent_ratio = sent_bytes / recording.size_bytes if recording.size_bytes else 0.0
     return OriginShares(min(1.0, busy), max(0.0, 1.0 - busy) if all_ticks else 0.0, sent_ratio)
 
