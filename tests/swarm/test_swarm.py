@@ -315,6 +315,8 @@ def test_received_bytes_are_counted_by_source() -> None:
         "received_origin_bytes": 1000,
         "duplicate_bytes": 0,
         "sent_bytes": 0,
+        "received_saved_bytes": 0,
+        "sent_saved_bytes": 0,
     }
 
 
