@@ -306,8 +306,8 @@ def test_the_tracker_takes_the_identity_from_the_certificate(fleet: Strict, tmp_
         ({"STREW_TLS_KEY": ""}, "profile strict needs --tls-key"),
         ({"STREW_TLS_CA": ""}, "profile strict needs --tls-ca"),
         ({"STREW_TLS_CERT": "nowhere.pem"}, "'nowhere.pem': No such file"),
-        ({"STREW_PROFILE": "lab"}, "tls-ca is set, but profile lab encrypts no TCP"),
-        ({"STREW_PROFILE": "severe"}, "not one of lab, strict"),
+        ({"STREW_PROFILE": "lab"}, "tls-ca is set, but profile shared-key uses no TLS"),
+        ({"STREW_PROFILE": "severe"}, "not one of shared-key, strict"),
     ],
     ids=["certificate", "key", "ca", "missing file", "lab", "profile"],
 )

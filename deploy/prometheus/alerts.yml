@@ -29,7 +29,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has a new version whose command failed"
+          summary: "{{ $labels.instance }} has a new version whose hook failed"
           remedy: /usr/share/doc/strew/docs/monitoring.md#strewcommandfailed
 
       # 5 minutes after the last byte: 2 until the window is empty, and 3 more. A machine that

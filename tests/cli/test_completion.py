@@ -28,7 +28,7 @@ def published(monkeypatch: pytest.MonkeyPatch) -> None:
         ("strew mirror install c", ["containerd", "cri-o", "crio"]),
         ("strew token ", ["ls", "new", "read", "revoke"]),
         ("strew token new --rol", ["--role"]),
-        ("strew node --profile s", ["strict"]),
+        ("strew node --profile s", ["shared-key", "strict"]),
         ("strew config explain rate-", ["rate-down", "rate-up"]),
         ("strew get ap", ["app:1.0", "app:1.1"]),
         ("strew push 'my file' d", ["data:1"]),

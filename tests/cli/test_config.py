@@ -71,3 +71,12 @@ def test_what_explain_shows_can_be_written_to_the_file(
     file = tmp_path / "example.toml"
     file.write_text(setting["file"] + "\n")
     assert main(["config", "--config", str(file)]) == 0
+
+
+@pytest.mark.parametrize("flags", [(), ("--profile", "lab"), ("--profile", "shared-key")])
+def test_people_read_shared_key_and_scripts_the_released_name_of_that_profile(
+    capsys: pytest.CaptureFixture[str], flags: tuple[str, ...]
+) -> None:
+    assert result(capsys, "config", "show", *flags)["settings"]["profile"]["value"] == "lab"
+    assert main(["config", "show", *flags]) == 0
+    assert ["profile", "shared-key"] in map(str.split, capsys.readouterr().out.splitlines())

@@ -115,7 +115,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: strew, instance: one}
             exp_annotations:
-              summary: one has a new version whose command failed
+              summary: one has a new version whose hook failed
               remedy: /usr/share/doc/strew/docs/monitoring.md#strewcommandfailed
 
   - name: a disk that is nearly full, and a large one with as much left

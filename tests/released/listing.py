@@ -105,7 +105,9 @@ def _commands() -> Iterator[tuple[str, str]]:
 def _declared() -> Iterator[tuple[str, str]]:
     for key, setting in ANY_KEYS.items():
         yield "variables", variable_for(key)
-        yield f"setting {key}", f"default={setting.default}"
+        # The default profile has two names, so its value is listed.
+        default = setting.read(setting.default) if key == "profile" else setting.default
+        yield f"setting {key}", f"default={default}"
         for limit in (setting.lowest, setting.highest):
             if limit is not None and _is_taken(setting, text := f"{limit:.12g}"):
                 yield f"setting {key}", f"takes={text}"
@@ -173,8 +175,9 @@ def _described(name: str, value: Any) -> Iterator[tuple[str, str]]:
     elif inspect.isroutine(value):
         signature = inspect.signature(value)
         yield name, "async" if inspect.iscoroutinefunction(value) else ""
-        if inspect.isclass(result := signature.return_annotation) and _is_public(result):
-            yield name, f"returns={result.__name__}"
+        if inspect.isclass(result := signature.return_annotation):
+            for kind in filter(_is_public, result.__mro__[:-1]):  # a subclass keeps the promise
+                yield name, f"returns={kind.__name__}"
         parameters = (one for one in signature.parameters.values() if one.name != "self")
         for place, parameter in enumerate(parameters):
             yield name, _parameter(place, parameter)

@@ -21,8 +21,8 @@ strew_installer: "{{ 'apt' if ansible_facts.pkg_mgr == 'apt' else 'dnf' }}"
 # Empty keeps the installed version. Otherwise `latest`, or a version and its release: 0.2.0-1.
 strew_version: ""
 
-# lab or strict, the same on all machines.
-strew_profile: lab
+# shared-key (also called lab) or strict, the same on all machines.
+strew_profile: shared-key
 
 # Address or host name at which the other machines reach this one.
 strew_address: "{{ ansible_facts.default_ipv4.address }}"

@@ -16,10 +16,10 @@
       otherwise: The group {{ strew_serve_group }} must have exactly one machine.
     - variable: strew_profile
       holds: >-
-        {{ strew_profile in ['lab', 'strict'] and strew_profile ==
+        {{ strew_profile in ['shared-key', 'lab', 'strict'] and strew_profile ==
            hostvars[groups[strew_serve_group] | default([]) | first | default(inventory_hostname)]
            .strew_profile_here | default(strew_profile) }}
-      otherwise: strew_profile must be lab or strict, and the same on all machines.
+      otherwise: strew_profile must be shared-key or strict, and the same on all machines.
     - variable: strew_repository_key
       holds: >-
         {{ strew_repository == '' or strew_repository_key != '' or strew_repository_unsigned | bool }}

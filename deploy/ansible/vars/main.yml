@@ -20,7 +20,8 @@ strew_derived_for_both:
   listen: "{{ '[::]' if strew_is_ipv6 else '0.0.0.0' }}:{{ strew_ports[strew_process] }}"
   allow-host: "{{ [strew_address] if strew_is_host_name else [] }}"
   zone: "{{ strew_zone }}"
-  profile: "{{ strew_profile }}"
+  # Every version of strew knows the profile shared-key as lab.
+  profile: "{{ 'strict' if strew_is_strict else 'lab' }}"
   tls-ca: "{{ strew_tls ~ '/ca.pem' if strew_is_strict else '' }}"
   tls-cert: "{{ strew_tls ~ '/' ~ strew_process ~ '.pem' if strew_is_strict else '' }}"
   tls-key: "{{ strew_tls ~ '/' ~ strew_process ~ '.key' if strew_is_strict else '' }}"

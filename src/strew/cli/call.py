@@ -45,7 +45,7 @@ EXAMPLES: dict[str, str] = {
     "cp": "strew cp model 'gpu[1-16],db:/models'",
     "demo": "strew demo --nodes 16",
     "doctor": "strew doctor --join 10.0.0.1",
-    "evict": "strew evict 10.0.0.7",
+    "evict": "strew evict 10.0.0.7 --new-key",
     "forget": "strew forget web7",
     "gc": "strew gc --dry-run",
     "get": "strew get app:1.0 -o app.bin --at 10.0.0.1",
@@ -65,7 +65,7 @@ EXAMPLES: dict[str, str] = {
     "status": "strew status app:1.0 --watch",
     "token": "strew token new --role publish --scope 'app:*'",
     "top": "strew top",
-    "verify": "strew verify one/app.bin --data one.store",
+    "verify": "strew verify /srv/app/app.bin",
 }
 """The example in the help of each command."""
 

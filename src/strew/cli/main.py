@@ -49,12 +49,12 @@ GROUPS: dict[str, tuple[Command, ...]] = {
         Command("share", "serve a file or a folder; prints the ticket for 'strew get'"),
     ),
     "Run a fleet": (
-        Command("serve", "tracker and origin in one process; prints the command to join"),
-        Command("node", "downloads the names it follows, and uploads to other nodes"),
+        Command("serve", "run the tracker, which keeps what is published"),
+        Command("node", "run a node, which installs new versions and passes them on"),
     ),
     "Move files": (
         Command("push", "publish a file or a folder"),
-        Command("get", "download an artifact; run again to resume or repair"),
+        Command("get", "download a version once; run again to resume or repair"),
         Command("activate", "switch the machines to a version that they have already"),
         Command("rollback", "switch back to the previous version"),
         Command("rm", "unpublish, and delete the files on all machines"),
@@ -62,14 +62,14 @@ GROUPS: dict[str, tuple[Command, ...]] = {
         Command("gc", "show what the store holds, and free disk space"),
     ),
     "Inspect": (
-        Command("ls", "list published artifacts"),
-        Command("show", "files and details of an artifact"),
+        Command("ls", "list published versions"),
+        Command("show", "files and details of a version"),
         Command("status", "progress of each node, and what slows it down"),
         Command("top", "full-screen view of transfers and machines"),
     ),
     "Set up": (
         Command("key", "signing keys, trusted publishers, certificates"),
-        Command("doctor", "check configuration and connectivity"),
+        Command("doctor", "check settings and connectivity"),
         Command("mirror", "make containerd, podman or docker pull images through the node"),
         Command("token", "create, list and revoke access tokens"),
         Command("state", "move a tracker's state to a database, or back"),

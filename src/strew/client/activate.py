@@ -69,7 +69,7 @@ async def _published(process: NodeClient, name: Name) -> Publication:
         return await process.resolve(name)
     except NotFoundError as unknown:
         raise NotFoundError(
-            unknown.message, hint="if it was deleted, push it again; 'strew ls' lists all names"
+            unknown.message, hint="if it was deleted, push it again; 'strew ls' lists all versions"
         ) from None
 
 

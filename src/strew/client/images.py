@@ -53,7 +53,7 @@ async def name_for(
     if count := _old_followers(nodes, [str(each) for each in (name, second_name) if each]):
         out.warn(
             f"nodes of release 0.1.0 install a small file {PREFIX}.* for this image, and run their "
-            f"--run command ({count} may do so): upgrade them, or let them follow fewer names"
+            f"hook ({count} may do so): upgrade them, or let them follow fewer names"
         )
     return name
 

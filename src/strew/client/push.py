@@ -380,4 +380,6 @@ def _name_for(source: str | BinaryIO, name: str | None) -> Name:
     try:
         return parse_name(f"{base}:latest")
     except UsageError as error:
-        raise UsageError(error.message, hint="give a name: strew push PATH NAME:TAG") from None
+        raise UsageError(
+            error.message, hint="give a name and a tag: strew push PATH NAME:TAG"
+        ) from None

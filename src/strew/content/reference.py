@@ -126,7 +126,7 @@ def parse_name(text: str, tag: str = "") -> Name:
     """Read NAME:TAG, or NAME alone if it then means `tag`; UsageError otherwise."""
     name, colon, named = text.partition(":")
     if not colon and not tag:
-        raise UsageError(f"{quoted(text)}: no tag, a published name is NAME:TAG")
+        raise UsageError(f"{quoted(text)}: no tag, a version is NAME:TAG")
     tag = named if colon else tag
     reserved_for = _RESERVED.get(name.lower())
     if reserved_for is not None:

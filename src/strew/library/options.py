@@ -16,7 +16,7 @@ StrPath = str | os.PathLike[str]
 
 class Options(TypedDict, total=False):
     """Written as for the flags of the same names. They take precedence over STREW_... variables and
-    the configuration file. Rates may be numbers, in bytes per second. `pack` is "auto", "always" or
+    the settings file. Rates may be numbers, in bytes per second. `pack` is "auto", "always" or
     "never": whether chunks travel compressed or as patches."""
 
     at: str | Sequence[str] | None

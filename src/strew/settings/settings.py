@@ -29,6 +29,7 @@ from strew.settings.quantity import (
     parse_size_or_share,
 )
 from strew.settings.setting import (
+    SHARED_KEY,
     Setting,
     parse_choice,
     parse_collector,
@@ -42,6 +43,7 @@ from strew.settings.setting import (
     parse_label,
     parse_listen,
     parse_network,
+    parse_profile,
     parse_repository,
     parse_size_or_none,
     parse_upstream,
@@ -53,6 +55,8 @@ from strew.settings.timetable import Rate, parse_rate_or_timetable
 LogFormat = Literal["text", "json"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 Profile = Literal["lab", "strict"]
+"""Users know `lab` as shared-key. The value stays, as --json and the HTTP API have released it."""
+
 Mirror = Literal["url", "hf", "oci"]
 OciPrivate = Literal["skip", "own", "challenge"]
 Layout = Literal["flat", "releases"]
@@ -94,7 +98,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "at",
             parse_address,
-            "tracker (or node) that a command talks to; of several the first that answers",
+            "tracker (or node) that a command talks to; of several, the first that answers is used",
             default=f"127.0.0.1:{TRACKER_PORT}",
             unit="HOST:PORT",
             many=JOIN_MAX,
@@ -126,8 +130,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "state",
             parse_database,
-            "PostgreSQL database in which 'strew serve' keeps names, tokens and history, shared by "
-            "all trackers of the fleet: its URL, or a file with it; needs the extra: "
+            "PostgreSQL database in which 'strew serve' keeps versions, tokens and history, shared "
+            "by all trackers of the fleet: its URL, or a file with it; needs the extra: "
             "pip install 'strew[postgres]'",
             unit="URL or file",
             secret=True,
@@ -138,7 +142,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "into",
             parse_folder,
-            "folder to install followed artifacts in",
+            "folder in which followed versions are installed",
             default=".",
             unit="folder",
         ),
@@ -148,7 +152,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "follow",
             parse_pattern,
-            "names to download as soon as they are published, such as 'app:*'",
+            "versions to download as soon as they are published, such as 'app:*'",
             unit="pattern of NAME:TAG",
             many=FOLLOW_MAX,
             reloads=True,
@@ -181,7 +185,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "run",
             parse_command,
-            "command to run after a new version of a followed name was installed; it gets "
+            "hook: a program to run after a new version was installed; it gets "
             "STREW_NAME, STREW_TAG, STREW_PATH, STREW_ARTIFACT and STREW_PREVIOUS",
             unit="command",
             many=FOLLOW_MAX,
@@ -193,13 +197,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "run-timeout",
             parse_duration,
-            "how long the command of --run may take, after which it is ended and counts as failed",
+            "how long the hook of --run may take, after which it is ended and counts as failed",
             default="60s",
             unit="s",
             lowest=1,
             highest=86_400,
-            raising="a command that hangs is noticed later, and 'strew push --wait' waits for it",
-            lowering="a command that starts a large program may be ended too early",
+            raising="a hook that hangs is noticed later, and 'strew push --wait' waits for it",
+            lowering="a hook that starts a large program may be ended too early",
             reloads=True,
         ),
     ]
@@ -248,13 +252,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Profile,
         Setting(
             "profile",
-            parse_choice(get_args(Profile)),
-            "lab: the fleet key gives access; strict: TLS client certificates are required too",
-            default="lab",
-            unit="lab|strict",
+            parse_profile,
+            "with shared-key (also called lab), the fleet key gives access and TCP is not "
+            "encrypted; strict uses TLS, with a certificate for each machine",
+            default=SHARED_KEY,
+            unit=f"{SHARED_KEY}|strict",
             raising="strict: TLS 1.3 with client certificates on every TCP connection, only "
             "publishers named with --trust; does not start if any of these is missing",
-            lowering="lab: every machine with the fleet key can publish, and TCP is not encrypted",
+            lowering="shared-key: every machine with the fleet key can publish",
         ),
     ]
     publish_token: Annotated[
@@ -275,7 +280,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "signed-requests",
             parse_yes_or_no,
-            "in profile lab, refuse and never send bearer tokens that can change something",
+            "in profile shared-key, refuse and never send bearer tokens that can change something",
             default="no",
             unit="yes|no",
             raising="nobody can use a token copied from the network; shuts out strew 0.1.0, and "
@@ -299,7 +304,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "sign-with",
             parse_file,
-            "private key to sign published names with, created by 'strew key new'",
+            "private key to sign published versions with, created by 'strew key new'",
             unit="file",
         ),
     ]
@@ -308,13 +313,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "name-life",
             parse_duration,
-            "how long a name signed here is valid for new downloads; a push renews it",
+            "how long a version signed here is valid for new downloads; a push renews it",
             default="365d",
             unit="s",
             lowest=1,
             highest=10 * 365 * 86400,
             raising="an old record can be replayed to a new node for longer",
-            lowering="names must be published again more often",
+            lowering="versions must be published again more often",
         ),
     ]
     tls_ca: Annotated[
@@ -410,7 +415,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             highest=64,
             raising="uses a fast or distant link better; each upload gets slower, and chunks "
             "spread later",
-            lowering="1 leaves gaps between uploads: 7.7 % over the bound instead of 1.5 %",
+            lowering="1 leaves gaps between uploads, so a transfer takes about 6 % longer",
         ),
     ]
     download_credit: Annotated[
@@ -423,9 +428,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             unit="chunks",
             lowest=1,
             highest=64,
-            raising="more chunks wait at senders that could serve others "
-            "(1.19 of the bound at 4, 1.29 at 5)",
-            lowering="the downlink idles between chunks (1.26 of the bound at 2)",
+            raising="more chunks wait at senders that could serve others",
+            lowering="the downlink idles between chunks",
         ),
     ]
     payload_threads: Annotated[
@@ -461,7 +465,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "store-limit",
             parse_size_or_none,
-            "disk space for cached artifacts; beyond it, the oldest unpinned are deleted",
+            "disk space for cached artifacts; beyond it, the oldest that are no longer published "
+            "are deleted",
             default=UNLIMITED,
             unit="bytes",
             lowest=MIB,
@@ -475,7 +480,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "keep-free",
             parse_size_or_share,
             "space that stays free on each disk that strew writes to, such as 20GB or 20%; "
-            "without it, only mirrored contents leave room: 5%, at most 5 GiB",
+            "without it, only the mirrors' cache leaves room: 5%, at most 5 GiB",
             unit="bytes or %",
             raising="downloads pause and old versions are deleted earlier",
             lowering="strew can take space that other programs need",
@@ -645,7 +650,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "hf-upstream",
             parse_hub,
-            "hub that models are read from",
+            "Hugging Face hub that models are read from",
             default="https://huggingface.co",
             unit="URL",
         ),

@@ -220,7 +220,7 @@ class Retention:
         elif names.was_withdrawn(artifact):
             await self._let_go(stored, seen_s, "its name was withdrawn")
         elif stored.kind == "installed" and self._folder.is_overtaken(stored, names):
-            await self._let_go(stored, seen_s, "its name was given to another version")
+            await self._let_go(stored, seen_s, "its tag was given to another artifact")
         else:
             await self._let_go(stored, seen_s, "")
 

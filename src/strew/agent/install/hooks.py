@@ -280,7 +280,7 @@ class Hooks:
                 _log.warning("command failed", reference=str(installed.name), reason=problem)
                 return _for_record(started.result, installed.pushed)
         problem = (
-            f"was cut short {STARTS_MAX} times because the node stopped; a command must not "
+            f"was cut short {STARTS_MAX} times because the node stopped; a hook must not "
             "restart its own node"
         )
         result = _for_record(Ended(installed.artifact, problem), installed.pushed)

@@ -107,7 +107,7 @@ class AgentMetrics:
             self._refused_names.labels(kind)
         self._commands = Counter(
             "strew_commands_ended",
-            "Commands that ended after an installation, by result",
+            "Hooks that ended after an installation, by result",
             ["result"],
             registry=registry,
         )
@@ -115,7 +115,7 @@ class AgentMetrics:
             self._commands.labels(result)
         self.commands_failed = Gauge(
             "strew_commands_failed",
-            "Installed names whose last command failed",
+            "Installed names whose last hook failed",
             registry=registry,
         )
         self.gossip_messages = Counter(

@@ -105,7 +105,7 @@ class Security:
             given = [key for key, path in named.items() if path is not None]
             if given or settings.tls_issuer is not None:
                 raise ConfigurationError(
-                    f"{(given or ['tls-issuer'])[0]} is set, but profile lab encrypts no TCP",
+                    f"{(given or ['tls-issuer'])[0]} is set, but profile shared-key uses no TLS",
                     hint="use --profile strict, or remove the setting",
                 )
             return None

@@ -28,8 +28,8 @@ from strew.settings.quantity import parse_duration
 app = command_app(
     "activate",
     "Make a version active on all machines that follow it with --layout releases.\n\n"
-    "They have it already ('strew push --stage'), so this takes milliseconds. With --waves some "
-    "machines go first; the next ones follow only if the commands of these succeed. Run the same "
+    "They have it already ('strew push --stage'), so each only replaces a link. With --waves some "
+    "machines go first, and the next ones follow only if the hooks (--run) succeed. Run the same "
     "command again to continue a rollout that was interrupted.",
 )
 

@@ -29,7 +29,7 @@ from strew.client.datafolders import sudo_hint
 from strew.errors import NotFoundError, StrewError, quoted
 from strew.settings.config import Precedence, config_folder, nearest_key
 from strew.settings.keys import ANY_KEYS, KEYS, SETTINGS, shown
-from strew.settings.setting import Setting
+from strew.settings.setting import SHARED_KEY, Setting
 
 app = command_app(
     "config", "Show settings, what they mean and where their values come from, and reload them."
@@ -59,7 +59,8 @@ def show(
     for field, setting in SETTINGS.items():
         value = shown(setting, getattr(found.settings, field))
         where = found.origins[field]
-        rows.append((setting.key, value or "-", str(where)))
+        text = SHARED_KEY if (field, value) == ("profile", "lab") else value
+        rows.append((setting.key, text or "-", str(where)))
         settings[setting.key] = {
             "value": value,
             "source": where.source.name.lower(),
@@ -82,14 +83,14 @@ app.command(show, name="show")
 
 @app.command
 def path(*, out: Output = Output()) -> None:
-    """Print the path of the default configuration file: the user's, or else the service's."""
+    """Print the path of the default settings file: the user's, or else the service's."""
     folder = config_folder(os.environ)
     file = folder / "config.toml" if folder is not None else None
     if file is None or not file.exists():
         file = unit_file() or file
     if file is None:
         raise NotFoundError(
-            "no home folder, so there is no default configuration file",
+            "no home folder, so there is no default settings file",
             hint="name one with --config or STREW_CONFIG",
         )
     out.line(str(file))
@@ -194,7 +195,7 @@ def _facts(setting: Setting) -> dict[str, str]:
 
 
 def _example(setting: Setting) -> str:
-    """A line for the configuration file."""
+    """A line for the settings file."""
     examples = {
         "bytes": '"20G"',
         "bytes or %": '"20%"',

@@ -34,7 +34,7 @@ from strew.errors import ConfigurationError
 
 app = command_app(
     "doctor",
-    "Check the configuration and connectivity of this machine. The processes named by --join "
+    "Check the settings and connectivity of this machine. The processes named by --join "
     "test connections to it. If a node runs here, check that it uploads and downloads. "
     "Container runtimes that have it as their mirror pull a tiny image through it.",
 )

@@ -42,7 +42,7 @@ app = command_app(
     "Remove a machine from the fleet for good.\n\n"
     "Run it where 'strew serve' runs, or the first node of a fleet without one. In profile "
     "strict, all nodes reject the machine's certificate from now on, and it is not renewed. In "
-    "profile lab, every machine with the fleet key is a member, so the key must be replaced "
+    "profile shared-key, every machine with the fleet key is a member, so the key must be replaced "
     "(--new-key). All other machines then have to join again; the command prints how. For a "
     "machine that is only retired, 'strew forget' is enough.",
 )
@@ -81,7 +81,7 @@ async def evict(
         bool,
         flag(
             "--new-key",
-            "Profile lab: replace the fleet key. All other machines have to join again.",
+            "Profile shared-key: replace the fleet key. All other machines have to join again.",
         ),
     ] = False,
     where: TokenFlags = TokenFlags(),
@@ -117,8 +117,8 @@ async def evict(
         before = _key_to_replace(settings, address).fingerprint()
         if not new_key:
             raise UsageError(
-                "in profile lab this replaces the fleet key: all machines are disconnected, and "
-                "those that stay have to join again",
+                "in profile shared-key this replaces the fleet key: all machines are disconnected, "
+                "and those that stay have to join again",
                 hint="confirm with --new-key; if the machine is only retired, use 'strew forget'",
             )
         report = await client.evict(EvictionRequest(name=node[:64], fleet_key=before))

@@ -26,8 +26,8 @@ from strew.store.values import CacheUsage
 app = command_app(
     "gc",
     "Show what the store keeps and why, and delete what is not needed.\n\n"
-    "Removes artifacts whose files are gone. --limit deletes the oldest cached artifacts that have "
-    "no name and are not pinned, until the rest fits; what came through mirrors goes first. "
+    "Removes artifacts whose files are gone. --limit deletes the oldest cached artifacts that are "
+    "no longer published, until the rest fits; what came through mirrors goes first. "
     "Installed and published files are never deleted. A running node or serve does this by "
     "itself: this command then only lists.",
 )

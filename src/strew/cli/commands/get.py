@@ -47,7 +47,7 @@ from strew.tasks import in_detached_thread
 app = command_app(
     "get",
     "Download an artifact from all nodes that have parts of it, or a model from Hugging Face: "
-    "hf://ORG/MODEL@REVISION, which the process at --at reads once for all.\n\n"
+    "hf://ORG/MODEL@REVISION, which the tracker (--at) reads once for all.\n\n"
     "Run the same command again to resume an interrupted download, or to repair damaged files: "
     "only missing chunks are downloaded. Files appear at the target once all of them are verified.",
 )
@@ -78,7 +78,7 @@ async def get(
         flag(
             "--output",
             "Target path; an existing folder gets the artifact inside it. '-' is standard "
-            "output. [default: the published name, in the current folder]",
+            "output. [default: the published file name, in the current folder]",
             short="-o",
         ),
     ] = None,

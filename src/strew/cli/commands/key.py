@@ -111,8 +111,8 @@ def _show_folder(settings: Settings, out: Output) -> dict[str, Any]:
     out.lines(table([("KEY", "ID", "FOR"), *_rows(policy, own)]))
     if not policy.anchors and own is None:
         out.note(
-            "no trusted keys here; unless its flags name some, this process accepts names from any "
-            "member"
+            "no trusted keys here; unless its flags name some, this process accepts versions from "
+            "any member"
         )
     return {
         "data": str(folder),

@@ -14,7 +14,7 @@ from strew.client.text import short_id
 from strew.protocol.publication import Publication
 from strew.settings.quantity import format_duration, format_size
 
-app = command_app("ls", "List the names and artifacts that the tracker knows.")
+app = command_app("ls", "List the versions and artifacts that the tracker knows.")
 
 
 @app.default
@@ -45,7 +45,7 @@ async def ls(
     lost = [record.reference for record in publications if not stored.get(record.artifact, True)]
     if lost:
         out.note(
-            f"no connected node has all of {', '.join(lost)}: push again, or withdraw the name "
+            f"no connected node has all of {', '.join(lost)}: push again, or remove the version "
             "with 'strew rm'"
         )
     out.result(

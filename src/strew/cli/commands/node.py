@@ -45,8 +45,8 @@ from strew.tasks import in_thread
 
 app = command_app(
     "node",
-    "Run the agent of this machine, until SIGTERM or Ctrl-C. SIGHUP reloads its settings.\n\n"
-    "Downloads each artifact whose name matches --follow as soon as it is published, installs it "
+    "Run the node of this machine, until SIGTERM or Ctrl-C. SIGHUP reloads its settings.\n\n"
+    "It downloads each version that matches --follow as soon as it is published, installs it "
     "atomically, and uploads it to other nodes. 'strew serve' prints the command to join its "
     "fleet. A node without --join starts a fleet without a tracker, and prints that command too.",
 )

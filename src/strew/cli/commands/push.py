@@ -55,13 +55,13 @@ _WAVE = flag("--wave", "Fetch an image only on this wave: a label such as canary
 app = command_app(
     "push",
     "Publish a file or a folder.\n\n"
-    "It is uploaded to the process at --at ('strew serve' or any node), which distributes it "
-    "meanwhile; nodes that follow NAME:TAG install it once all is there, and this machine is no "
-    "longer needed. "
-    "That process reads addresses (https://, s3://BUCKET/PREFIX/, hf://ORG/MODEL@REVISION) itself, "
+    "It is uploaded to the tracker (--at; in a fleet without one, to any node), which distributes "
+    "it meanwhile. Nodes that follow NAME:TAG install it once it is complete. This machine is not "
+    "needed after the upload. "
+    "The tracker reads addresses (https://, s3://BUCKET/PREFIX/, hf://ORG/MODEL@REVISION) itself, "
     "with the credentials of its machine.\n\n"
-    "A container image (oci://REGISTRY/NAME:TAG) needs no name: nodes with --mirror oci fetch its "
-    "layers, so that a later pull finds them there.",
+    "A container image (oci://REGISTRY/NAME:TAG) needs no NAME:TAG. Nodes with --mirror oci fetch "
+    "its layers, so that a later pull finds them there.",
 )
 
 
@@ -92,7 +92,8 @@ class FileFlags(SelectionFlags):
     any_name: Annotated[
         bool,
         flag(
-            "--any-name", "Also publish names with control characters or bytes that are not UTF-8."
+            "--any-name",
+            "Also publish file names with control characters or bytes that are not UTF-8.",
         ),
     ] = False
 
@@ -136,7 +137,7 @@ async def push(
         str | None,
         Parameter(
             name="NAME:TAG",
-            help="Name to publish it under. [default: file name of PATH, and tag 'latest']",
+            help="Name and tag to publish it under. [default: file name of PATH, and tag 'latest']",
         ),
     ] = None,
     /,

@@ -33,16 +33,16 @@ NAMES_SHOWN_MAX = 5
 
 app = command_app(
     "rm",
-    "Unpublish names, and delete their files on all machines.\n\n"
-    "Files stay if their artifact has another name, or if they were edited. Machines that are "
-    "offline follow when they return. A withdrawn name can be published again.",
+    "Unpublish versions, and delete their files on all machines.\n\n"
+    "Files stay if another version has the same artifact, or if they were edited. Machines that "
+    "are offline follow when they return. A removed version can be published again.",
 )
 
 
 @app.default
 async def rm(
     *names: Annotated[
-        str, Parameter(name="NAME:TAG", help="Published name, from 'strew ls', or oci://IMAGE.")
+        str, Parameter(name="NAME:TAG", help="Version, from 'strew ls', or oci://IMAGE.")
     ],
     client: ClientFlags = ClientFlags(),
     publisher: PublishFlags = PublishFlags(),

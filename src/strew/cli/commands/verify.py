@@ -53,7 +53,7 @@ from strew.store.inspection import Damage, inspect
 app = command_app(
     "verify",
     "Check the content, modes and links of installed files against their manifest.\n\n"
-    "PATH is a file or folder that 'strew node' or 'strew get' put in place. For a name or an "
+    "PATH is a file or folder that 'strew node' or 'strew get' put in place. For NAME:TAG or an "
     "artifact id, its path is looked up in the local store. Can be used while a node is running.",
 )
 

@@ -209,7 +209,7 @@ class ConfigFlags:
 
     config: Annotated[
         Text,
-        Parameter(name="--config", help="Configuration file.", metavar="FILE"),
+        Parameter(name="--config", help="Settings file.", metavar="FILE"),
     ] = None
 
 
