@@ -3,7 +3,7 @@
 import pytest
 
 from strew.agent.packs.speed import MEASURED_FOR_S, LinkSpeeds
-from strew.packing.packer import Effort
+from strew.packing.packer import QUICK
 from strew.transfer.limits import ByteRate
 
 
@@ -21,20 +21,23 @@ def verdict(speeds, link, *samples, now=0.0, peer_limit=0):
         link.delivery_rate = sample * 1e6
         speeds.on_sent(link, now)
     rate = speeds.rate_of(link, peer_limit, now)
-    return "unknown" if rate is None else speeds.effort_at(rate) or "fast"
+    if rate is None:
+        return "unknown"
+    effort = speeds.effort_at(rate)
+    return "fast" if effort is None else "quick" if effort == QUICK else "thorough"
 
 
 @pytest.mark.parametrize(
     ("samples", "expected"),
     [
         ([5, 2], "unknown"),
-        ([5, 2, 3], Effort.THOROUGH),
+        ([5, 2, 3], "thorough"),
         ([344, 344, 2, 5], "unknown"),
-        ([344, 344, 2, 5, 4], Effort.THOROUGH),
-        ([40, 45, 30], Effort.QUICK),
+        ([344, 344, 2, 5, 4], "thorough"),
+        ([40, 45, 30], "quick"),
         ([5, 2237, 3835, 3, 526, 2557, 1, 2557], "fast"),
         ([2000] * 40 + [12] * 20, "fast"),
-        ([2000] * 40 + [4] * 15 + [280] + [4] * 16, Effort.THOROUGH),
+        ([2000] * 40 + [4] * 15 + [280] + [4] * 16, "thorough"),
         ([0] * 8, "fast"),
     ],
 )
@@ -45,7 +48,7 @@ def test_samples(samples, expected):
 
 def test_more_cores_pack_for_faster_links():
     link = Link()
-    assert verdict(speeds_of(link, cores=4), link, 118, 117, 118) is Effort.QUICK
+    assert verdict(speeds_of(link, cores=4), link, 118, 117, 118) == "quick"
     assert verdict(speeds_of(link, cores=4), link, *[290] * 8) == "fast"
 
 
@@ -60,7 +63,7 @@ def test_a_new_link_takes_the_verdict_of_the_others_until_that_expires():
     one, other = Link(), Link()
     speeds = speeds_of(one, other)
     verdict(speeds, one, 5, 2, 3)
-    assert verdict(speeds, other) is Effort.THOROUGH
+    assert verdict(speeds, other) == "thorough"
     assert verdict(speeds, one, now=MEASURED_FOR_S) == "unknown"
 
 
@@ -69,12 +72,12 @@ def test_a_busy_process_on_this_machine_is_no_slow_link():
     speeds = speeds_of(local, remote)
     assert verdict(speeds, local, 1820, 2645, 14, 14, 23, 106, 106, 106) == "fast"
     assert verdict(speeds, remote) == "unknown"
-    assert verdict(speeds, local, *[3] * 32) is Effort.THOROUGH  # a tunnel
+    assert verdict(speeds, local, *[3] * 32) == "thorough"  # a tunnel
 
 
 def test_limits_need_no_samples():
     link, limited = Link(), Link(rate_limit=1e6)
-    assert verdict(speeds_of(link, uplink=1e6), link) is Effort.THOROUGH
-    assert verdict(speeds_of(link), link, peer_limit=1e6) is Effort.THOROUGH
-    assert verdict(speeds_of(limited), limited) is Effort.THOROUGH
+    assert verdict(speeds_of(link, uplink=1e6), link) == "thorough"
+    assert verdict(speeds_of(link), link, peer_limit=1e6) == "thorough"
+    assert verdict(speeds_of(limited), limited) == "thorough"
     assert verdict(speeds_of(link, uplink=1e9), link) == "unknown"

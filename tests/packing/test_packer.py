@@ -5,7 +5,7 @@ import random
 import pytest
 
 from strew.packing.bases import Base, RecentRanges, key_of
-from strew.packing.packer import Earlier, Effort, Packer
+from strew.packing.packer import QUICK, THOROUGH, Earlier, Packer
 from strew.packing.records import decode, dictionary_of
 from strew.store.chunks.reader import range_reader
 from strew.store.ingest.ingest import read_manifest
@@ -26,7 +26,7 @@ def saved(path, content):
 
 @pytest.fixture
 def share(tmp_path):
-    def share(new, old=None, effort=Effort.THOROUGH, then=lambda path: None):
+    def share(new, old=None, effort=THOROUGH, then=lambda path: None):
         manifest, earlier, known = saved(tmp_path / "new", new), None, set()
         if old is not None:
             before = saved(tmp_path / "old", old)
@@ -59,7 +59,7 @@ def test_weights_get_byte_planes(share, header):
     assert share(header + WEIGHTS) < 0.69
 
 
-@pytest.mark.parametrize("effort", Effort)
+@pytest.mark.parametrize("effort", [QUICK, THOROUGH])
 def test_the_next_build_is_a_patch(share, effort):
     assert share(rebuilt(PROGRAM), PROGRAM, effort) < 0.01
 
@@ -67,7 +67,7 @@ def test_the_next_build_is_a_patch(share, effort):
 def test_code_that_has_moved_far_needs_the_thorough_effort(share):
     moved = rebuilt(PROGRAM[700_000:] + PROGRAM[:700_000])
     assert share(moved, PROGRAM) < 0.03
-    assert share(moved, PROGRAM, Effort.QUICK) > 0.2
+    assert share(moved, PROGRAM, QUICK) > 0.2
 
 
 @pytest.mark.parametrize(("changed", "most"), [(0.01, 0.014), (0.1, 0.1), (1.0, 0.15)])
@@ -90,13 +90,13 @@ def test_random_bytes_with_edits_are_a_patch(share):
 def test_files_are_found_by_their_paths(share):
     old = {"a/gone": program(900_000, 3), "lib": NOISE, "tool": PROGRAM}
     new = {"lib": rebuilt(NOISE), "more": bytes(900_000), "tool": rebuilt(PROGRAM)}
-    assert share(new, old, Effort.QUICK) < 0.04
+    assert share(new, old, QUICK) < 0.04
 
 
 def test_a_renamed_file_is_found_between_files_that_stayed(share):
     same = {"a": program(400_000, 3), "z": program(400_000, 4)}
     old = {"0 gone": program(900_000, 5), "lib-1.0": NOISE, **same}
-    assert share({"lib-1.1": rebuilt(NOISE), **same}, old, Effort.QUICK) < 0.05
+    assert share({"lib-1.1": rebuilt(NOISE), **same}, old, QUICK) < 0.05
 
 
 @pytest.mark.parametrize("old", [b"", b"tiny", b"12345678"])

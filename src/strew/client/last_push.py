@@ -1,7 +1,7 @@
 """The earlier version that a publisher makes patches against.
 
 A publisher's link is often the slowest, and its earlier version has usually been overwritten. So a
-push that was packed leaves a copy in the data folder, one for each NAME:
+push that succeeds, and was packed, leaves a copy in the data folder, one for each NAME:
 
     DATA/pushed/KEY      the length of the manifest (8 bytes), the manifest, then the content
 """
@@ -96,14 +96,19 @@ async def last_push(
             with contextlib.suppress(OSError, StrewError):
                 bases.append(await in_thread(_kept_base, stack.enter_context(path.open("rb"))))
 
-        def keep(step: Step) -> None:
-            if path is not None and all(known.manifest.id != manifest.id for known in bases):
-                _write(path, manifest, store, step)
-
-        async with Tasks() as tasks:
-            last = LastPush(tasks, bases, keep)
-            yield last
-            await last.finish()
+        part = path.with_suffix(f".{secrets.token_hex(4)}") if path is not None else None
+        try:
+            async with Tasks() as tasks:
+                last = LastPush(tasks, bases, partial(_write, part, manifest, store))
+                yield last
+                await last.finish()
+            if path is not None and part is not None:
+                with contextlib.suppress(OSError):  # no copy was made
+                    await in_thread(part.replace, path)
+        finally:
+            if part is not None:
+                with contextlib.suppress(OSError):
+                    part.unlink()
 
 
 def delete_old(folder: Path, bytes_max: float = float("inf")) -> None:
@@ -145,25 +150,25 @@ def _kept_base(file: BinaryIO) -> Base:
     return Base(manifest, read)
 
 
-def _write(path: Path, manifest: Manifest, store: DiskStore, step: Step) -> None:
-    """Replace the copy at a path, if its disk has room. It is not flushed, because damage
-    costs only some patches. Raises OSError or StrewError."""
-    folder = path.parent
+def _write(part: Path | None, manifest: Manifest, store: DiskStore, step: Step) -> None:
+    """Write a copy, if there is a place and room for it. It is not flushed, because damage costs
+    only some patches. Raises OSError or StrewError."""
+    if part is None:
+        return
+    folder = part.parent
     make_private_folder(folder)
-    path.unlink(missing_ok=True)  # it stays readable for this push
     bytes_left = DISK_SHARE * shutil.disk_usage(folder).total - manifest.size_bytes
     if bytes_left < 0:
         return
     delete_old(folder, bytes_left)
     if shutil.disk_usage(folder).free < 2 * manifest.size_bytes + store.keep_free_bytes(folder):
         return
-    part = path.with_suffix(f".{secrets.token_hex(4)}")
     try:
         with part.open("xb") as file:
             file.write(len(manifest.raw).to_bytes(_LENGTH_BYTES) + manifest.raw)
             for index in range(manifest.chunk_count):
                 step()
                 file.write(store.read(manifest.id, index))
-        part.replace(path)
-    finally:
+    except BaseException:
         part.unlink(missing_ok=True)
+        raise

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import threading
-from enum import Enum
+from collections.abc import Callable
+from functools import cache, partial
 from typing import NamedTuple
 
 from strew.content.manifest import Manifest
@@ -15,6 +17,7 @@ from strew.packing.records import (
     BASE_BYTES_MAX,
     BASE_BYTES_MIN,
     PLANES,
+    WINDOW_LOG_MAX,
     BaseRange,
     Compressor,
     Data,
@@ -48,18 +51,36 @@ WIDE_BYTES, WIDE_STEP_BYTES = 5 << 18, 1 << 20
 chunks share its index. The patch of a program is 0.23 of its size with a narrow one, and 0.15 with
 this."""
 
-WIDE_FROM_SHARE = 0.04
-"""A wide dictionary is tried if the narrow one leaves more than this share of the chunk."""
+WIDE_BYTES_PER_S, WIDE_FROM_SHARE = 25e6, 0.04
+"""A wide dictionary packs at about this rate. It is tried if that takes less time than sending the
+narrow patch, and if the narrow patch has more than this share of the chunk."""
 
 _HUFFMAN: Options = {Parameter.compression_level: 1, Parameter.min_match: 7, Parameter.hash_log: 6}
 """For planes, in which short matches are chance and cost more than they save."""
 
 
-class Effort(Enum):
-    """How much processor time a record may take. The values are levels of zstd."""
+class Effort(NamedTuple):
+    """How much processor time a record may take: the level of zstd, and the share of its chunk from
+    which on a patch is made again with a wide dictionary."""
 
-    QUICK = 1
-    THOROUGH = 3
+    level: int
+    wide_from_share: float
+
+
+QUICK, THOROUGH = Effort(1, math.inf), Effort(3, WIDE_FROM_SHARE)
+
+
+def thorough_at(rate: float) -> Effort:
+    """The thorough effort for a link of so many bytes/s for each core that packs."""
+    return Effort(THOROUGH.level, max(WIDE_FROM_SHARE, rate / WIDE_BYTES_PER_S))
+
+
+class _InPlace(NamedTuple):
+    """A range of the base with the length of a chunk, and the share of bytes that are equal."""
+
+    same_share: float
+    source: BaseRange
+    old: Data
 
 
 class Earlier(NamedTuple):
@@ -87,20 +108,20 @@ class Packer:
     def __init__(self, wide: RecentRanges[WideCompressor]) -> None:
         self._wide = wide
         self._huffman = compressor_for(_HUFFMAN)
-        self._by_effort = {
-            effort: compressor_for({Parameter.compression_level: effort.value}) for effort in Effort
+        self._by_level = {
+            level: compressor_for({Parameter.compression_level: level})
+            for level in (QUICK.level, THOROUGH.level)
         }
 
     def pack(self, data: bytes, index: int, earlier: Earlier | None, effort: Effort) -> bytes:
         """The record of a chunk; empty if none is worth it."""
-        planes = self._planes_for(data)
-        record = b""
+        record, planes = b"", cache(partial(self._planes_for, data))
         if earlier is not None:
             with contextlib.suppress(StrewError):  # the base is damaged or gone
                 record = self._patch(data, planes, earlier, index, effort)
-        if planes and not 0 < len(record) <= GOOD_PATCH_SHARE * len(data):
-            compressor = self._huffman if planes > 1 else self._by_effort[effort]
-            compressed = encode(data, Recipe(planes=planes), compressor)
+        if not 0 < len(record) <= GOOD_PATCH_SHARE * len(data) and planes():
+            compressor = self._huffman if planes() > 1 else self._by_level[effort.level]
+            compressed = encode(data, Recipe(planes=planes()), compressor)
             record = min(compressed, record or compressed, key=len)
         return record if len(record) <= WORTH_SHARE * len(data) else b""
 
@@ -109,67 +130,73 @@ class Packer:
         sample = _sample(data)
         best, best_bytes = 0, float(len(sample))
         for planes in PLANES:
-            compressor = self._huffman if planes > 1 else self._by_effort[Effort.QUICK]
+            compressor = self._huffman if planes > 1 else self._by_level[QUICK.level]
             size_bytes = len(encode(sample, Recipe(planes=planes), compressor))
             if size_bytes < WORTH_SHARE * best_bytes:
                 best, best_bytes = planes, size_bytes
         return best
 
     def _patch(
-        self, data: bytes, planes: int, earlier: Earlier, index: int, effort: Effort
+        self, data: bytes, planes: Callable[[], int], earlier: Earlier, index: int, effort: Effort
     ) -> bytes:
         base, estimate = earlier.base, earlier.alignment.estimate(index)
         if base.manifest.size_bytes < BASE_BYTES_MIN or len(data) < BASE_BYTES_MIN:
             return b""
-        same_share, in_place = self._in_place(data, base, estimate)
-        if same_share >= SAME_SHARE:
-            return self._narrow(data, _around(base, in_place, len(data), 0), base)
-        if planes > 1 and same_share < SIMILAR_SHARE:
-            return b""
-        if planes > 1:
-            source = BaseRange(base.key, in_place, len(data))
-            changes = xor(data, base.read(source))
-            return encode(changes, Recipe(Method.XOR, planes, source), self._huffman)
-        record = self._narrow(data, _around(base, estimate.scaled, len(data), NEAR_BYTES), base)
-        if planes and effort is Effort.THOROUGH and len(record) > WIDE_FROM_SHARE * len(data):
+        found = _in_place(data, base, estimate)
+        if found is not None and found.same_share >= SAME_SHARE:
+            return _narrowly(data, found.source, found.old)
+        if planes() > 1:
+            if found is None or found.same_share < SIMILAR_SHARE:
+                return b""
+            recipe = Recipe(Method.XOR, planes(), found.source)
+            return encode(xor(data, found.old), recipe, self._huffman)
+        source = _around(base, estimate.scaled, len(data), NEAR_BYTES)
+        record = _narrowly(data, source, base.read(source))
+        if planes() and len(record) > effort.wide_from_share * len(data):
             with contextlib.suppress(StrewError):
                 wide = self._widely(data, estimate.scaled + len(data) // 2, base)
                 record = min(record, wide, key=len)
         return record
 
-    def _in_place(self, data: bytes, base: Base, estimate: Estimate) -> tuple[float, int]:
-        """The share of equal bytes at the better of the estimate's two exact offsets, and that
-        offset."""
-        best, sample = (0.0, 0), _sample(data)
-        for offset in dict.fromkeys((estimate.from_start, estimate.from_end)):
-            if 0 <= offset <= base.manifest.size_bytes - len(data) and best[0] < SAME_SHARE:
-                old = _sample(base.read(BaseRange(base.key, offset, len(data))))
-                best = max(best, (xor(sample, old).count(0) / len(sample), offset))
-        return best
-
-    def _narrow(self, data: bytes, source: BaseRange, base: Base) -> bytes:
-        compressor = self._compressor_with(base, source)
-        return encode(data, Recipe(Method.DICTIONARY, 1, source), compressor)
-
     def _widely(self, data: bytes, middle: int, base: Base) -> bytes:
         middle = round(middle / WIDE_STEP_BYTES) * WIDE_STEP_BYTES
         source = _around(base, middle, 0, WIDE_BYTES + base.manifest.params.max_bytes // 2)
-        wide = self._wide.get(
-            source, lambda: WideCompressor(self._compressor_with(base, source), threading.Lock())
-        )
+
+        def make() -> WideCompressor:
+            compressor = compressor_for(_options_for(source), base.read(source))
+            return WideCompressor(compressor, threading.Lock())
+
+        wide = self._wide.get(source, make)
         with wide.lock:
             return encode(data, Recipe(Method.DICTIONARY, 1, source), wide.compressor)
 
-    def _compressor_with(self, base: Base, source: BaseRange) -> Compressor:
-        """Its tables are large enough to find all of the dictionary."""
-        bits = source.length_bytes.bit_length()
-        options: Options = {
-            Parameter.compression_level: Effort.THOROUGH.value,
-            Parameter.window_log: max(20, bits),
-            Parameter.hash_log: max(15, bits - 3),
-            Parameter.chain_log: max(15, bits - 4),
-        }
-        return compressor_for(options, base.read(source))
+
+def _in_place(data: bytes, base: Base, estimate: Estimate) -> _InPlace | None:
+    """The better of the ranges at the estimate's two exact offsets."""
+    found, sample = [], _sample(data)
+    for offset in dict.fromkeys((estimate.from_start, estimate.from_end)):
+        if 0 <= offset <= base.manifest.size_bytes - len(data):
+            old = base.read(source := BaseRange(base.key, offset, len(data)))
+            found.append(_InPlace(xor(sample, _sample(old)).count(0) / len(sample), source, old))
+            if found[-1].same_share >= SAME_SHARE:
+                break
+    return max(found, key=lambda each: each.same_share, default=None)
+
+
+def _narrowly(data: bytes, source: BaseRange, old: Data) -> bytes:
+    compressor = compressor_for(_options_for(source), old, once=True)
+    return encode(data, Recipe(Method.DICTIONARY, 1, source), compressor)
+
+
+def _options_for(source: BaseRange) -> Options:
+    """The window and the tables are large enough to find all of a dictionary."""
+    bits = source.length_bytes.bit_length()
+    return {
+        Parameter.compression_level: THOROUGH.level,
+        Parameter.window_log: max(20, min(bits + 1, WINDOW_LOG_MAX)),
+        Parameter.hash_log: max(15, bits - 3),
+        Parameter.chain_log: max(15, bits - 4),
+    }
 
 
 def _sample(data: Data) -> bytes:

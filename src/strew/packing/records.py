@@ -78,10 +78,14 @@ class Recipe(NamedTuple):
         return self.source.base if self.source is not None else 0
 
 
-def compressor_for(options: Options, dictionary: Data = b"") -> Compressor:
-    """A compressor for any number of records. It indexes the dictionary once."""
-    loaded = dictionary_of(dictionary).as_undigested_dict if dictionary else None
-    return zstd.ZstdCompressor(options=options, zstd_dict=loaded)
+def compressor_for(options: Options, dictionary: Data = b"", *, once: bool = False) -> Compressor:
+    """A compressor for any number of records, which indexes the dictionary once. One that is used
+    only `once` is quicker to make."""
+    if not dictionary:
+        return zstd.ZstdCompressor(options=options)
+    loaded = dictionary_of(dictionary)
+    form = loaded.as_prefix if once else loaded.as_undigested_dict
+    return zstd.ZstdCompressor(options=options, zstd_dict=form)
 
 
 def dictionary_of(data: Data) -> Dictionary:

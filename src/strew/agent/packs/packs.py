@@ -89,7 +89,7 @@ class Packs:
         self.given: dict[int, Base] = {}
         """Bases outside the store, by key. A publisher adds its earlier version."""
         self.has_packed = asyncio.Event()
-        """Set when this node has first tried to pack a chunk."""
+        """Set when this node has made its first record."""
         self.by_swarm: dict[int, Pack] = {}
         self._taken: WeakKeyDictionary[PeerLink, BoundedMap[int, Unpacks]] = WeakKeyDictionary()
         self._sweep: asyncio.TimerHandle | None = None

@@ -215,7 +215,6 @@ class PackedSending:
         pack = self._packs.of(manifest)
         key = (action.swarm, action.index, tuple(base.key for base in bases))
         if key not in self._making:
-            self._packs.has_packed.set()
             if len(bases) > 1:
                 bases = self._packs.most_common_first(action.swarm, bases)
             task = self._making[key] = self._driver.spawn(self._make(pack, action, bases, effort))
@@ -233,6 +232,8 @@ class PackedSending:
             except (StrewError, OSError):
                 return  # sending it as it is fails too, and that is handled
             packs.idle_packers.append(packer)
+        if is_kept:
+            packs.has_packed.set()
         form = Form.COMPRESSION_TRIED | (Form.PATCH_TRIED if earlier is not None else 0)
         pack.forms[action.index] |= form | (Form.RECORD if is_kept else 0)
 

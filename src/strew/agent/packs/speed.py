@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from itertools import islice
 from weakref import WeakKeyDictionary
 
-from strew.packing.packer import Effort
+from strew.packing.packer import QUICK, Effort, thorough_at
 from strew.protocol.messages import PeerId
 from strew.transfer.limits import ByteRate
 from strew.transfer.paths import is_own_address
@@ -80,7 +80,7 @@ class LinkSpeeds:
     def __init__(self, links: Mapping[PeerId, PeerLink], uplink: ByteRate, cores: int) -> None:
         self._links = links
         self._uplink = uplink
-        self._thorough_rate = cores * THOROUGH_BYTES_PER_S
+        self._cores = cores
         self._slow_rate = min(cores * QUICK_BYTES_PER_S, UNPACKING_BYTES_PER_S)
         self._by_link: WeakKeyDictionary[PeerLink, tuple[_Samples, ...]] = WeakKeyDictionary()
         self._of_all = _Samples(self._slow_rate)
@@ -120,4 +120,5 @@ class LinkSpeeds:
         """The effort that pays at a rate; None if packing does not, or the rate is not known."""
         if rate is None or rate > self._slow_rate:
             return None
-        return Effort.THOROUGH if rate <= self._thorough_rate else Effort.QUICK
+        rate /= self._cores
+        return thorough_at(rate) if rate <= THOROUGH_BYTES_PER_S else QUICK
