@@ -61,6 +61,9 @@ PIP_INSTALL = PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.tx
 # of the lab need them too.
 LAB_PACKAGES := iproute2 iperf3 curl aria2 nginx-light netcat-openbsd skopeo iptables
 LAB_TOOLS := ip iperf3 curl aria2c nginx nc skopeo iptables-restore
+# What 'strew lab' needs besides for the contenders cp, rsync and clush, and their long tests.
+SSH_PACKAGES := openssh-server openssh-client rsync clustershell
+SSH_TOOLS := sshd ssh rsync clush
 # What breaks processes, disks and clocks in the tests of faults.
 FAULT_PACKAGES := strace faketime e2fsprogs mount systemd
 FAULT_TOOLS := strace faketime mkfs.ext4 losetup systemd-analyze
@@ -130,8 +133,8 @@ $(VENV)/.lab-stamp: $(VENV)/.run-stamp
 demo: $(VENV)/.run-stamp
 	@$(BIN)/strew demo --strategy all $(DEMO_ARGS)
 
-lab-tools: TOOLS := $(LAB_TOOLS)
-lab-tools: PACKAGES := $(LAB_PACKAGES)
+lab-tools: TOOLS := $(LAB_TOOLS) $(SSH_TOOLS)
+lab-tools: PACKAGES := $(LAB_PACKAGES) $(SSH_PACKAGES)
 test-tools: TOOLS := $(LAB_TOOLS) $(FAULT_TOOLS) $(SIGHT_TOOLS) $(BUILD_TOOLS) $(INSTALL_TOOLS) \
 	$(DATABASE_TOOLS) $(CONTAINER_TOOLS)
 test-tools: PACKAGES := $(LAB_PACKAGES) $(FAULT_PACKAGES) $(SIGHT_PACKAGES) $(BUILD_PACKAGES) \
@@ -210,7 +213,7 @@ test-free-threaded: build/pythons/.stamp
 	build/pythons/free-threaded/bin/python -m pytest -q -m 'not long and not faults' $(THREAD_TESTS)
 
 # Of each promise it prints what was measured beside it, last of all.
-test-faults: $(VENV)/.dev-stamp test-tools fleet-tools
+test-faults: $(VENV)/.dev-stamp test-tools fleet-tools lab-tools
 	$(PYTEST) -m 'faults or long' $(TEST_ARGS)
 
 # test-faults runs these too.

@@ -13,6 +13,7 @@ import pytest
 from tests.cli.processes import Done, Running, call, environment, run, until
 from tests.machines import Fleet
 from tests.mirrors.sources import Source
+from tests.packing.contents import program, rebuilt
 
 WEIGHTS = random.Random(1).randbytes(2 << 20)
 
@@ -75,9 +76,8 @@ class Hosts:
         return found
 
     def is_clean(self) -> bool:
-        """Only the copy that later patches are made against may stay."""
         files = [path for path in self.folder.glob("home/**/*") if path.is_file()]
-        left = [*self.folder.glob("tmp/*"), *(p for p in files if p.parent.name != "pushed")]
+        left = [*self.folder.glob("tmp/*"), *files]
         return not (left or self.processes())
 
 
@@ -242,3 +242,15 @@ def test_a_thousand_hosts_with_few_descriptors(hosts: Hosts) -> None:
 def test_hosts_that_take_turns_all_get_the_files(hosts: Hosts) -> None:
     assert hosts.cp("m", "n[1-5]:", wrapped=["prlimit", "--nofile=138"]).code == 0
     assert [path.read_bytes() for path in hosts.folder.glob("hosts/*/m/w.bin")] == 5 * [WEIGHTS]
+
+
+@pytest.mark.long
+def test_a_second_copy_over_a_slow_link_is_a_patch(hosts: Hosts) -> None:
+    first, shares = program(1_000_000), []
+    for content in (first, rebuilt(first)):
+        (hosts.folder / "app").write_bytes(content)
+        final = hosts.cp("app", "a:", "--rate", "80Mbit", "--json").final
+        assert (hosts.folder / "hosts/a/app").read_bytes() == content
+        shares.append((final["sent_bytes"] - final["saved_bytes"]) / len(content))
+    assert 0.2 < shares[0] < 0.45 and shares[1] < 0.01
+    assert len(list(hosts.folder.glob("home/**/pushed/*"))) == 1

@@ -42,7 +42,7 @@ SHARED_LOOK_EVERY_S: Final = 0.5
 def place_for(settings: Settings, target: Path | None, artifact: ArtifactId) -> Path | None:
     """The folder for the store of a download; None if there is no state folder. It depends only on
     the target, and on the folder above that: containers with one data folder can have different
-    disks at the same path. So that folder is made if it is missing."""
+    disks at the same path."""
     state = state_folder(settings.data)
     if state is None or (target is None and state != settings.data):  # it may have little room
         return None
@@ -50,7 +50,6 @@ def place_for(settings: Settings, target: Path | None, artifact: ArtifactId) -> 
     if target is not None:
         name, where = target.name, str(target.absolute())
         with contextlib.suppress(OSError):  # the download reports it
-            target.parent.mkdir(parents=True, exist_ok=True)
             above = target.parent.stat()
             where += f"\0{above.st_dev}\0{above.st_ino}"
     return state / "fetch" / f"{cut(name[:_NAME_CHARS_MAX], _NAME_BYTES_MAX)}-{short_digest(where)}"

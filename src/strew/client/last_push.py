@@ -15,7 +15,7 @@ import os
 import secrets
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
@@ -46,12 +46,15 @@ _LENGTH_BYTES = 8
 
 
 class LastPush:
-    """Gives a publishing process its bases, and keeps what it publishes for the next push."""
+    """Gives a publishing process its bases, and keeps a copy of `source` at `path` for the next
+    push. Without a path nothing is kept."""
 
-    def __init__(self, tasks: Tasks, bases: list[Base], keep: Callable[[Step], None]) -> None:
-        self._tasks = tasks
+    def __init__(self, source: LocalInput, path: Path | None, bases: list[Base]) -> None:
+        self._source = source
+        self._path = path
+        self._part = path.with_suffix(f".{secrets.token_hex(4)}") if path is not None else None
         self._bases = bases
-        self._keep = keep
+        self._tasks = Tasks()
         self._has_packed = asyncio.Event()
         self._copying: asyncio.Task[None] | None = None
 
@@ -59,19 +62,31 @@ class LastPush:
         """The process with these packs sends the artifact. The copy begins with its first record,
         while a slow link leaves time for it."""
         packs.given.update((base.key, base) for base in self._bases)
-        if self._copying is None:
+        if self._copying is None and self._part is not None:
             self._has_packed = packs.has_packed
-            self._copying = self._tasks.start(self._copy())
+            self._copying = self._tasks.start(self._copy(self._part))
 
-    async def finish(self) -> None:
-        """Wait for the copy, if there is to be one."""
+    async def keep(self) -> None:
+        """The push has succeeded: its copy replaces the last one, if there is to be one."""
         if self._copying is not None and self._has_packed.is_set():
+            assert self._part is not None and self._path is not None
             await self._copying
+            with contextlib.suppress(OSError):  # there was no room, or it is in place already
+                await in_thread(self._part.replace, self._path)
 
-    async def _copy(self) -> None:
+    async def aclose(self) -> None:
+        """Delete the copy, unless it is kept."""
+        try:
+            await self._tasks.aclose()
+        finally:
+            if self._part is not None:
+                with contextlib.suppress(OSError):
+                    self._part.unlink()
+
+    async def _copy(self, part: Path) -> None:
         await self._has_packed.wait()
         with contextlib.suppress(OSError, StrewError):  # the next push is then only compressed
-            await stoppable(self._keep)
+            await stoppable(partial(_write, part, self._source.manifest, self._source.store))
 
 
 @contextlib.asynccontextmanager
@@ -86,7 +101,6 @@ async def last_push(
     common, such as their NAME. `base` is the path of `--base`, which is read as `kept` says.
 
     Raises NotFoundError, UsageError or DiskError if that path cannot be read."""
-    manifest, store = source.manifest, source.store
     key = hashlib.sha256(subject.encode("utf-8", "surrogateescape")).hexdigest()[:32]
     path = settings.data / FOLDER / key if settings.data is not None else None
     with contextlib.ExitStack() as stack:
@@ -96,19 +110,9 @@ async def last_push(
             with contextlib.suppress(OSError, StrewError):
                 bases.append(await in_thread(_kept_base, stack.enter_context(path.open("rb"))))
 
-        part = path.with_suffix(f".{secrets.token_hex(4)}") if path is not None else None
-        try:
-            async with Tasks() as tasks:
-                last = LastPush(tasks, bases, partial(_write, part, manifest, store))
-                yield last
-                await last.finish()
-            if path is not None and part is not None:
-                with contextlib.suppress(OSError):  # no copy was made
-                    await in_thread(part.replace, path)
-        finally:
-            if part is not None:
-                with contextlib.suppress(OSError):
-                    part.unlink()
+        async with contextlib.aclosing(LastPush(source, path, bases)) as last:
+            yield last
+            await last.keep()
 
 
 def delete_old(folder: Path, bytes_max: float = float("inf")) -> None:
@@ -150,11 +154,9 @@ def _kept_base(file: BinaryIO) -> Base:
     return Base(manifest, read)
 
 
-def _write(part: Path | None, manifest: Manifest, store: DiskStore, step: Step) -> None:
-    """Write a copy, if there is a place and room for it. It is not flushed, because damage costs
+def _write(part: Path, manifest: Manifest, store: DiskStore, step: Step) -> None:
+    """Write a copy, if there is room for it. It is not flushed, because damage costs
     only some patches. Raises OSError or StrewError."""
-    if part is None:
-        return
     folder = part.parent
     make_private_folder(folder)
     bytes_left = DISK_SHARE * shutil.disk_usage(folder).total - manifest.size_bytes

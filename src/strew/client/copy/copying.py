@@ -20,6 +20,7 @@ from strew.client.connection import Deadline, Reached
 from strew.client.copy.receiver import Order
 from strew.client.copy.shells import BusyError, Session, Shell, session_with
 from strew.client.download import Downloaded
+from strew.client.last_push import LastPush
 from strew.client.listener import Listener, TransferListener, TransferState
 from strew.client.text import counted, first_few, one_line, travelled
 from strew.client.tickets.share import Share, Shared, shared
@@ -104,6 +105,8 @@ async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Dead
         done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         for task in done:
             task.result()
+        if copying.last is not None and any(host.outcome for host in copying.hosts):
+            await copying.last.keep()
     return copying.report()
 
 
@@ -114,6 +117,7 @@ class _Copying:
         self.hosts = [_Host(name) for name in request.hosts]
         self.ended = asyncio.Event()
         """Set when each host has the files or has failed."""
+        self.last: LastPush | None = None
         self._request = request
         self._out = out
         self._loop = asyncio.get_running_loop()
@@ -132,7 +136,7 @@ class _Copying:
         cannot be read, or changes."""
         request = self._request
         async with shared(request.share, settings, self._out) as source:
-            self._manifest = source.manifest
+            self._manifest, self.last = source.manifest, source.last
             folder, port = os.fsencode(request.folder), request.share.listen.port
             order = Order(source.ticket.text, folder, request.replace, port)
             self._order.set_result(msgspec.json.encode(order) + b"\n")

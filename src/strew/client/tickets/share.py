@@ -23,7 +23,7 @@ from strew.api.gate import Guard
 from strew.client.connection import Deadline
 from strew.client.datafolders import from_this_machine
 from strew.client.get import Get, getting
-from strew.client.last_push import last_push
+from strew.client.last_push import LastPush, last_push
 from strew.client.listener import Listener
 from strew.client.push import Push, is_path, run_push, spool_input
 from strew.client.remote_sources import is_address
@@ -84,6 +84,8 @@ class Shared:
     ticket: Ticket
     manifest: Manifest
     process: Process
+    last: LastPush | None
+    """A caller that ends the context by cancelling it says here that it has succeeded."""
 
     @property
     def sent_bytes(self) -> int:
@@ -136,13 +138,15 @@ async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[
         process = await stack.enter_async_context(
             _first_node(TicketFleet(key, settings), store, vault, reads_addresses=local is None)
         )
+        last = None
         if local is not None:
             process.artifacts.hold(local.manifest.id)  # it has no name yet
-            last = last_push(own, f"/{local.manifest.name}", local, request.push.base, push.kept)
-            (await stack.enter_async_context(last)).attach(process.packs)
+            keeping = last_push(own, f"/{local.manifest.name}", local, request.push.base, push.kept)
+            last = await stack.enter_async_context(keeping)
+            last.attach(process.packs)
         artifact = await _publish(push, local, process, vault, out)
         ticket = Ticket(key, artifact, hosts, process.address[1], request.encrypts)
-        yield Shared(ticket, await in_thread(store.manifest, artifact), process)
+        yield Shared(ticket, await in_thread(store.manifest, artifact), process, last)
 
 
 async def _local_path(request: Share, own: Settings, folder: Path, out: Listener) -> Path:
