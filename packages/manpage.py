@@ -70,26 +70,26 @@ class Roff:
         self.common: list[str] = []
 
     def render_usage(self, console: Console, options: ConsoleOptions, usage: Any) -> None:
-        text = _text(console, usage).removeprefix("Usage: ")
+        text = text_of(console, usage).removeprefix("Usage: ")
         self.lines += [f".B {escaped(text)}"]
 
     def render_description(
         self, console: Console, options: ConsoleOptions, description: Any
     ) -> None:
-        self.lines += _paragraphs(_text(console, description))
+        self.lines += _paragraphs(text_of(console, description))
 
     def __call__(self, console: Console, options: ConsoleOptions, panel: HelpPanel) -> None:
         rows: list[str] = []
         for entry in panel.entries:
             names = " ".join(entry.display_labels_with_metavar)
-            rows += [".TP", f".B {escaped(names)}", escaped(_text(console, entry.description))]
+            rows += [".TP", f".B {escaped(names)}", escaped(text_of(console, entry.description))]
         if panel.title == COMMON:
             self.common = rows
         elif rows:
-            self.lines += [".PP", f"{escaped(_text(console, panel.title))}:", *rows]
+            self.lines += [".PP", f"{escaped(text_of(console, panel.title))}:", *rows]
 
 
-def _text(console: Console, shown: Any) -> str:
+def text_of(console: Console, shown: Any) -> str:
     with console.capture() as captured:
         console.print(shown, end="")
     return "\n".join(line.rstrip() for line in captured.get().splitlines()).strip()
@@ -111,7 +111,7 @@ def _commands() -> tuple[list[str], list[str]]:
     for title, commands in GROUPS.items():
         lines.append(f".SH {escaped(title.upper())}")
         for command in commands:
-            for words in _with_subcommands((command.name,), root[command.name]):
+            for words in with_subcommands((command.name,), root[command.name]):
                 root.help_formatter = roff = Roff()
                 root.help_print(words, console=console)
                 lines += [f".SS {escaped(' '.join(('strew', *words)))}", *roff.lines]
@@ -119,11 +119,11 @@ def _commands() -> tuple[list[str], list[str]]:
     return lines, common
 
 
-def _with_subcommands(words: tuple[str, ...], app: App) -> Iterator[tuple[str, ...]]:
+def with_subcommands(words: tuple[str, ...], app: App) -> Iterator[tuple[str, ...]]:
     yield words
     for name in app:
         if not name.startswith("-"):
-            yield from _with_subcommands((*words, name), app[name])
+            yield from with_subcommands((*words, name), app[name])
 
 
 def _exit_status() -> Iterator[str]:

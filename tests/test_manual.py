@@ -1,22 +1,17 @@
 """What the manual says is so.
 
-The README's commands are typed as they stand there, one section after the other, while everything
-that was started before goes on running. So are the steps of troubleshooting, whose output is
-compared with the page. In all pages links lead somewhere, and commands, flags, settings and metrics
-exist; so do the pages that source and shipped files name.
+The commands of the README and of troubleshooting are typed as they stand there, and their output is
+compared with the page; tests/docs/test_guides.py does the same for the guides. In all pages links
+lead somewhere, and commands, flags, settings and metrics exist; so do the pages that source and
+shipped files name.
 """
 
 import ast
-import contextlib
 import itertools
 import os
 import re
 import shlex
-import shutil
-import signal
-import subprocess
-import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 from typing import get_args
 
@@ -30,133 +25,25 @@ from strew.settings.keys import KEYS
 from strew.telemetry import view
 from strew.telemetry.causes import CAUSES
 from tests.agent.test_metrics import TABLE
-from tests.cli.processes import environment
-
-ROOT = Path(__file__).parents[1]
-PAGES = {
-    str(path.relative_to(ROOT)): path.read_text()
-    for path in sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")])
-}
-
-SECTIONS = ("Start", "On several machines", "Without a tracker")
-"""What a reader types, in this order, at a machine whose processes go on running."""
-
-RUNS_ON = re.compile(r"(STREW_FLEET_KEY=\S+ )?strew (serve|node) ")
-
-WITHIN_S = 240
-
-BEGIN = """
-set -eu
-ip link set lo up
-ip link add lan type bridge
-ip addr add 10.0.0.1/24 dev lan
-ip link set lan up
-ip route add default dev lan
-machine() {  # another one on the network, with a home of its own
-  mkdir -p "machine-$1/home"
-  unshare --net --uts sleep infinity > /dev/null 2>&1 &
-  until ip link add "to-$1" type veth peer name lan netns $! 2> /dev/null; do sleep 0.1; done
-  ip link set "to-$1" master lan up
-  nsenter --target $! --net --uts sh -c "
-    echo node-$1 > /proc/sys/kernel/hostname
-    ip link set lo up; ip addr add 10.0.0.$1/24 dev lan; ip link set lan up"
-  eval "machine_$1=$!"
-}
-on() {  # run a command line on another machine
-  local pid="machine_$1"
-  cd "machine-$1"
-  HOME=$PWD/home exec nsenter --target "${!pid}" --net --uts sh -c "$2"
-}
-run_on() {  # a command that runs until it is stopped; ready once it says where it listens
-  local log=$PWD/log.$1; shift
-  "$@" > "$log" 2>&1 &
-  for _ in $(seq 900); do grep -qE ' at [0-9.]+:' "$log" && return; sleep 0.1; done
-  cat "$log"; return 1
-}
-"""
+from tests.docs.pages import PAGES, PROMPT, ROOT, lines_missing, section_of, steps_in
+from tests.docs.reader import follow, run_in_own_network
 
 
-def section_of(page: str, heading: str) -> str:
-    return PAGES[page].partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
-
-
-def commands(section: str) -> list[str]:
-    """The commands of a section: after a prompt where a block has one, else all of it."""
-    text = section_of("README.md", section)
-    found: list[str] = []
-    for block in re.findall(r"(?:^ {4}.*\n|^\n(?= {4}))+", text, re.MULTILINE):
-        typed = [line.strip() for line in block.splitlines()]
-        prompted = [line[2:] for line in typed if line.startswith("$ ")]
-        found += prompted or [line for line in typed if line]
-    return [line.replace("100M", "1M") for line in found]
-
-
-def script(sections: Sequence[str]) -> str:
-    """Types all of these sections. A command with the fleet key is for the other machines, and what
-    the manual leaves out of it is in the command that `strew serve` printed."""
-    lines = ["machine 2", "machine 3"]
-    for number, line in enumerate(line for section in sections for line in commands(section)):
-        if "=... " in line:
-            pattern = re.escape(line.partition(" --follow ")[0]).replace(r"\.\.\.", r"\S+")
-            lines.append(f"printed=$(grep -ohP {shlex.quote(pattern)} log.*)")
-            rest = shlex.quote(line[line.index(" --follow ") :])
-            lines += [f'run_on {number}-{host} on {host} "$printed"{rest}' for host in (2, 3)]
-        elif RUNS_ON.match(line):
-            lines.append(f"run_on {number} {line}")
-        else:
-            lines.append(line)
-    return "\n".join(lines)
-
-
-def run_in_own_network(typed: str, tmp_path: Path) -> str:
-    """Run a script that may use the functions of BEGIN, and return what it printed."""
-    apart = ["unshare", "--net", "--user", "--map-root-user"]
-    if not shutil.which("unshare") or subprocess.run([*apart, "true"]).returncode:
-        pytest.skip("no program may have a network of its own here")
-    (tmp_path / "home").mkdir()
-    (tmp_path / "bin").mkdir()
-    program = tmp_path / "bin/strew"
-    program.write_text(f'#!/bin/sh\nexec {sys.executable} -m strew "$@"\n')
-    program.chmod(0o755)
-    with subprocess.Popen(
-        [*apart, "bash", "-c", BEGIN + typed],
-        env=environment(tmp_path / "home", PATH=f"{tmp_path}/bin{os.pathsep}{os.environ['PATH']}"),
-        cwd=tmp_path,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        start_new_session=True,
-    ) as shell:
-        try:
-            printed, _ = shell.communicate(timeout=WITHIN_S)
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(shell.pid, signal.SIGKILL)  # what was started runs on
-    assert shell.returncode == 0, printed
-    return printed
-
-
-def test_the_readme_works_as_typed(tmp_path: Path) -> None:
-    printed = run_in_own_network(script(SECTIONS), tmp_path)
-    app = (tmp_path / "app.bin").read_bytes()
-    assert (tmp_path / "copy.bin").read_bytes() == app
-    assert re.findall(r"^(\d of \d) nodes have it", printed, re.M) == ["1 of 1", "3 of 3", "2 of 2"]
-    for folder in ("one", "machine-2/app", "machine-3/app", "two", "three"):
-        assert (tmp_path / folder / "app.bin").read_bytes() == app, folder
-    warnings = [log for log in tmp_path.glob("log.*") if "warning" in log.read_text()]
-    assert not warnings, warnings[0].read_text()
+def test_the_fleet_of_the_readme_works_as_typed(tmp_path: Path) -> None:
+    follow(section_of("README.md", "Run a fleet"), tmp_path)
+    assert (tmp_path / "machine-1/srv/app/current/version").read_text() == "one\n"
 
 
 TROUBLED_FLEET = """
-machine 6
-machine 7
-run_on serve strew serve --listen 0.0.0.0:7300
+machine 6 node-6
+machine 7 node-7
+run_on log.serve strew serve --listen 0.0.0.0:7300
 export STREW_FLEET_KEY=$HOME/.local/share/strew/serve/fleet.key
 key_of_serve=$(grep -oP 'ed25519:\\S+' log.serve)
 other_key=$(strew key new other.key | grep -oP 'ed25519:\\S+' | head -n 1)
 printf 'join = "10.0.0.1"\\nfollow = "app:*"\\ndata = "data"\\n' > node.toml
-run_on 6 on 6 "strew node --config ../node.toml --listen 0.0.0.0"
-run_on 7 on 7 "strew node --config ../node.toml --trust $other_key"
+run_on log.6 on 6 "strew node --config ../node.toml --listen 0.0.0.0"
+run_on log.7 on 7 "strew node --config ../node.toml --trust $other_key"
 until [ "$(strew status | grep -c ' app:')" = 2 ]; do sleep 0.1; done
 echo content > app.bin
 strew push app.bin app:1.0 --wait && exit 1
@@ -169,30 +56,25 @@ REPAIRED = """
 until strew status app:1.0 | grep -q '2 of 2 nodes have it'; do sleep 0.1; done
 """
 
-IN_THAT_FLEET = {
-    "ed25519:...": "$key_of_serve",
-}
-
 
 @pytest.mark.long
 def test_the_steps_of_troubleshooting_print_what_the_page_shows_and_help(tmp_path: Path) -> None:
     section = section_of("docs/troubleshooting.md", "A machine does not get the file")
-    steps = re.findall(r"^    \$ (.+)\n((?:    .+\n)+)", section, re.MULTILINE)
-    typed = "".join(f"echo STEP; {command} || true\n" for command, _ in steps)
-    for documented, real in IN_THAT_FLEET.items():
-        typed = typed.replace(documented, real)
+    steps = steps_in(section)
+    typed = "".join(f"echo STEP; {step.command} || true\n" for step in steps)
+    typed = typed.replace("ed25519:...", "$key_of_serve")
     _, *outputs = run_in_own_network(TROUBLED_FLEET + typed + REPAIRED, tmp_path).split("STEP\n")
     assert len(steps) > 3
-    for (command, shown), output in zip(steps, outputs, strict=True):
-        for line in shown.splitlines():
-            pattern = " +".join(re.escape(word) for word in line.split()).replace("…", ".*")
-            assert re.search(f"^{pattern}$", output, re.MULTILINE), f"{command}: {line}\n{output}"
+    for step, output in zip(steps, outputs, strict=True):
+        assert not lines_missing(step.shown, output), f"{step.command}\n{output}"
     assert (tmp_path / "machine-7/app.bin").read_text() == "content\n"
 
 
 def test_the_settings_file_in_the_manual_is_valid(tmp_path: Path) -> None:
     lines = (
-        PAGES["docs/install.md"].partition("    # ~/.config/strew/config.toml\n")[2].splitlines()
+        PAGES["docs/reference/settings.md"]
+        .partition("    # ~/.config/strew/config.toml\n")[2]
+        .splitlines()
     )
     block = itertools.takewhile(lambda line: line[:4] in ("    ", ""), lines)
     file = tmp_path / "config.toml"
@@ -228,7 +110,9 @@ VARIABLES = {setting.variable for setting in KEYS.values()} | {
     for variable in re.findall(r'"(STREW_[A-Z_]+)"', path.read_text())
 }
 
-COMMAND = re.compile(r"(?:sudo )?(?:[A-Z_]+=\S* )*(?:/\S+/)?strew (.+)")
+COMMAND = re.compile(
+    r"(?:.* && |kubectl exec .* -- )?(?:sudo )?(?:[A-Z_]+=\S* )*(?:/\S+/)?strew (.+)"
+)
 """A command line that calls strew, by any path and with any variables before it."""
 
 
@@ -283,9 +167,9 @@ def test_links_lead_somewhere(page: str) -> None:
             assert anchor in anchors_of(os.path.relpath(target, ROOT)), link
 
 
-NAMED_PAGE = re.compile(r'\b(docs/[\w-]+\.md)(?:#([\w-]+)|"?,\s+"([^"]+)")?')
-"""A page, alone or with a section: docs/run.md#backup, or docs/run.md, "Backup", which is also the
-form of the arguments of `see_manual`."""
+NAMED_PAGE = re.compile(r'\b(docs/[\w/-]+\.md)(?:#([\w-]+)|"?,\s+"([^"]+)")?')
+"""A page, alone or with a section: docs/install.md#ports, or docs/install.md, "Ports", which is
+also the form of the arguments of `see_manual`."""
 
 
 def test_pages_and_sections_that_other_files_name_exist() -> None:
@@ -317,9 +201,11 @@ def test_every_picture_is_on_a_page() -> None:
     assert not [file for file in (ROOT / "docs/pictures").iterdir() if file.name not in everything]
 
 
-@in_every_page
+@pytest.mark.parametrize("page", sorted(PAGES.keys() - {"docs/reference/commands.md"}))
 def test_commands_and_their_flags_exist(page: str) -> None:
-    typed = [line.strip().removeprefix("$ ") for line, code in lines_of(page) if code]
+    """The page of commands is generated, and has usage lines that nobody can type."""
+    code = "\n".join(line.strip() for line, is_code in lines_of(page) if is_code)
+    typed = [re.sub(f"^{PROMPT}", "", line) for line in code.replace("\\\n", "").splitlines()]
     whole = [part for line in typed for part in line.split(" | ")]
     for line in [*whole, *spans_of(page)]:
         found = COMMAND.match(line)
@@ -343,8 +229,22 @@ def test_flags_and_variables_exist(page: str) -> None:
             assert variable in VARIABLES, span
 
 
+FOR_DEVELOPERS = {
+    f"docs/{page}.md"
+    for page in ("architecture", "design-notes", "development", "protocol", "scheduling")
+}
+
+
+def test_only_the_pages_about_upgrades_name_an_earlier_version() -> None:
+    """SECURITY.md has to say which clients are unsafe."""
+    allowed = {"CHANGELOG.md", "SECURITY.md", "docs/upgrade.md", *FOR_DEVELOPERS}
+    assert not [page for page in PAGES.keys() - allowed if re.search(r"\b0\.1\.0", PAGES[page])]
+
+
 def test_settings_exist() -> None:
-    text = "".join(PAGES[f"docs/{page}.md"] for page in ("install", "run", "access"))
+    text = "".join(
+        text for page, text in PAGES.items() if page not in FOR_DEVELOPERS and "python" not in page
+    )
     found = re.findall(r"(?:^ {4}|`)([a-z-]+) = ", text, re.MULTILINE)
     assert len(found) > 10 and not set(found) - set(KEYS)
 

@@ -52,6 +52,7 @@ TABLE = {
     "strew_build_info": Family("gauge", {"version": {__version__}}),
     "strew_chunk_bytes_received": Family("counter", {"source": {"origin", "near", "far", "local"}}),
     "strew_chunk_bytes_sent": Family("counter"),
+    "strew_chunk_bytes_saved": Family("counter"),
     "strew_site_bytes_received": Family("counter"),
     "strew_chunk_verify_failures": Family("counter"),
     "strew_door_source_bytes": Family("counter"),
@@ -233,7 +234,7 @@ def test_prometheus_has_no_fault_to_find(scrapes: Scrapes, whose: str) -> None:
 
 
 def test_operators_read_of_every_metric_with_its_labels() -> None:
-    page = (ROOT / "docs/monitoring.md").read_text()
+    page = (ROOT / "docs/reference/metrics.md").read_text()
     listed = re.findall(r"^\| `(strew_\w+?)(?:\{([\w,]+)\})?` \|", page, re.MULTILINE)
     read = {name: set(filter(None, labels.split(","))) for name, labels in listed}
     assert len(read) == len(listed)

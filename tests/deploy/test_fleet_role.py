@@ -16,6 +16,7 @@ import pytest
 from packages.tree import ROOT
 from tests.cli.processes import until
 from tests.deploy import booted, repositories
+from tests.docs.pages import lines_missing
 from tests.programs import program
 
 pytestmark = [pytest.mark.long, pytest.mark.faults, pytest.mark.timeout(2400)]
@@ -51,11 +52,7 @@ def steps_on_page(heading: str) -> list[tuple[str, str]]:
 
 
 def assert_shows(shown: str, output: str) -> None:
-    """Each line on the page is in the output. Times and what … stands for may differ."""
-    for line in shown.splitlines():
-        pattern = " +".join(re.escape(word) for word in line.split()).replace("…", ".*")
-        pattern = re.sub(r"(?<=after \+)[\d\\.]+", r"\\S+", pattern)
-        assert re.search(f"^ *{pattern} *$", output, re.MULTILINE), f"{line}\n{output}"
+    assert not lines_missing(shown, output), output
 
 
 class Fleet:

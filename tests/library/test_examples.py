@@ -33,13 +33,11 @@ def test_importing_loads_nothing_else(here: Path) -> None:
 
 
 def test_the_manual(here: Path) -> None:
-    write_model(here / "m")
     before_tables = (ROOT / "docs/python.md").read_text().partition("\n## Tables")[0]
     blocks = re.findall(r"```python\n(.*?)```", before_tables, re.S)
-    printed = python("-c", "".join(blocks) + "import asyncio; print(asyncio.run(head()))").stdout
-    steps = [f"policy:{step} {len(WEIGHTS)}" for step in (1, 2)]
-    ends = [WEIGHTS[-8:], WEIGHTS[:8], *steps, WEIGHTS[:8]]
-    assert printed.splitlines()[-5:] == list(map(str, ends))
+    comments = re.findall(r"print\(.*\)  # (.+)", "".join(blocks))
+    shown = [line for comment in comments for line in comment.split(", then ")]
+    assert len(shown) > 5 and python("-c", "".join(blocks)).stdout.splitlines() == shown
 
 
 FORKING = """

@@ -19,7 +19,9 @@ class Source:
     """Serves `files` by path, with ETag and ranges. `rate` limits each answer in bytes/s. What is
     in `pauses` stops an answer at an offset until the event is set."""
 
-    def __init__(self, files: dict[str, bytes], *, rate: float = 0.0, port: int = 0) -> None:
+    def __init__(
+        self, files: dict[str, bytes], *, rate: float = 0.0, port: int = 0, host: str = "127.0.0.1"
+    ) -> None:
         self.files = dict(files)
         self.rate = rate
         self.sent_bytes = 0
@@ -66,7 +68,7 @@ class Source:
             def log_message(self, *args: Any) -> None:
                 pass
 
-        self._server = ThreadingHTTPServer(("127.0.0.1", port), Handler)
+        self._server = ThreadingHTTPServer((host, port), Handler)
         self._server.daemon_threads = True
         self._server.socket.listen(128)  # a longer queue: ranges are requested at once
         self.port = self._server.server_address[1]

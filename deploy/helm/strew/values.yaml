@@ -1,4 +1,4 @@
-# docs/install.md, "Kubernetes", says how to install the chart.
+# docs/kubernetes.md says how to install the chart.
 
 image:
   # Built with the Dockerfile of the repository, and pushed to a registry of yours.

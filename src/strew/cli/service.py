@@ -164,7 +164,7 @@ async def hand_over(agent: Process, out: Output) -> None:
 
 
 def _write_log(transfer: Transfer, error: BaseException | None) -> None:
-    """Log the transfer; docs/monitoring.md lists the fields."""
+    """Log the transfer; docs/reference/metrics.md lists the fields."""
     fields: dict[str, Any] = {
         "artifact": transfer.artifact,
         "reference": transfer.reference,

@@ -1,4 +1,4 @@
-"""The node's metrics (Prometheus), named as docs/monitoring.md lists them.
+"""The node's metrics (Prometheus), named as docs/reference/metrics.md lists them.
 
 AgentMetrics counts events; Readings reads the present state when somebody scrapes. Known label
 values have a sample from the start: otherwise a rate would miss the first event.
