@@ -18,6 +18,7 @@ def speeds_of(*links, cores=1, uplink=None):
 
 def verdict(speeds, link, *samples, now=0.0, peer_limit=0):
     for sample in samples:
+        speeds.rate_of(link, peer_limit, now)
         link.delivery_rate = sample * 1e6
         speeds.on_sent(link, now)
     rate = speeds.rate_of(link, peer_limit, now)
@@ -37,7 +38,7 @@ def verdict(speeds, link, *samples, now=0.0, peer_limit=0):
         ([40, 45, 30], "quick"),
         ([5, 2237, 3835, 3, 526, 2557, 1, 2557], "fast"),
         ([2000] * 40 + [12] * 20, "fast"),
-        ([2000] * 40 + [4] * 15 + [280] + [4] * 16, "thorough"),
+        ([2000] * 40 + [4] * 250 + [280] * 16 + [4] * 250, "thorough"),
         ([0] * 8, "fast"),
     ],
 )
@@ -72,7 +73,7 @@ def test_a_busy_process_on_this_machine_is_no_slow_link():
     speeds = speeds_of(local, remote)
     assert verdict(speeds, local, 1820, 2645, 14, 14, 23, 106, 106, 106) == "fast"
     assert verdict(speeds, remote) == "unknown"
-    assert verdict(speeds, local, *[3] * 32) == "thorough"  # a tunnel
+    assert verdict(speeds, local, *[3] * 500) == "thorough"  # a tunnel
 
 
 def test_limits_need_no_samples():

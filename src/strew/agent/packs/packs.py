@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakSet
 
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
@@ -91,7 +91,7 @@ class Packs:
         self.has_packed = asyncio.Event()
         """Set when this node has made its first record."""
         self.by_swarm: dict[int, Pack] = {}
-        self._taken: WeakKeyDictionary[PeerLink, BoundedMap[int, Unpacks]] = WeakKeyDictionary()
+        self._taken: dict[PeerLink, BoundedMap[int, Unpacks]] = {}
         self._sweep: asyncio.TimerHandle | None = None
 
     def close(self) -> None:

@@ -108,7 +108,7 @@ class PackedSending:
 
     def on_sent(self, link: PeerLink, header: ChunkHeader, *, is_done: bool) -> None:
         """A chunk has left, or will not."""
-        if is_done and not header.form & Form.RECORD and self._speeds.measures(link):
+        if is_done and not header.form & Form.RECORD:
             self._speeds.on_sent(link, self._driver.now())
         if link in self._probes:
             self._probes[link].discard((header.swarm, header.chunk))
@@ -119,6 +119,7 @@ class PackedSending:
 
     def link_lost(self, link: PeerLink) -> None:
         """Drop the chunks that wait for a link."""
+        self._speeds.forget(link)
         self._probes.pop(link, None)
         for key in [key for key in self._waiting if key[0] is link]:
             del self._waiting[key]
@@ -129,9 +130,12 @@ class PackedSending:
         is_off = "never" in (self._packs.mode, self._mode_of(swarm))
         return None if is_off else self._packs.taken_by(link, swarm)
 
+    def _is_always(self, swarm: int) -> bool:
+        return "always" in (self._packs.mode, self._mode_of(swarm))
+
     def _rate_of(self, link: PeerLink, taken: Unpacks) -> float | None:
         """The rate by which the effort is chosen; None if it is not known yet."""
-        if "always" in (self._packs.mode, self._mode_of(taken.swarm)):
+        if self._is_always(taken.swarm):
             return 0.0
         return self._speeds.rate_of(link, taken.rate, self._driver.now())
 
@@ -160,6 +164,8 @@ class PackedSending:
         """Begin to make a record, if that pays. Returns False if the link must be measured
         first."""
         swarm, index = entry.action.swarm, entry.action.index
+        if link in self._speeds.fast and not self._is_always(swarm):
+            return True
         taken = self._taken_by(link, swarm)
         if taken is None or index in taken.refused:
             return True
@@ -189,10 +195,11 @@ class PackedSending:
     def _send_now(self, link: PeerLink, entry: _Waiting) -> None:
         manifest, action = entry.manifest, entry.action
         swarm, index = action.swarm, action.index
-        pack, taken = self._packs.by_swarm.get(swarm), self._taken_by(link, swarm)
-        form, record = 0, None
-        if pack is not None and taken is not None and not entry.is_probe:
-            form = 0 if index in taken.refused else pack.forms[index]
+        pack = self._packs.by_swarm.get(swarm)
+        form, record = pack.forms[index] if pack is not None else 0, None
+        taken = self._taken_by(link, swarm) if form else None
+        if taken is None or entry.is_probe or index in taken.refused:
+            form = 0
         if pack is not None and taken is not None and form & Form.RECORD:
             if index in pack.came_packed or self._speeds.effort_at(self._rate_of(link, taken)):
                 record = self._kept(taken, index)

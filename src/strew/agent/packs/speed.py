@@ -11,7 +11,6 @@ import math
 from collections import deque
 from collections.abc import Mapping
 from itertools import islice
-from weakref import WeakKeyDictionary
 
 from strew.packing.packer import QUICK, Effort, thorough_at
 from strew.protocol.messages import PeerId
@@ -35,6 +34,9 @@ LATER_SAMPLES, HIGH_SAMPLES = 32, 4
 """After that its rate is the fourth highest of the last 32, so that neither a burst nor a receiver
 that waits for its processor counts."""
 
+UNMEASURED_CHUNKS = 16
+"""A link that is known to be fast sends so many chunks between two looks at it."""
+
 MEASURED_FOR_S = 600.0
 """After this time a slow link is measured again."""
 
@@ -54,7 +56,7 @@ class _Samples:
         self._expire(now)
         rates.append(rate)
         self._added_s = now
-        if len(rates) == LATER_SAMPLES:
+        if self.are_many:
             self._rate = sorted(rates)[-HIGH_SAMPLES]
         elif len(rates) <= FIRST_SAMPLES and self._rate is None:
             last = max(islice(reversed(rates), SLOW_SAMPLES))
@@ -67,6 +69,10 @@ class _Samples:
         """None if it is too early to tell, or the samples are too old."""
         self._expire(now)
         return self._rate
+
+    @property
+    def are_many(self) -> bool:
+        return len(self._rates) == LATER_SAMPLES
 
     def _expire(self, now: float) -> None:
         if now - self._added_s >= MEASURED_FOR_S:
@@ -82,17 +88,28 @@ class LinkSpeeds:
         self._uplink = uplink
         self._cores = cores
         self._slow_rate = min(cores * QUICK_BYTES_PER_S, UNPACKING_BYTES_PER_S)
-        self._by_link: WeakKeyDictionary[PeerLink, tuple[_Samples, ...]] = WeakKeyDictionary()
+        self._by_link: dict[PeerLink, tuple[_Samples, ...]] = {}
+        """The links whose rate was ever needed."""
+        self.fast: dict[PeerLink, int] = {}
+        """The links that need no look now, each with the number of chunks until the next."""
         self._of_all = _Samples(self._slow_rate)
         """These stand for links that have too few of their own, because they share the uplink."""
 
-    def measures(self, link: PeerLink) -> bool:
-        """Whether the rate of a link was ever needed."""
-        return link in self._by_link
+    def forget(self, link: PeerLink) -> None:
+        """A link is closed."""
+        self._by_link.pop(link, None)
+        self.fast.pop(link, None)
 
     def on_sent(self, link: PeerLink, now: float) -> None:
         """A chunk was sent as it is. Connections that send at the same time share the uplink, so a
         sample is the rate of one, times their number."""
+        if link in self.fast:
+            self.fast[link] -= 1
+            if self.fast[link]:
+                return
+            del self.fast[link]
+        if link not in self._by_link:
+            return
         rate = link.delivery_rate or math.inf
         if rate <= self._slow_rate:
             rate *= 1 + sum(other.is_sending for other in self._links.values() if other is not link)
@@ -105,6 +122,8 @@ class LinkSpeeds:
         measured = next(filter(None, (each.rate(now) for each in self._samples_of(link))), None)
         limits = (measured, peer_limit, self._uplink.rate_bytes_per_s, link.rate_limit)
         rate = min(filter(None, limits), default=math.inf)
+        if rate > self._slow_rate and measured and self._samples_of(link)[0].are_many:
+            self.fast.setdefault(link, UNMEASURED_CHUNKS)
         return rate if measured or rate <= self._slow_rate else None
 
     def _samples_of(self, link: PeerLink) -> tuple[_Samples, ...]:
