@@ -39,7 +39,7 @@ def test_names_and_an_upload_under_way(fleet: Members, tmp_path: Path) -> None:
     lines = [line for line in terminal.screen if line.strip()]
     assert len(lines) == 4 and max(map(len, lines)) <= 80, lines
     assert lines[1].endswith(f"{artifact[:19]}…")
-    assert lines[3].startswith("rows with - have no name")
+    assert lines[3].startswith("rows with - are not published")
     pushing.stop()
 
 

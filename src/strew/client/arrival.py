@@ -69,7 +69,7 @@ async def newest_of(pattern: str, settings: Settings) -> Found:
             default=None,
         )
         if newest is None:
-            raise NotFoundError(f"no name matches {pattern}")
+            raise NotFoundError(f"no version matches {pattern}")
         key = fleet_key(settings, *settings.at)
         return await resolve_trusted(client, parse_name(newest.reference), settings, key)
 

@@ -361,7 +361,8 @@ def _name_for(source: str | BinaryIO, name: str | None) -> Name:
         if name is not None:
             return parse_name(name, LATEST)
         raise UsageError(
-            "standard input needs a name", hint="strew push - NAME:TAG; NAME is also the file name"
+            "standard input needs a NAME:TAG",
+            hint="strew push - NAME:TAG; NAME is also the file name",
         )
     if name is not None:
         is_name = ":" in source and not (_is_id(source) or is_address(source))
@@ -373,7 +374,7 @@ def _name_for(source: str | BinaryIO, name: str | None) -> Name:
         return parse_name(name, LATEST)
     if _is_id(source):
         raise UsageError(
-            f"{quoted(source)}: publishing a stored artifact needs a name",
+            f"{quoted(source)}: publishing a stored artifact needs a NAME:TAG",
             hint="strew push ID NAME:TAG",
         )
     base = name_in(source) if is_address(source) else os.path.basename(os.path.abspath(source))

@@ -152,7 +152,7 @@ def diagnose(machine: Observation, medians: FleetMedians) -> Diagnosis:
     if machine.state == "failed":
         why, remedy = parted(machine.reason or FAILED)
         return Diagnosis(
-            "failed", why, remedy or "see its log; it tries again when the name is pushed"
+            "failed", why, remedy or "see its log; it tries again when the version is pushed"
         )
     is_done = machine.state == "seeding"
     if is_done and not machine.is_origin:

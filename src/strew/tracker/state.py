@@ -235,7 +235,7 @@ class MemoryState:
             return []
         gone = [p for p in self.names.withdrawn() if p.reference not in given]
         if over > len(gone):
-            raise DeniedError(f"too many names: this tracker keeps at most {REFERENCES_MAX}")
+            raise DeniedError(f"too many versions: this tracker keeps at most {REFERENCES_MAX}")
         return gone[:over]
 
     def _make_room(self) -> None:

@@ -218,7 +218,7 @@ class Retention:
         elif self._named.is_surplus(artifact):
             await self._let_go(stored, seen_s, "newer versions are kept")
         elif names.was_withdrawn(artifact):
-            await self._let_go(stored, seen_s, "its name was withdrawn")
+            await self._let_go(stored, seen_s, "its version was removed")
         elif stored.kind == "installed" and self._folder.is_overtaken(stored, names):
             await self._let_go(stored, seen_s, "its tag was given to another artifact")
         else:
@@ -292,7 +292,7 @@ class Retention:
             with contextlib.suppress(NotFoundError):  # it was deleted since the store was listed
                 await in_thread(self._store.unpin, stored.artifact)
                 _log.info(
-                    "no published name any more: deleted when the disk is full",
+                    "no longer published: deleted when the disk is full",
                     artifact=stored.artifact,
                     name=stored.name,
                 )

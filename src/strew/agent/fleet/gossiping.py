@@ -235,7 +235,7 @@ class Gossiping:
             port, address = self.port.port, Address(partner.host, partner.port)
             _log.warning(
                 "no UDP datagrams arrive, though members answer over TCP: "
-                "without a tracker, names arrive late or never",
+                "without a tracker, versions arrive late or never",
                 port=port,
                 remedy=f"open UDP port {port} and that of the other members both ways; to check "
                 f"it, stop this node and run 'strew doctor --join {address}'",

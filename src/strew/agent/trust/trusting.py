@@ -220,7 +220,7 @@ class Trusting:
 
 
 _REMEDY = {
-    "unsigned": "update 'strew serve', which signs its names at the start, or push it again",
+    "unsigned": "update 'strew serve', which signs its versions at the start, or push it again",
     "untrusted": "to trust its publisher, give this node the public key with --trust or "
     "'strew key trust'; 'strew serve' and 'strew key new' print theirs",
     "older": "an old record was replayed, or its origin lost its state: push it again",

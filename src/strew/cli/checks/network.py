@@ -131,8 +131,8 @@ def _skew(address: Address, report: ProbeReport, started_s: float, ended_s: floa
     if skew_s <= CLOCK_SKEW_MAX_S:
         return Finding("clock skew", "ok", f"{address} and this machine differ by {skew_s:.1f} s")
     remedy = (
-        "synchronise both clocks, for example with NTP: name versions and token expiry depend on "
-        "them"
+        "synchronise both clocks, for example with NTP: the order of pushes and token expiry "
+        "depend on them"
     )
     detail = f"{address} and this machine differ by {skew_s:.0f} s"
     return Finding("clock skew", "warning", detail, remedy)

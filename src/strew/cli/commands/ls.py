@@ -40,7 +40,7 @@ async def ls(
     else:
         out.lines(table(rows, right=("SIZE", "CHUNKS", "AGE")))
         if unnamed:
-            out.note("rows with - have no name: uploads in progress, or old versions")
+            out.note("rows with - are not published: uploads in progress, or old versions")
     stored = {report.artifact: report.held for report in artifacts}
     lost = [record.reference for record in publications if not stored.get(record.artifact, True)]
     if lost:

@@ -52,7 +52,7 @@ async def rm(
 ) -> int:
     """Withdraw each name. An unknown one does not prevent the others."""
     if not names:
-        raise UsageError("no name given", hint="strew rm NAME:TAG; 'strew ls' lists them")
+        raise UsageError("no version given", hint="strew rm NAME:TAG; 'strew ls' lists them")
     # parse all before withdrawing any
     images = [parse_image(text) for text in names if is_image_address(text)]
     wanted = list(dict.fromkeys(parse_name(text) for text in names if not is_image_address(text)))

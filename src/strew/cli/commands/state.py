@@ -24,7 +24,7 @@ PLACE = "data folder of 'strew serve', postgresql://USER@HOST/DATABASE, or a fil
 @app.command
 def copy(
     source: Annotated[str, Parameter(help=f"A {PLACE}.")],
-    target: Annotated[str, Parameter(help="Like SOURCE; it must not have any names yet.")],
+    target: Annotated[str, Parameter(help="Like SOURCE; it must not have any versions yet.")],
     /,
     *,
     out: Output = Output(),

@@ -209,7 +209,7 @@ def out_of_turn(record: Publication, last: int, now: float) -> Refused | None:
         return Refused(
             "conflict",
             f"{record.reference}: version {record.version} is not above {last}",
-            "another name was given meanwhile: push again",
+            "another push took the tag meanwhile: push again",
         )
     if is_too_far(record.version, last, now):
         return Refused(
