@@ -94,7 +94,7 @@ class Parts:
         sampler: Any = SimpleNamespace(
             add_work_time=lambda artifact, seconds: None,
             bad_chunk=lambda artifact: None,
-            chunk_received=lambda artifact, index, source, size: self.sampled.append(source),
+            chunk_received=lambda artifact, index, source, *sizes: self.sampled.append(source),
         )
         metrics: Any = SimpleNamespace(
             chunk_received=lambda source, size, saved: self.counted.append(source),
