@@ -64,7 +64,7 @@ async def test_from_the_list_into_a_transfer_and_back(crowd: Crowd) -> None:
     async with opened(crowd) as pilot:
         await until(pilot, lambda: "1 transfer" in text_of(pilot, "#head"), "the list")
         assert line_of(pilot, 0).startswith(REFERENCE)
-        assert f" of {NODES} " in line_of(pilot, 0)
+        assert f" of {NODES} " in line_of(pilot, 0).replace(",", " ")  # one may be paused
         await pilot.press("enter")
         await until(pilot, lambda: isinstance(pilot.app.screen, TransferScreen), "the page")
         await until(pilot, lambda: len(transfer(pilot).order) == NODES + 1, "the machines")
