@@ -37,7 +37,10 @@ def test_what_is_on_the_disk_needs_no_tracker_and_other_calls_wait_for_it(
         with strew.open(ref, "w.bin") as file:
             assert file.path is not None and file.read() == WEIGHTS
         assert strew.get(ref, "in").fetched_bytes == 0
-    assert strew.wait_for("model:1") == held
+    assert strew.wait_for("model:1") == strew.wait_for("model:*") == held
+    for pattern, after in (("note:*", None), ("model:*", held)):
+        with pytest.raises(strew.DeadlineExceededError):
+            strew.wait_for(pattern, after=after, timeout=0.2)
     assert fsspec.filesystem("strew").isfile("model:1/w.bin")
     with pytest.raises(strew.DeadlineExceededError, match="cannot be reached"):
         strew.open("note:1", timeout=0.3)

@@ -17,9 +17,7 @@ from strew.client.connection import (
     Deadline,
     Found,
     Reached,
-    connected,
     member_clients,
-    resolve_trusted,
     trackers_of,
 )
 from strew.client.download_folder import place_for, turn_at
@@ -32,13 +30,11 @@ from strew.client.listener import Listener, TransferListener, TransferState
 from strew.client.this_machine import OnDisk, place_at, snapshots
 from strew.client.waiting import START_S
 from strew.content.manifest import Manifest
-from strew.content.reference import Reference, parse_name
+from strew.content.reference import Reference
 from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import InputChangedError, NotFoundError, UnavailableError
 from strew.fleet import FleetKey
 from strew.limits.backoff import Backoff
-from strew.protocol.publication import Publication
-from strew.protocol.releases import is_pointer
 from strew.settings.settings import Settings
 from strew.store.system.posix import as_disk_errors
 from strew.store.target.changes import mark_at
@@ -57,26 +53,6 @@ class Arrival(NamedTuple):
     found: Found
     path: Path
     release: Callable[[], None]
-
-
-async def newest_of(pattern: str, settings: Settings) -> Found:
-    """The name that was published last of those that match. Raises NotFoundError if none does."""
-    async with connected(settings) as client:
-        names = await client.names()
-        newest = max(
-            (each for each in names if is_version(each) and follows([pattern], each.reference)),
-            key=lambda publication: publication.version,
-            default=None,
-        )
-        if newest is None:
-            raise NotFoundError(f"no version matches {pattern}")
-        key = fleet_key(settings, *settings.at)
-        return await resolve_trusted(client, parse_name(newest.reference), settings, key)
-
-
-def is_version(publication: Publication) -> bool:
-    """Whether a name is that of files, and not of an image or of a step of a release."""
-    return bool(publication.name) and not is_pointer(publication.reference)
 
 
 async def published(

@@ -71,15 +71,16 @@ def remember_name(data: Path | None, key: FleetKey, publication: Publication) ->
                 write_whole(record, content, durable=False)
 
 
-def remembered_name(data: Path | None, key: FleetKey, reference: str) -> Publication | None:
-    """The latest version of a name that was downloaded. Its signatures are not checked."""
+def remembered_names(data: Path | None, key: FleetKey) -> list[Publication]:
+    """The versions of a fleet that were downloaded by name. Their signatures are not checked."""
     found = []
     for home in _homes(data):
-        for record in (home / _FOLDER).glob(f"*/{_name_record(key, reference)}"):
+        for record in (home / _FOLDER).glob(f"*/{_NAME}*"):
             with suppress(OSError, msgspec.DecodeError):
-                found.append(msgspec.json.decode(record.read_bytes(), type=Publication))
-    named = (publication for publication in found if publication.reference == reference)
-    return max(named, key=lambda publication: publication.version, default=None)
+                publication = msgspec.json.decode(record.read_bytes(), type=Publication)
+                if record.name == _name_record(key, publication.reference):
+                    found.append(publication)
+    return found
 
 
 def remembered_manifest(data: Path | None, artifact: ArtifactId) -> bytes | None:

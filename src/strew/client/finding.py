@@ -18,16 +18,18 @@ from strew.client.connection import (
     require_trusted,
     resolve_trusted,
 )
-from strew.client.downloads import remembered_manifest, remembered_name
+from strew.client.downloads import remembered_manifest, remembered_names
 from strew.client.this_machine import snapshots
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
-from strew.content.reference import Address, Link, Name, Reference
+from strew.content.reference import Address, Link, Name, Reference, parse_name
+from strew.discovery.announce.patterns import follows
 from strew.errors import DatabaseAwayError, NotFoundError, StrewError
 from strew.fleet import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.protocol.publication import Publication
+from strew.protocol.releases import is_pointer
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
@@ -39,6 +41,10 @@ FIRST_ANSWER_S = 10.0
 _T = TypeVar("_T")
 
 _answered: BoundedMap[tuple[Address, ...], None] = BoundedMap(64)
+
+_last_used: BoundedMap[str, ArtifactId | None] = BoundedMap(64)
+"""What each name or pattern has meant in the present outage. A program that waits for the next
+version asks every second, and is warned only once."""
 
 _log = Logger(__name__)
 
@@ -82,30 +88,75 @@ async def find_version(settings: Settings, key: FleetKey, reference: Reference) 
     name = reference.name if isinstance(reference, Link) else reference
     if str(name).startswith(ARTIFACT_ID_PREFIX):
         return Found(ArtifactId(str(name)), "", None)
-    try:
+
+    async def ask() -> Found:
         async with connected(settings, reference) as client:
             return await resolve_trusted(client, reference, settings, key)
+
+    return await _asked_or_here(
+        ask, str(name), lambda known: known.reference == str(name), settings, key
+    )
+
+
+async def find_newest(settings: Settings, key: FleetKey, pattern: str) -> Found:
+    """The name that was published last of those that match; during an outage, of those on this
+    machine. Raises NotFoundError if none matches, and what `resolve_trusted` raises."""
+
+    def is_meant(known: Publication) -> bool:
+        is_of_files = bool(known.name) and not is_pointer(known.reference)
+        return is_of_files and follows([pattern], known.reference)
+
+    async def ask() -> Found:
+        async with connected(settings) as client:
+            meant = filter(is_meant, await client.names())
+            if (newest := max(meant, key=lambda known: known.version, default=None)) is None:
+                raise NotFoundError(f"no version matches {pattern}")
+            return await resolve_trusted(client, parse_name(newest.reference), settings, key)
+
+    return await _asked_or_here(ask, pattern, is_meant, settings, key)
+
+
+async def _asked_or_here(
+    ask: Callable[[], Awaitable[Found]],
+    text: str,
+    is_meant: Callable[[Publication], bool],
+    settings: Settings,
+    key: FleetKey,
+) -> Found:
+    """The tracker's answer for a name or a pattern. During an outage it is the latest trusted
+    version on this machine that is meant."""
+    try:
+        found = await ask()
     except OUTAGE as error:
-        for known in await _versions_here(settings, key, name):
+        for known in await versions_here(settings, key, is_meant):
             with suppress(StrewError):
                 await require_trusted(known, settings, key)
-                _log.warning("using the version on this machine", name=str(name), reason=str(error))
+                if _last_used.get(text) != known.artifact:
+                    _last_used[text] = known.artifact
+                    _log.warning(
+                        "using the version on this machine", name=known.reference, reason=str(error)
+                    )
                 return Found(known.artifact, known.reference, known)
         raise
+    _last_used[text] = None
+    return found
 
 
-async def _versions_here(settings: Settings, key: FleetKey, name: Name) -> list[Publication]:
-    """The versions of a name that programs have downloaded or nodes have, the latest first."""
-    found: list[Publication] = []
-    downloaded = await in_thread(remembered_name, settings.data, key, str(name))
-    if downloaded is not None:
-        raw = await in_thread(remembered_manifest, settings.data, downloaded.artifact)
-        found += [downloaded] if raw is not None else []
+async def versions_here(
+    settings: Settings, key: FleetKey, is_meant: Callable[[Publication], bool]
+) -> list[Publication]:
+    """The versions that are meant, of those that programs have downloaded or nodes have, the latest
+    first. Their signatures are not checked."""
+    found = [
+        known
+        for known in filter(is_meant, await in_thread(remembered_names, settings.data, key))
+        if await in_thread(remembered_manifest, settings.data, known.artifact) is not None
+    ]
     async with member_clients(settings, key) as clients:
         for node, state in await snapshots(clients, key):
             with suppress(StrewError):
-                if (known := await node.resolve(name)).artifact in state.swarms:
-                    found.append(known)
+                meant = filter(is_meant, await node.names())
+                found += (known for known in meant if known.artifact in state.swarms)
     return sorted(found, key=lambda publication: publication.version, reverse=True)
 
 

@@ -16,10 +16,11 @@ from pathlib import Path
 from typing import Unpack
 
 from strew.client.activate import Activate, run_activate
-from strew.client.arrival import arrival, newest_of, published
+from strew.client.arrival import arrival, published
 from strew.client.connection import Deadline, Found, Reached, connected
-from strew.client.finding import patiently
-from strew.client.get import Get, getting
+from strew.client.finding import find_newest, patiently
+from strew.client.fleetkey import fleet_key
+from strew.client.get import Get, Wording, getting
 from strew.client.naming import own_signatory, withdraw
 from strew.client.push import Push, is_path, run_push, times_of
 from strew.client.status import reference_in, transfer_status
@@ -93,6 +94,9 @@ def get(
     return Operation(work, progress, timeout)
 
 
+_WORDING = Wording(output="into", replace="replace=True", inside="into={!r} puts it inside")
+
+
 def fetching(
     request: Get, into: StrPath | None, options: Options
 ) -> Callable[[Reporter, Deadline], AbstractAsyncContextManager[Fetched]]:
@@ -103,7 +107,9 @@ def fetching(
     @asynccontextmanager
     async def fetched(out: Reporter, limit: Deadline) -> AsyncIterator[Fetched]:
         reference, own = await version_meant(request.reference, settings, limit)
-        meant = dataclasses.replace(request, reference=reference, output=output, is_embedded=True)
+        meant = dataclasses.replace(
+            request, reference=reference, output=output, is_embedded=True, wording=_WORDING
+        )
         async with AsyncExitStack() as stack:
             with _keeping_working_folder():
                 got = await stack.enter_async_context(getting(meant, own, out, limit))
@@ -268,7 +274,8 @@ def wait_for(
             limit.reached = lambda: Reached(state)
             if not pattern:
                 return await version_found(ref, settings, limit)
-            found = await patiently(partial(newest_of, pattern, settings), settings.at, limit)
+            newest = partial(find_newest, settings, fleet_key(settings, *settings.at), pattern)
+            found = await patiently(newest, settings.at, limit)
             return found.artifact, found
 
         reference, found = await published(find, is_wanted)
