@@ -1,15 +1,17 @@
 """The text of tickets, and `strew share` with `strew get`."""
 
+import io
 import random
 from pathlib import Path
 
 import pytest
 
-from strew.client.tickets.ticket import PREFIX, Ticket, parse_ticket
+import strew
+from strew.client.tickets.ticket import PREFIX, Ticket, parse_ticket, read_reference
 from strew.content.digest import ArtifactId
 from strew.errors import UsageError, quoted, without_credentials
 from strew.fleet import FleetKey
-from tests.cli.processes import Running, environment, run, until
+from tests.cli.processes import Running, call, environment, run, until
 
 TICKET = Ticket(
     FleetKey(random.Random(1).randbytes(32)),
@@ -33,6 +35,31 @@ def test_a_ticket_that_is_cut_or_mistyped_is_refused_and_not_repeated() -> None:
     for wrong in [*mistyped, *(text[:at] for at in places), f"{PREFIX}é"]:
         with pytest.raises(UsageError, match=r"^the ticket is incomplete or damaged"):
             parse_ticket(wrong)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_standard_input_is_read_to_the_end_of_the_ticket(encoding: str) -> None:
+    text = TICKET.text
+    stream = io.BytesIO(f"\r\n{text[:80]}\r\n  {text[80:]}\r\nmore\n".encode(encoding))
+    assert parse_ticket(read_reference(stream)) == parse_ticket(f"\ufeff{text}") == TICKET
+    assert stream.read().replace(b"\0", b"") == b"more\n"
+    for first, rest in (("app:1", "\nmore"), (text[:80], "\n\nmore")):
+        assert read_reference(io.BytesIO((first + rest).encode(encoding))) == first
+
+
+def test_a_ticket_in_the_wrong_place_is_explained_and_not_repeated(tmp_path: Path) -> None:
+    text, env = f"{TICKET.text[:40]}\n{TICKET.text[40:]}", environment(tmp_path)
+    for command, word, message in (
+        ("show", text, "not a ticket"),
+        ("status", text, "not a ticket"),
+        ("get", f"{text}/config.json", "--include '/config.json'"),
+    ):
+        done = call(command, word, env=env, cwd=tmp_path)
+        assert done.code == 2 and message in done.err
+        assert text[10:30] not in done.err and text[45:60] not in done.err
+    for function in (strew.open, strew.wait_for, strew.status, strew.list):
+        with pytest.raises(UsageError, match="not a ticket"):
+            function(text)
 
 
 def test_messages_and_logs_hide_a_ticket() -> None:

@@ -27,12 +27,13 @@ from strew.client.fleetkey import fleet_key
 from strew.client.listener import Listener
 from strew.client.remote_sources import Import
 from strew.client.this_machine import node_with
-from strew.client.tickets.ticket import is_ticket, parse_ticket
+from strew.client.tickets.ticket import parse_ticket
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import (
     Address,
     Reference,
+    is_ticket,
     parse_reference,
 )
 from strew.content.selection import EVERYTHING, Selection

@@ -21,6 +21,9 @@ from strew.errors import UsageError, quoted
 
 LINK_PREFIX = "strew://"
 
+TICKET_PREFIX = "ticket+"
+"""No name contains a plus sign, so no other reference begins like a ticket of `strew share`."""
+
 LATEST = "latest"
 """The default tag."""
 
@@ -122,8 +125,23 @@ def parse_reference(text: str, tag: str = LATEST) -> Reference:
     return parse_name(text, tag)
 
 
+def is_ticket(text: str) -> bool:
+    """Whether a reference is meant to be a ticket; see strew.client.tickets.ticket."""
+    return text.lstrip("\ufeff").lstrip().startswith(TICKET_PREFIX)
+
+
+def refuse_ticket(text: str) -> None:
+    """Raises UsageError, which does not repeat the secret, if a text is a ticket."""
+    if is_ticket(text):
+        raise UsageError(
+            "this takes a name in a fleet, not a ticket",
+            hint="a ticket is only for downloads: 'strew get TICKET', or strew.get in Python",
+        )
+
+
 def parse_name(text: str, tag: str = "") -> Name:
     """Read NAME:TAG, or NAME alone if it then means `tag`; UsageError otherwise."""
+    refuse_ticket(text)
     name, colon, named = text.partition(":")
     if not colon and not tag:
         raise UsageError(f"{quoted(text)}: no tag, a version is NAME:TAG")
@@ -216,6 +234,7 @@ def _parse_id(text: str) -> ArtifactId:
 
 
 def _parse_link(text: str, tag: str) -> Link:
+    refuse_ticket(text.removeprefix(LINK_PREFIX))
     address_text, slash, name_text = text[len(LINK_PREFIX) :].partition("/")
     if not slash:
         raise UsageError(

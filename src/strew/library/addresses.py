@@ -15,7 +15,6 @@ from strew.client.connection import Deadline, Found, trackers_of
 from strew.client.finding import find_version, patiently
 from strew.client.fleetkey import fleet_key
 from strew.client.reading import GoneError
-from strew.client.tickets.ticket import is_ticket
 from strew.content.digest import ARTIFACT_ID_PREFIX, parse_artifact_id
 from strew.content.reference import (
     LINK_PREFIX,
@@ -23,8 +22,10 @@ from strew.content.reference import (
     Link,
     Name,
     Reference,
+    is_ticket,
     parse_address,
     parse_reference,
+    refuse_ticket,
 )
 from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import (
@@ -171,6 +172,7 @@ def pattern_meant(text: str, settings: Settings) -> tuple[str, Settings]:
     """A pattern such as `app:*`, and settings with the trackers that stand before it. Raises
     UsageError if it is invalid."""
     path = text.removeprefix(LINK_PREFIX)
+    refuse_ticket(path)
     first, slash, rest = path.partition("/")
     if slash and ":" in first:
         path = rest

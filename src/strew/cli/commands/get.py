@@ -34,10 +34,11 @@ from strew.client.connection import deadline
 from strew.client.download import Downloaded, Job
 from strew.client.get import STANDARD_OUTPUT, Get, getting
 from strew.client.text import travelled
-from strew.client.tickets.ticket import is_ticket
+from strew.client.tickets.ticket import read_reference
 from strew.content.reference import (
     NODE_PORT,
     Address,
+    is_ticket,
     parse_address,
 )
 from strew.errors import UsageError, quoted
@@ -58,8 +59,6 @@ _REFERENCE = Parameter(
     "or - to read one of these from standard input.",
     allow_leading_hyphen=True,
 )
-
-REFERENCE_CHARS_MAX = 4096
 
 _ITS_FILES = ("/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 """Other names of standard output."""
@@ -85,7 +84,12 @@ async def get(
     files: SelectionFlags = ALL_FILES,
     stay: Annotated[bool, flag("--stay", "Keep serving it to other nodes until stopped.")] = False,
     replace: Annotated[
-        bool, flag("--replace", "Replace the target folder even if it has other content.")
+        bool,
+        flag(
+            "--replace",
+            "Replace a folder even if it has other content. Files that strew did not install are "
+            "kept: in the folder, or next to it in NAME.before-strew.",
+        ),
     ] = False,
     hf_cache: Annotated[
         bool,
@@ -150,7 +154,7 @@ async def get(
 def _reference_in(argument: str) -> str:
     """The reference that an argument gives. Other users of the machine must not see a ticket."""
     if argument == "-":
-        return sys.stdin.readline(REFERENCE_CHARS_MAX).strip()
+        return read_reference(sys.stdin.buffer)
     if argument.startswith("-"):
         raise UsageError(f"unknown flag {quoted(argument)}", hint="'strew get --help' lists all")
     if is_ticket(argument):

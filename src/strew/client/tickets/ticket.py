@@ -14,19 +14,24 @@ It is `ticket+` and these bytes in base64url (RFC 4648, section 5):
 
 import base64
 import binascii
+import codecs
 import ipaddress
 import struct
 import zlib
+from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import BinaryIO, Final
 
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
-from strew.content.reference import Address
-from strew.errors import UsageError
+from strew.content.reference import TICKET_PREFIX, Address, is_ticket
+from strew.errors import UsageError, quoted
 from strew.fleet import FleetKey
+from strew.store.system.textfile import decode_text
 
-PREFIX: Final = "ticket+"
-"""No name contains a plus sign, so no other reference begins like this."""
+PREFIX: Final = TICKET_PREFIX
+
+INPUT_BYTES_MAX: Final = 4096
+"""Far more than the longest reference, or a ticket in UTF-16."""
 
 HOSTS_MAX: Final = 8
 """Addresses of the sharing machine in one ticket. Each makes it longer, and is tried by all."""
@@ -62,19 +67,51 @@ class Ticket:
         return PREFIX + base64.urlsafe_b64encode(raw + _checksum(raw)).decode().rstrip("=")
 
 
-def is_ticket(text: str) -> bool:
-    """Whether a reference is meant to be a ticket."""
-    return text.lstrip().startswith(PREFIX)
+def read_reference(stream: BinaryIO) -> str:
+    """The reference or the ticket at the start of a stream, as any editor saves it. No line after
+    it is read, as the stream may stay open. A damaged ticket ends at an empty line."""
+    raw, text = b"", ""
+    while line := stream.readline(INPUT_BYTES_MAX - len(raw)):
+        raw += line
+        if raw.startswith(codecs.BOM_UTF16_LE) and len(raw) % 2:
+            raw += stream.read(1)  # the second byte of the line feed
+        before = text
+        try:
+            text = decode_text(raw).strip()
+        except UnicodeDecodeError:
+            raise UsageError("standard input is not text", hint="give a ticket or a name") from None
+        if text and (text == before or not is_ticket(text) or _is_whole(text)):
+            break
+        if len(raw) >= INPUT_BYTES_MAX:
+            break
+    return text
+
+
+def _is_whole(text: str) -> bool:
+    with suppress(UsageError):
+        return bool(_parse(text.partition("/")[0]))
+    return False
 
 
 def parse_ticket(text: str) -> Ticket:
     """Read a ticket, which may have been wrapped over several lines. Raises UsageError if it is
-    damaged, or was made by a newer version."""
+    damaged, was made by a newer version, or has a path after it."""
+    word, _, path = text.partition("/")
+    ticket = _parse(word)
+    if path := path.strip():
+        raise UsageError(
+            "a ticket takes no path after it",
+            hint=f"select files with --include {quoted('/' + path)}, or include= in Python",
+        )
+    return ticket
+
+
+def _parse(text: str) -> Ticket:
     damaged = UsageError(
         "the ticket is incomplete or damaged", hint=f"copy all of it; it begins with {PREFIX}"
     )
     try:
-        whole = base64.urlsafe_b64decode("".join(text.split()).removeprefix(PREFIX) + "==")
+        whole = base64.urlsafe_b64decode("".join(text.split()).partition(PREFIX)[2] + "==")
     except (binascii.Error, ValueError):
         raise damaged from None
     raw = whole[:-_CHECKSUM_BYTES]
