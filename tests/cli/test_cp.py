@@ -4,6 +4,7 @@ import os
 import random
 import shlex
 import signal
+import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -254,3 +255,63 @@ def test_a_second_copy_over_a_slow_link_is_a_patch(hosts: Hosts) -> None:
         shares.append((final["sent_bytes"] - final["saved_bytes"]) / len(content))
     assert 0.2 < shares[0] < 0.45 and shares[1] < 0.01
     assert len(list(hosts.folder.glob("home/**/pushed/*"))) == 1
+
+
+def portrait(folder: Path) -> dict[Path, tuple[int, int]]:
+    paths = (folder, *folder.rglob("*"))
+    return {path: (path.stat().st_ino, path.stat().st_ctime_ns) for path in paths}
+
+
+@pytest.mark.long
+def test_a_source_that_strew_installed_is_never_changed(hosts: Hosts) -> None:
+    assert hosts.cp("m", "own:").code == 0
+    source = hosts.folder / "hosts/own/m"
+    (hosts.folder / "hosts/inside").symlink_to(source / "sub")
+    before = portrait(source)
+    done = hosts.cp(str(source), "own,inside,other:", "--exclude", "*.bin", "--replace", "--json")
+    assert [host["host"] for host in done.final["copied"]] == ["own", "other"]
+    assert "is inside the source" in done.final["failed"][0]["message"]
+    assert portrait(source) == before
+    assert hosts.files("other") == ["m", "m/sub", "m/sub/notes"]
+
+
+@pytest.mark.long
+def test_an_installed_folder_is_updated_whatever_is_in_it(hosts: Hosts) -> None:
+    assert hosts.cp("m", "a:").code == 0
+    logs = [f"m/log{number}" for number in range(5)]
+    for log in logs:
+        (hosts.folder / "hosts/a" / log).touch()
+    (hosts.folder / "m/sub").rename(hosts.folder / "m/new")
+    assert hosts.cp("m", "a:", "--exclude", "*.bin").code == 0
+    assert hosts.files("a") == ["m", *logs, "m/new", "m/new/notes", "m/w.bin"]
+    (hosts.folder / "m/w.bin").unlink()
+    assert hosts.cp("m", "a:").code == 0
+    assert hosts.files("a") == ["m", *logs, "m/new", "m/new/notes"]
+
+
+@pytest.mark.long
+def test_folders_that_strew_did_not_install(hosts: Hosts) -> None:
+    for path in ("similar/m/w.bin", "similar/m/log", "other/m/letter"):
+        (hosts.folder / "hosts" / path).parent.mkdir(parents=True, exist_ok=True)
+        (hosts.folder / "hosts" / path).touch()
+    done = hosts.cp("m", "similar,other:")
+    assert "all that was there is now in 'm.before-strew'" in done.err
+    assert "m.before-strew/log" in hosts.files("similar")
+    assert "other content (choose another folder; --replace " in done.err
+    assert hosts.files("other") == ["m", "m/letter"]
+
+
+@pytest.mark.long
+def test_a_job_in_a_replaced_folder_is_reported(hosts: Hosts) -> None:
+    assert hosts.cp("m", "busier,idle:").code == 0
+    folder = hosts.folder / "hosts/busier/m"
+    with subprocess.Popen(["sh", "-c", "cat > result"], cwd=folder, stdin=subprocess.PIPE):
+        (hosts.folder / "m/sub/notes").write_text("changed")
+        done = hosts.cp("m", "busier,idle:")
+        (old,) = folder.parent.glob(".*.old")
+        (old / "late").touch()
+    assert done.code == 0 and done.err.count("a running program") == 1
+    assert f"busier: a running program still uses the previous {str(folder)!r}" in done.err
+    (hosts.folder / "m/sub/notes").write_text("changed again")
+    assert hosts.cp("m", "busier:").code == 0
+    assert hosts.files("busier") == ["m", "m/late", "m/result", "m/sub", "m/sub/notes", "m/w.bin"]

@@ -1,6 +1,7 @@
 """Where `strew get` puts what it fetched."""
 
 import socket
+from array import array
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,8 @@ from strew.errors import UnavailableError, UsageError
 from strew.fleet import FleetKey
 from strew.settings.config import load
 from strew.store.disk import DiskStore
+from strew.store.system.folders import folder_of
+from strew.store.target.mark import Mark
 
 
 @pytest.fixture
@@ -84,6 +87,16 @@ def test_what_is_something_else_is_not_replaced_unless_asked_for(
     (here / "app.bin/x").mkdir(parents=True)
     with pytest.raises(UsageError, match="other content"):
         _target(None, single, replace=False)
+
+
+def test_an_installed_folder_is_replaced_only_by_the_same_name(here: Path, tree: Manifest) -> None:
+    (here / "installed/log").mkdir(parents=True)
+    with folder_of(str(here / "installed")) as (folder_fd, name):
+        Mark.from_signatures(tree, array("Q")).write(folder_fd, name, name)
+    assert _target("installed", tree, replace=False) == Path("installed")
+    (here / "other/data").mkdir(parents=True)
+    with pytest.raises(UsageError, match="other content"):
+        _target("installed", manifest_of(here, "other"), replace=False)
 
 
 def test_a_folder_that_is_named_as_one_is_made(

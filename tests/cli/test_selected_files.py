@@ -57,7 +57,7 @@ def files_in(folder: Path) -> dict[str, bytes]:
     return {str(path.relative_to(folder)): path.read_bytes() for path in found}
 
 
-def test_each_get_leaves_its_selection_and_the_files_of_the_user(
+def test_a_get_keeps_what_it_leaves_out_and_the_files_of_the_user(
     model: Published, tmp_path: Path
 ) -> None:
     into = tmp_path / "model"
@@ -70,16 +70,18 @@ def test_each_get_leaves_its_selection_and_the_files_of_the_user(
     for name, content in mine.items():
         (into / name).write_bytes(content)
     model.call(*get, "--include", "onnx/")
-    assert files_in(into) == model.files("onnx/config.json", "onnx/model.onnx") | mine
+    onnx = ("onnx/config.json", "onnx/model.onnx")
+    assert files_in(into) == model.files("model.safetensors", *onnx) | mine
 
     got = model.call(*get)
     mine["config.json.before-strew"] = mine.pop("config.json")
     assert files_in(into) == model.files(*SIZES) | mine
     assert got["reused_bytes"] > 3_000_000 - EDGE_BYTES
 
+    inode = into.stat().st_ino
     got = model.call(*get, "--exclude", "onnx", "--exclude", "*.bin")
-    assert files_in(into) == model.files("config.json", "model.safetensors") | mine
-    assert got["fetched_bytes"] < 2 * EDGE_BYTES and not (into / "onnx").exists()
+    assert files_in(into) == model.files(*SIZES) | mine
+    assert got["fetched_bytes"] < 2 * EDGE_BYTES and into.stat().st_ino == inode
     assert os.listdir(tmp_path) == ["model"]
 
 
@@ -123,6 +125,9 @@ def test_from_python(model: Published, tmp_path: Path) -> None:
     assert pushed.size_bytes == 3_000_300
     strew.get("small:1", tmp_path / "small", include=["*.json"], exclude="onnx/", **fleet)
     assert files_in(tmp_path / "small") == model.files("config.json")
+    (tmp_path / "mine/letters").mkdir(parents=True)
+    with pytest.raises(strew.UsageError, match=r"into='.*/mine/' puts it inside; replace=True"):
+        strew.get("small:1", tmp_path / "mine", **fleet)
 
 
 def test_what_cannot_be_selected(model: Published, tmp_path: Path) -> None:

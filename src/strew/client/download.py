@@ -5,6 +5,8 @@ The node is imported when the download begins: the help does not need it."""
 from __future__ import annotations
 
 import asyncio
+import math
+import os
 from collections.abc import AsyncIterator
 from contextlib import (
     AbstractAsyncContextManager,
@@ -29,9 +31,12 @@ from strew.client.remote_sources import Import
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
+from strew.content.selection import EVERYTHING, Selection
 from strew.errors import IntegrityError, InUseError, StrewError, UnavailableError
 from strew.fleet import FleetKey
 from strew.settings.settings import Settings
+from strew.store.system.usage import is_used
+from strew.store.target import hidden
 from strew.tasks import Tasks, in_thread, together, uninterrupted
 
 if TYPE_CHECKING:
@@ -65,7 +70,7 @@ class Downloaded(msgspec.Struct, frozen=True):
     seconds: float
     from_origin_ratio: float
     notes: tuple[str, ...] = ()
-    """Messages about files that were moved aside."""
+    """Messages about files that were moved aside, or replaced under a running program."""
     saved_bytes: int = 0
     """The part of `fetched_bytes` that packing kept off the links."""
 
@@ -90,6 +95,8 @@ class Job:
     model: Import | None = None
     excerpt: ExcerptSupply | None = None
     """Gives the chunks if `manifest` has only the selected files of an artifact."""
+    selection: Selection = EVERYTHING
+    """Files at the target that it leaves out stay there."""
     fleet: TicketFleet | None = None
     """The fleet of a ticket, of which the download's node is a member."""
     resumes: bool = True
@@ -127,13 +134,15 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
             )
         )
         # not in a thread: a cancellation would leave it open
-        store = DiskStore(folder, keep_free=keep_free)
+        store = DiskStore(folder, keep_free=keep_free, selection=job.selection)
         try:
+            former = await in_thread(_folder_inode, job.target)
             await in_thread(_abandon_others, store, job.manifest.id)
             if job.key is None:
                 from strew.client.token_download import download_by_token
 
                 outcome = await download_by_token(job, store, out)
+                outcome = await in_thread(_with_note_on_use, outcome, former)
                 await _remember(job, job.manifest, outcome)
                 yield outcome
                 return
@@ -148,6 +157,7 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
                     await together([_watch(agent, transfer, job, progress, out), *feeding])
                 await renewals.aclose()
                 outcome = _outcome(transfer, job, manifest, store.notes(manifest.id))
+                outcome = await in_thread(_with_note_on_use, outcome, former)
                 await _remember(job, manifest, outcome)
                 if job.stays:
                     turn.end()
@@ -166,6 +176,34 @@ async def found_at_target(job: Job) -> Downloaded | None:
         return None
     size_bytes = manifest.size_bytes
     return Downloaded(manifest.id, installed_path(target), size_bytes, 0, size_bytes, 0.0, 0.0)
+
+
+def _folder_inode(target: Path | None) -> int | None:
+    """None if the target is no folder."""
+    with suppress(OSError):
+        if target is not None and target.is_dir():
+            return target.stat().st_ino
+    return None
+
+
+def _with_note_on_use(outcome: Downloaded, former_inode: int | None) -> Downloaded:
+    """Add a note if a program still uses the folder that the download has replaced."""
+    if former_inode in (None, _folder_inode(Path(outcome.path))):
+        return outcome
+    folder, name = os.path.split(outcome.path)
+    with suppress(OSError):
+        for other in os.listdir(folder):
+            path = Path(folder, other)
+            is_former = hidden.is_old(other) or hidden.is_aside(other, name)
+            # with an endless idle time, only a program that is seen counts
+            if is_former and _folder_inode(path) == former_inode and is_used(str(path), math.inf):
+                note = (
+                    f"a running program still uses the previous {outcome.path!r}, which is now "
+                    f"{other!r} next to it: restart the program, as its writes to relative paths "
+                    "go there or fail"
+                )
+                return msgspec.structs.replace(outcome, notes=(*outcome.notes, note))
+    return outcome
 
 
 async def _remember(job: Job, manifest: Manifest, outcome: Downloaded) -> None:

@@ -189,11 +189,15 @@ async def turn_at(place: Path | None, target: Path | None, out: Listener) -> Asy
         turn.end()
 
 
+def boot_id() -> str:
+    """A text that only this machine has, until it restarts. Raises OSError without /proc."""
+    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+
+
 def _holder_of(place: Path | None) -> str:
     """A text that only processes have which take the same lock."""
     with contextlib.suppress(OSError):
         if place is not None and is_local_disk(place.parent):
-            boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
             folder = place.parent.stat()
-            return f"{socket.gethostname()} {boot} {folder.st_dev} {folder.st_ino} {place}"
+            return f"{socket.gethostname()} {boot_id()} {folder.st_dev} {folder.st_ino} {place}"
     return f"{socket.gethostname()} {os.urandom(16).hex()}"

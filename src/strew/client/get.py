@@ -49,6 +49,7 @@ from strew.errors import (
 from strew.fleet import FleetKey
 from strew.settings.settings import Settings
 from strew.store.system.textfile import expanded
+from strew.store.target.changes import mark_at
 from strew.tasks import in_thread
 
 STANDARD_OUTPUT = "-"
@@ -62,6 +63,18 @@ TICKET_IDLE_S = 60.0
 that are left may all lack the same chunks."""
 
 
+class Wording(NamedTuple):
+    """How messages name the arguments of the command or function that downloads. `inside` is the
+    other remedy for a folder that is in the way, with {} for its path."""
+
+    output: str
+    replace: str
+    inside: str
+
+
+FLAGS = Wording("--output", "--replace", "--output {!r} puts it inside")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Get:
     """The flags of `strew get`. With STANDARD_OUTPUT the file is kept in the download folder."""
@@ -72,6 +85,8 @@ class Get:
     replace: bool = False
     hf_cache: bool = False
     selection: Selection = EVERYTHING
+    is_selected: bool = False
+    """The sharer has applied `selection` already."""
     sources: tuple[Address, ...] = ()
     stays: bool = False
     port: int = 0
@@ -81,6 +96,7 @@ class Get:
     is_embedded: bool = False
     """It is for a program: it outlasts an outage of the tracker, copies from this machine's node if
     that has it, and its files are recorded (strew.client.downloads)."""
+    wording: Wording = FLAGS
 
 
 class Got(NamedTuple):
@@ -135,17 +151,24 @@ async def getting(
             key=key,
             manifest=manifest,
             shown=what.shown,
-            target=_target(request.output, manifest, replace=request.replace, left_out=left_out),
+            target=_target(
+                request.output,
+                manifest,
+                replace=request.replace,
+                left_out=left_out,
+                wording=request.wording,
+            ),
             trackers=trackers_of(settings, wanted),
             sources=request.sources,
             stays=request.stays,
             model=model,
+            selection=EVERYTHING if request.hf_cache else request.selection,  # other paths
             fleet=fleet,
             resumes=not request.leaves_nothing,
             is_recorded=request.is_embedded,
             idle_s=TICKET_IDLE_S if ticket else None,
         )
-        if request.selection and not is_model:
+        if request.selection and not (is_model or request.is_selected):
             from strew.client.excerpts import narrowed
 
             job = await running.enter_async_context(narrowed(job, request.selection, out))
@@ -176,7 +199,7 @@ async def _downloaded_earlier(request: Get, settings: Settings, artifact: Artifa
         key=None,
         manifest=manifest,
         shown=manifest.name,
-        target=_target(request.output, manifest, replace=request.replace),
+        target=_target(request.output, manifest, replace=request.replace, wording=request.wording),
         trackers=(),
         stays=request.stays,
         is_recorded=True,
@@ -296,7 +319,12 @@ async def _locate(
 
 
 def _target(
-    output: str | None, manifest: Manifest, *, replace: bool, left_out: tuple[str, ...] = ()
+    output: str | None,
+    manifest: Manifest,
+    *,
+    replace: bool,
+    left_out: tuple[str, ...] = (),
+    wording: Wording = FLAGS,
 ) -> Path | None:
     """The target path; None for standard output. Raises UsageError if it cannot be replaced."""
     if output == STANDARD_OUTPUT:
@@ -315,10 +343,10 @@ def _target(
         _require_replaceable(target)
     except OSError as error:
         raise UsageError(
-            f"--output {str(path)[:80]!r}: {error.strerror}", hint="choose another path"
+            f"{wording.output} {str(path)[:80]!r}: {error.strerror}", hint="choose another path"
         ) from None
     if not replace:
-        _require_own(target, manifest, left_out)
+        _require_own(target, manifest, left_out, wording)
     return target
 
 
@@ -332,21 +360,30 @@ def _require_replaceable(target: Path) -> None:
     )
 
 
-def _require_own(target: Path, manifest: Manifest, left_out: tuple[str, ...]) -> None:
+def _require_own(
+    target: Path, manifest: Manifest, left_out: tuple[str, ...], wording: Wording
+) -> None:
     """Reject a folder whose content is unrelated to the artifact.
 
-    It is considered an older version if at least half of its entries have names of the new one,
-    or of files that were `left_out` of it.
+    It is considered an older version if strew has installed an artifact of the same file name
+    there. It is also if at least half of its entries have names of the new one, or of files that
+    were `left_out` of it.
     """
     if not target.is_dir():
         if manifest.is_tree and os.path.lexists(target):
-            raise UsageError(f"{str(target)!r} is not a folder", hint="--replace replaces it")
+            raise UsageError(
+                f"{str(target)!r} is not a folder", hint=f"{wording.replace} replaces it"
+            )
+        return
+    mark = mark_at(os.path.realpath(target)) if manifest.is_tree else None
+    if mark and mark.has_name(manifest.name):
         return
     present = os.listdir(target)
     names = {entry.path.partition("/")[0] for entry in manifest.entries if manifest.is_tree}
     names.update(left_out)
     if 2 * sum(name in names for name in present) < len(present):
+        inside = wording.inside.format(f"{target}/")
         raise UsageError(
             f"{str(target)!r} is a folder with other content",
-            hint=f"'{target}/' puts it inside, --replace replaces the folder",
+            hint=f"{inside}; {wording.replace} replaces the folder and keeps your files",
         )

@@ -22,6 +22,7 @@ from pathlib import Path
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
+from strew.content.selection import EVERYTHING, Selection
 from strew.errors import DiskError, InUseError, NotFoundError, StrewError, UsageError
 from strew.store.cache.cache import Cache, promote
 from strew.store.cache.records import RecordFiles
@@ -71,15 +72,22 @@ class DiskStore:
     time than switching threads. All methods raise NotFoundError if the artifact is unknown."""
 
     def __init__(
-        self, folder: Path, *, keeps_owners: bool = False, keep_free: KeepFree = None
+        self,
+        folder: Path,
+        *,
+        keeps_owners: bool = False,
+        keep_free: KeepFree = None,
+        selection: Selection = EVERYTHING,
     ) -> None:
         """With `keeps_owners`, installed files get the owners and attributes that were published,
         which only root may give. `keep_free` is the space that stays free on each disk: a method
-        that would write into it raises NoRoomError, whose `need_bytes` includes that space.
+        that would write into it raises NoRoomError, whose `need_bytes` includes that space. An
+        update of a folder does not delete the files that `selection` leaves out.
 
         Raises InUseError if another store has the folder open, and DiskError if the folder cannot
         be used."""
         self._keeps_owners = keeps_owners
+        self._selection = selection
         self.folder = Path(os.path.realpath(folder))
         with _as_folder_errors(self.folder):
             for below in (self.folder, self.folder / "held", self.folder / "manifests"):
@@ -400,7 +408,12 @@ class DiskStore:
                 for source in sources:
                     installing.copy_chunks(source, copy)
                 installing.require_all_chunks(copy)
-                installing.install(self._catalogue, copy, keeps_owners=self._keeps_owners)
+                installing.install(
+                    self._catalogue,
+                    copy,
+                    keeps_owners=self._keeps_owners,
+                    selection=self._selection,
+                )
             elif not kind_at(copy.root):
                 raise DiskError(f"{copy.root!r} was removed", hint="it is downloaded again")
             if copy.placement.loans is not None:
@@ -778,7 +791,9 @@ class DiskStore:
             return False
         copy = catalogue.open_complete(manifest, placement, kind, placement.signatures(manifest))
         is_good = all(good for _, good in copy.check(manifest, range(manifest.chunk_count)))
-        if not is_good or user_files.has_other_version(root, manifest, catalogue.manifest_at(root)):
+        if not is_good or user_files.has_other_version(
+            root, manifest, catalogue.manifest_at(root), self._selection
+        ):
             copy.close()
             return False
         row = catalogue.index.get(manifest.id)

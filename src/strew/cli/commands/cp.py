@@ -57,7 +57,12 @@ async def cp(
     rsh: Annotated[Text, _RSH] = None,
     remote_strew: Annotated[Text, _REMOTE] = None,
     replace: Annotated[
-        bool, flag("--replace", "Replace a folder of the same name even if it has other content.")
+        bool,
+        flag(
+            "--replace",
+            "Replace a folder even if it has other content. Files that strew did not install are "
+            "kept: in the folder, or next to it in NAME.before-strew.",
+        ),
     ] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     how: ShareFlags = AS_IT_IS,

@@ -17,19 +17,23 @@ import msgspec
 from strew.agent.process import raise_descriptor_limit
 from strew.api.problem import error_kind
 from strew.client.connection import Deadline, Reached
-from strew.client.copy.receiver import Order
+from strew.client.copy.receiver import ORDER_BYTES_MAX, Order
 from strew.client.copy.shells import BusyError, Session, Shell, session_with
+from strew.client.copy.source import Source
 from strew.client.download import Downloaded
 from strew.client.last_push import LastPush
 from strew.client.listener import Listener, TransferListener, TransferState
+from strew.client.push import is_path
 from strew.client.text import counted, first_few, one_line, travelled
 from strew.client.tickets.share import Share, Shared, shared
 from strew.content.manifest import Manifest
-from strew.errors import PartialError, ProtocolError, StrewError
+from strew.content.selection import EVERYTHING
+from strew.errors import PartialError, ProtocolError, StrewError, UsageError
 from strew.limits.backoff import Backoff
 from strew.settings.quantity import format_duration, format_size
 from strew.settings.settings import Settings
-from strew.tasks import Tasks, together
+from strew.store.system.textfile import expanded
+from strew.tasks import Tasks, in_thread, together
 
 LOGINS_MAX: Final = 8
 """Logins under way at once. All may pass one jump host, whose sshd drops connections from 10 on
@@ -137,9 +141,7 @@ class _Copying:
         request = self._request
         async with shared(request.share, settings, self._out) as source:
             self._manifest, self.last = source.manifest, source.last
-            folder, port = os.fsencode(request.folder), request.share.listen.port
-            order = Order(source.ticket.text, folder, request.replace, port)
-            self._order.set_result(msgspec.json.encode(order) + b"\n")
+            self._order.set_result(await in_thread(_order_for, request, source))
             with closing(self._out.progress()) as progress:
                 try:
                     async with Tasks() as tasks:
@@ -285,6 +287,26 @@ class _Copying:
 
 
 _UPDATE: Final = "install the same version of strew on all hosts"
+
+
+def _order_for(request: Copy, offer: Shared) -> bytes:
+    """The line that each host gets. Raises UsageError if it is too long, and DiskError if the
+    source has gone."""
+    push, source = request.share.push, None
+    if isinstance(push.source, str) and is_path(push.source):
+        source = Source.of(expanded(push.source), offer.manifest)
+    order = Order(
+        ticket=offer.ticket.text,
+        folder=os.fsencode(request.folder),
+        replace=request.replace,
+        port=request.share.listen.port,
+        selection=EVERYTHING if push.hf_cache else push.kept.selection,  # a cache has other paths
+        source=source,
+    )
+    line = msgspec.json.encode(order) + b"\n"
+    if len(line) > ORDER_BYTES_MAX:
+        raise UsageError("the patterns are too long to send to the hosts", hint="use wildcards")
+    return line
 
 
 def _error_of(code: str, message: str, hint: str) -> StrewError:

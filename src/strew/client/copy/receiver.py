@@ -7,20 +7,29 @@ nothing but the finished files, whatever ends it.
 import asyncio
 import os
 import socket
+from pathlib import Path
 from typing import Final, Never
 
 import msgspec
 
-from strew.client.get import Get, getting
+from strew.client.copy.source import Source
+from strew.client.download import Downloaded
+from strew.client.get import Get, Wording, getting
 from strew.client.listener import Listener
+from strew.client.tickets.fleet import joined
+from strew.client.tickets.ticket import parse_ticket
+from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
 from strew.settings.settings import Settings
-from strew.tasks import Tasks
+from strew.store.system.textfile import expanded
+from strew.tasks import Tasks, in_thread
 
 ALIVE_EVERY_S: Final = 5.0
 """Well within strew.client.copy.shells.SILENT_S."""
 
 ORDER_BYTES_MAX: Final = 64 << 10
+
+_WORDING: Final = Wording("the folder", "--replace", "choose another folder")
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -31,6 +40,10 @@ class Order(msgspec.Struct, frozen=True):
     replace: bool = False
     port: int = 0
     """The port that the user has opened in the firewalls; 0 for any."""
+    selection: Selection = EVERYTHING
+    """The patterns that the sharer has applied."""
+    source: Source | None = None
+    """None if the source is no path."""
 
 
 async def receive(settings: Settings, out: Listener) -> None:
@@ -75,18 +88,40 @@ async def _say_alive(out: Listener) -> Never:
 
 async def _fetch(order: Order, settings: Settings, out: Listener) -> None:
     """Download, and serve the other hosts until cancelled."""
+    # without a data folder, its state is in a temporary one
+    settings = msgspec.structs.replace(settings, data=None)
+    output = os.fsdecode(order.folder).rstrip("/") + "/"
+    if (outcome := await _source_at(expanded(output), order, settings)) is not None:
+        out.event("fetched", **msgspec.structs.asdict(outcome))
+        await asyncio.Event().wait()
     request = Get(
         reference=order.ticket,
-        output=os.fsdecode(order.folder).rstrip("/") + "/",
+        output=output,
+        selection=order.selection,
+        is_selected=True,
+        wording=_WORDING,
         replace=order.replace,
         stays=True,
         leaves_nothing=True,
         port=order.port if _is_free(order.port) else 0,
     )
-    # without a data folder, its state is in a temporary one
-    async with getting(request, msgspec.structs.replace(settings, data=None), out) as got:
+    async with getting(request, settings, out) as got:
         out.event("fetched", **got.facts)
         await asyncio.Event().wait()
+
+
+async def _source_at(folder: Path, order: Order, settings: Settings) -> Downloaded | None:
+    """The result for a host whose target is the source itself. Raises UsageError if the download
+    would change the source in another way."""
+    if (source := order.source) is None:
+        return None
+    target = folder / os.fsdecode(source.name)
+    if not await in_thread(source.is_target, target):
+        return None
+    async with joined(parse_ticket(order.ticket), settings) as (_, manifest):
+        await in_thread(source.require_files, target, manifest)
+    path, size_bytes = await in_thread(os.path.realpath, target), manifest.size_bytes
+    return Downloaded(manifest.id, path, size_bytes, 0, size_bytes, 0.0, 0.0)
 
 
 def _is_free(port: int) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from strew.content.digest import ArtifactId
+from strew.content.selection import EVERYTHING, Selection
 from strew.errors import DiskError, NotFoundError, StrewError, UsageError
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.placement import signature, unsign
@@ -24,7 +25,13 @@ from strew.store.target.swap import take_place
 from strew.store.target.user_files import delete_links_in_part
 
 
-def install(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool = False) -> None:
+def install(
+    catalogue: Catalogue,
+    copy: LocalCopy,
+    *,
+    keeps_owners: bool = False,
+    selection: Selection = EVERYTHING,
+) -> None:
     """Make a copy that has all its chunks complete. Raises DiskError if it cannot be written or put
     in its place."""
     if copy.state is not CopyState.PLACED:
@@ -34,7 +41,7 @@ def install(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool = False
     waiting = contextlib.nullcontext() if has_lock else repair.excluded(copy.root, repair.WAIT_S)
     with waiting, catalogue.placing:
         if copy.is_hidden:
-            _swap(catalogue, copy, keeps_owners=keeps_owners)
+            _swap(catalogue, copy, selection, keeps_owners=keeps_owners)
         with _as_disk_errors(copy, "install"):
             settle_at(catalogue, copy.root)
             _flush_folder(copy)
@@ -145,7 +152,9 @@ def _verify_from_disk(copy: LocalCopy) -> None:
     copy.recheck_all(list(copy.have))
 
 
-def _swap(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool) -> None:
+def _swap(
+    catalogue: Catalogue, copy: LocalCopy, selection: Selection, *, keeps_owners: bool
+) -> None:
     """Give a verified copy its place. Raises DiskError if the swap fails."""
     with _as_disk_errors(copy, "install"):
         settle_at(catalogue, copy.root)
@@ -156,11 +165,12 @@ def _swap(catalogue: Catalogue, copy: LocalCopy, *, keeps_owners: bool) -> None:
             shape.unshare(copy.placement, copy.manifest, range(len(copy.manifest.entries)))
         verify(copy, keeps_owners=keeps_owners)  # finds what was edited before it was copied
     if row is None or former is None or not row.stays:
-        _place(catalogue, copy, former, None)
+        _place(catalogue, copy, former, None, selection)
         return
     with former.placement.moving():
         try:
-            _place(catalogue, copy, former, partial(catalogue.index.set_kept_name, row.artifact))
+            keep = partial(catalogue.index.set_kept_name, row.artifact)
+            _place(catalogue, copy, former, keep, selection)
         except StrewError:
             with contextlib.suppress(OSError, StrewError):  # otherwise at the next attempt
                 settle_at(catalogue, copy.root)
@@ -186,11 +196,12 @@ def _place(
     copy: LocalCopy,
     former: LocalCopy | None,
     keep: Callable[[str], None] | None,
+    selection: Selection,
 ) -> None:
     # a file that is open for writing cannot be executed ("text file busy")
     copy.placement.close_files()
     with _as_disk_errors(copy, "install"), copy.placement.moving():
-        copy.replaced = take_place(copy, former, keep)
+        copy.replaced = take_place(copy, former, keep, selection)
         copy.placement.root = copy.root
         copy.placement.shared = copy.placement.awaited = None
         copy.advance(CopyEvent.SWAPPED)

@@ -9,6 +9,9 @@ file beside the target, with the inode in its name.
 
 If times were published, other files may have the same. Then a mark also has hashes with the inodes.
 
+A mark also has a hash of the name with which the artifact was published, unless it is from a
+version before 0.2.0.
+
 Copying a file with its times and attributes copies the mark as well, which is correct: the content
 is the same. The inodes are others then, also that of the target, so they are not compared."""
 
@@ -57,7 +60,7 @@ class Mark:
         """The mark of an artifact with these file signatures. With `have`, without files that lack
         chunks of it or have another length."""
         has_times = manifest.root.time_ns is not None
-        stamps = array("Q", [_stamp("root", "")])
+        stamps = array("Q", [_stamp("root", ""), _stamp("name", manifest.name)])
         for index, entry in enumerate(manifest.entries):
             if entry.kind in ("file", "hard"):
                 start = index * SIGNATURE_WORDS
@@ -103,6 +106,18 @@ class Mark:
     def has_folder(self, path: str) -> bool:
         """Whether strew put a folder there."""
         return self._has(_stamp("dir", path))
+
+    def has_name(self, name: str) -> bool:
+        """Whether the artifact that strew installed was published with this file name."""
+        return self._has(_stamp("name", name))
+
+    def accept_link(self, path: str, target: str) -> None:
+        """Take a link of an earlier version for ours."""
+        self._accepted.add(_stamp("link", path, target))
+
+    def accept_folder(self, path: str) -> None:
+        """Take a folder of an earlier version for ours."""
+        self._accepted.add(_stamp("dir", path))
 
     def accept(self, path: str, status: os.stat_result) -> None:
         """Take a file for ours although its time changed: its content did not."""
