@@ -150,3 +150,19 @@ def test_holders_of_a_ticket_with_the_same_selection_share(
     assert first.stop() == sharer.stop() == 0
     assert files_in(tmp_path / "two") == model.files("model.bin")
     assert second["from_origin_ratio"] < 0.7
+
+
+def test_a_pattern_that_matches_nothing_is_named(model: Published, tmp_path: Path) -> None:
+    patterns = ["--include=*.json", "--include=*.{json,yaml}", "--include=*.safetensor"]
+    patterns += ["--exclude=*.bin,*.onnx", "--exclude=model/onnx", "--exclude=*.bin"]
+    env = model.fleet.env | {"STREW_AT": model.serve.at}
+    for words in (("get", "model:1", "-o", str(tmp_path / "few")), ("push", "model", "few:1")):
+        done = call(*words, *patterns, "-q", env=env, cwd=model.fleet.folder)
+        assert done.code == 0
+        assert [line.removeprefix("strew: warning: ") for line in done.err.splitlines()] == [
+            "--include '*.safetensor' matches nothing in 'model'",
+            "--exclude '*.bin,*.onnx' matches nothing in 'model' "
+            "(a comma does not separate patterns: repeat --exclude)",
+            "--exclude 'model/onnx' matches nothing in 'model' "
+            "(paths begin inside the folder: write '/onnx')",
+        ]

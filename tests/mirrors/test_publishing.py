@@ -17,7 +17,7 @@ import pytest
 
 import strew
 from strew.errors import InputChangedError
-from tests.cli.processes import Running, until
+from tests.cli.processes import Running, call, until
 from tests.members import Members, Process
 from tests.mirrors.sources import Source
 from tests.mirrors.test_hub import COMMIT, FILES, LARGE, publish
@@ -99,6 +99,22 @@ def test_files_that_are_left_out_are_not_read_from_the_hub(origin: Origin, tmp_p
         assert content_of(into) == {name: files[name]}
     origin.call("get", "hf://org/formats", "-o", str(into))
     assert content_of(into) == files
+
+
+def test_a_pattern_that_matches_nothing_at_an_address_is_named(
+    origin: Origin, tmp_path: Path
+) -> None:
+    publish(origin.hub, "7" * 40, {"a.bin": b"1", "b.json": b"2"}, "org/typos")
+    origin.hub.files["/typos.tar"] = b"3"
+    patterns = ("--include=*.{bin,tar}", "--include=*.jsn", "--at", origin.at.at)
+    for words in (
+        ("get", "hf://org/typos"),
+        ("push", "hf://org/typos", "typos:1"),
+        ("push", origin.hub.url("/typos.tar"), "typos:2"),
+    ):
+        done = call(*words, *patterns, env=origin.fleet.env, cwd=tmp_path)
+        assert done.code == 0 and done.err.count("matches nothing") == 1, done.err
+        assert "--include '*.jsn' matches nothing in 'typos" in done.err
 
 
 def test_push_a_url(origin: Origin, tmp_path: Path) -> None:

@@ -44,6 +44,8 @@ async def narrowed(job: Job, selection: Selection, out: Listener) -> AsyncIterat
     """The job that downloads the selected files of another one. Raises NotFoundError if nothing is
     selected, and what `ChunkSources.read` raises."""
     excerpt = await in_thread(Excerpt, job.manifest, selection)
+    for warning in excerpt.warnings:
+        out.warn(warning)
     if excerpt.is_whole:
         yield job
         return

@@ -139,6 +139,7 @@ async def getting(
                 origin, request.reference, hf_cache=request.hf_cache, selection=request.selection
             )
             manifest = await _begin_model(model, request.output, out, waits=bool(request.sources))
+            model.warn(out)
             what = Found(manifest.id, request.reference, None)
         elif request.is_embedded:
             finding = partial(_locate_for_program, settings, key, wanted)

@@ -226,6 +226,7 @@ async def _imported(
             is_due = read.report.provisional and notice.is_due(read.report.size_bytes)
             if is_due and (manifest := await read.provisional()) is not None:
                 await notice.give(manifest)
+    read.warn(out)
     new_bytes = read.report.size_bytes if read.report.is_new else 0
     return HandedOver(artifact, await tracker.manifest(artifact), new_bytes)
 

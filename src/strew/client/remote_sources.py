@@ -10,7 +10,8 @@ from urllib.parse import unquote
 from strew.api.client import NodeClient
 from strew.api.mirror_values import ImportReport, ImportRequest
 from strew.api.problem import error_kind
-from strew.client.listener import TransferListener, TransferState
+from strew.client.listener import Listener, TransferListener, TransferState
+from strew.client.text import one_line
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.paths import broken_name_rule, display_name
@@ -106,6 +107,11 @@ class Import:
             note = f"{report.stage}, at the origin"
             row = TransferState(report.have_bytes, report.size_bytes, note=note, stage="reading")
             progress.update(self._shown, row)
+
+    def warn(self, out: Listener) -> None:
+        """Show the warnings of the latest report."""
+        for warning in self.report.warnings:
+            out.warn(one_line(warning))
 
     async def finish(self, progress: TransferListener | None = None) -> ArtifactId:
         """Wait until the process has all of it."""

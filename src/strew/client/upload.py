@@ -41,7 +41,7 @@ from strew.errors import (
 from strew.limits.backoff import Backoff
 from strew.protocol.messages import Dial
 from strew.settings.settings import Settings
-from strew.store.ingest.scanning import PLAIN, KeptAttributes
+from strew.store.ingest.scanning import PLAIN, KeptAttributes, pattern_warnings
 from strew.tasks import in_thread
 from strew.transfer.paths import is_own_address
 
@@ -115,6 +115,9 @@ async def ingested(
         progress.close()
         for note in store.notes(manifest.id):
             out.note(note)
+        if kept.selection:
+            for warning in await in_thread(pattern_warnings, path, manifest.name, kept):
+                out.warn(warning)
         yield LocalInput(manifest, store)
     finally:
         progress.close()
@@ -158,6 +161,8 @@ async def upload(
             # the origin connects to this machine; if a firewall prevents it, use this connection
             agent.driver.carry_out([Dial(*client.address)])
             last = await _wait_for_origin(client, source, first, progress, agent, notice)
+            if source.last and source.last.given and agent.packs.lacks_base(manifest.id):
+                out.warn(f"--base {source.last.given!r} is not the origin's last version: no patch")
             # the origin's transfer may have begun with a push that was interrupted
             return Uploaded(
                 max(0, last.fetched_bytes - first.fetched_bytes),

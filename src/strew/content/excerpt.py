@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from strew.content.digest import Digest
 from strew.content.listing import Entry, pack
 from strew.content.manifest import Manifest
-from strew.content.selection import Selection
+from strew.content.selection import Selection, Unmatched
 
 
 class Excerpt:
@@ -34,6 +34,8 @@ class Excerpt:
                 self._add(whole.file_offset(data_index), entry.data_bytes)
         if not self._entries:
             raise selection.nothing_in(whole.name)
+        paths = ((entry.path, entry.kind == "dir") for entry in whole.entries)
+        self.warnings = Unmatched(selection).see(paths).warnings(whole.name)
 
     @property
     def is_whole(self) -> bool:

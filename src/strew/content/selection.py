@@ -121,16 +121,18 @@ class Selection:
 
     def matcher(self) -> Callable[[str, bool], bool]:
         """A function that says whether a path is selected, given whether it is that of a folder."""
-        folders = {"": self.top()}
+        top = self.top()
+
+        @lru_cache(maxsize=256)
+        def match_of(folder: str) -> Match:
+            match = top
+            for name in folder.split("/") if folder else ():
+                match = match.below(name, is_folder=True)
+            return match
 
         def is_selected(path: str, is_folder: bool) -> bool:
             folder, _, name = path.rpartition("/")
-            if folder not in folders:
-                match = folders[""]
-                for above in folder.split("/"):
-                    match = match.below(above, is_folder=True)
-                folders[folder] = match
-            return folders[folder].below(name, is_folder=is_folder).is_selected
+            return match_of(folder).below(name, is_folder=is_folder).is_selected
 
         return is_selected
 
@@ -143,6 +145,52 @@ class Selection:
 
 
 EVERYTHING = Selection()
+
+
+class Unmatched:
+    """Finds the patterns of a selection that match none of the paths it sees. They are mostly
+    mistyped. It is false once all have matched."""
+
+    def __init__(self, selection: Selection) -> None:
+        flags = (("--include", selection.include), ("--exclude", selection.exclude))
+        self._left = {
+            (flag, pattern): Selection((pattern,)).matcher()
+            for flag, patterns in flags
+            for pattern in patterns
+        }
+
+    def __bool__(self) -> bool:
+        return bool(self._left)
+
+    def see(self, paths: Iterable[tuple[str, bool]]) -> Self:
+        """Compare paths, each with whether it is that of a folder, until all patterns have
+        matched."""
+        for path, is_folder in paths if self._left else ():
+            for key in [key for key, matches in self._left.items() if matches(path, is_folder)]:
+                del self._left[key]
+            if not self._left:
+                break
+        return self
+
+    def warnings(self, name: str, *, has_seen_all: bool = True) -> tuple[str, ...]:
+        """One line for each such pattern. `name` is that of the file or folder."""
+        where = quoted(name) + (
+            "" if has_seen_all else ", apart from the folders that are left out"
+        )
+        return tuple(
+            f"{flag} {quoted(pattern)} matches nothing in {where}{_remedy(flag, pattern, name)}"
+            for flag, pattern in self._left
+        )
+
+
+def _remedy(flag: str, pattern: str, name: str) -> str:
+    """The hint for a common mistake, in parentheses; empty if the pattern shows none."""
+    if "," in pattern and "{" not in pattern:
+        return f" (a comma does not separate patterns: repeat {flag})"
+    first, _, rest = pattern.removeprefix("./").lstrip("/").partition("/")
+    if first == name and rest:
+        return f" (paths begin inside the folder: write {quoted('/' + rest)})"
+    return ""
 
 
 def _as_tuple(patterns: Patterns) -> tuple[str, ...]:

@@ -217,7 +217,7 @@ class Imports:
             hf_cache=what.hf_cache,
             selection=what.selection,
         )
-        job.update(left_out=remote.left_out)
+        job.update(left_out=remote.left_out, warnings=remote.warnings)
         return await _named(remote, what.file_name)
 
     async def _store(

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from strew.content.selection import EVERYTHING, Selection
+from strew.content.selection import EVERYTHING, Selection, Unmatched
 from strew.errors import NotFoundError, UsageError, quoted
 from strew.mirrors.sources.description import Expected
 from strew.mirrors.sources.remote import Inline, Remote, RemoteFile, check_count, mark_of_part
@@ -77,10 +77,12 @@ async def at_hub(
     single = await snapshot.file(path) if path else None
     name = (path or repository.id).rpartition("/")[2]
     left_out: set[str] = set()
+    unmatched = Unmatched(selection)
     if single is not None:
         files = [single] if selection.matcher()(name, False) else []
+        unmatched.see([(name, False)])
     else:
-        files, left_out = await _files_below(snapshot, path, selection)
+        files, left_out = await _files_below(snapshot, path, selection, unmatched)
     if selection and not files:
         raise selection.nothing_in(name)
     if left_out:
@@ -97,6 +99,7 @@ async def at_hub(
         remote,
         released_mark="" if rights else snapshot.commit,
         left_out=tuple(sorted(left_out)),
+        warnings=unmatched.warnings(name),
     )
 
 
@@ -114,9 +117,9 @@ async def _resolved(
 
 
 async def _files_below(
-    snapshot: CommitView, folder: str, selection: Selection
+    snapshot: CommitView, folder: str, selection: Selection, unmatched: Unmatched
 ) -> tuple[list[HubFile], set[str]]:
-    """The selected files, and the first names in the paths of the others."""
+    """The selected files, and the first names in the paths of the others. `unmatched` sees all."""
     files: list[HubFile] = []
     left_out: set[str] = set()
     is_selected = selection.matcher()
@@ -124,6 +127,7 @@ async def _files_below(
     def add(entries: list[TreeEntry]) -> None:
         for file in filter(None, (entry.file() for entry in entries)):
             inside = file.path[len(folder) :].lstrip("/")
+            unmatched.see([(inside, False)])
             if is_selected(inside, False):
                 files.append(file)
             elif len(left_out) < LEFT_OUT_MAX:

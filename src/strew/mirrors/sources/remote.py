@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple, Protocol, Self
 
 from strew.content.listing import Entry, order_of
 from strew.content.manifest import MODE_MASK, rule_against_format_1
 from strew.content.paths import broken_linux_path_rule, hides_something
-from strew.content.selection import Selection
+from strew.content.selection import Selection, Unmatched
 from strew.errors import UsageError
 from strew.mirrors.sources.description import Expected
 from strew.mirrors.sources.prefetch import RANGES_AT_ONCE, Pieces, RangeTurns, Segment, in_order
@@ -69,7 +69,8 @@ class Remote:
     its order. Two Remotes with the same `mark` have the same content, and may be read by the same
     callers. Only a single file can be of unknown size; its entry then says 0.
     `released_mark` is the mark under which earlier releases knew it; empty if that is of no use.
-    `left_out` has the first names in the paths of files that were not selected."""
+    `left_out` has the first names in the paths of files that were not selected. `warnings` name
+    the patterns that matched nothing."""
 
     mark: str
     root: Entry
@@ -78,6 +79,7 @@ class Remote:
     size_bytes: int | None
     released_mark: str = ""
     left_out: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
 
     @classmethod
     def file(cls, mark: str, file: RemoteFile) -> Self:
@@ -149,14 +151,17 @@ class Remote:
         paths = {entry.path for entry in leaves if is_selected(entry.path, entry.kind == "dir")}
         if not paths:
             raise selection.nothing_in(self.name)
+        seen = ((entry.path, entry.kind == "dir") for entry in leaves)
+        warnings = Unmatched(selection).see(seen).warnings(self.name)
         if len(paths) == len(leaves):
-            return self
-        return self.folder(
+            return replace(self, warnings=warnings)
+        part = self.folder(
             mark_of_part(self.mark, paths),
             self.name,
             (file for file in self.files if file.path in paths),
             folders=(entry.path for entry in leaves if entry.kind == "dir" and entry.path in paths),
         )
+        return replace(part, warnings=warnings)
 
     def read(self, offset: int = 0) -> Pieces:
         """The bytes of all files from this offset of the content on. Large files are read in

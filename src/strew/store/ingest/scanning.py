@@ -36,7 +36,7 @@ from strew.content.manifest import (
     rule_against_format_1,
     unpublishable,
 )
-from strew.content.selection import EVERYTHING, Match, Selection
+from strew.content.selection import EVERYTHING, Match, Selection, Unmatched
 from strew.errors import CallerError, InputChangedError, NotFoundError, UsageError
 from strew.store.chunks.placement import SIGNATURE_WORDS
 from strew.store.system import owners
@@ -343,12 +343,43 @@ def _selected_in(folder: str, match: Match, *, follows_links: bool) -> list[tupl
     selected = []
     with os.scandir(folder) as found:
         for entry in found:
-            is_link = follows_links and entry.is_symlink()
-            is_folder = os.path.isdir(entry) if is_link else entry.is_dir(follow_symlinks=False)
+            is_folder = _is_folder(entry, follows_links=follows_links)
             inner = match.below(entry.name, is_folder=is_folder)
             if inner.may_contain if is_folder else inner.is_selected:
                 selected.append((entry.name, inner))
     return sorted(selected, key=lambda pair: order_of(pair[0]))
+
+
+def pattern_warnings(path: Path, name: str, kept: KeptAttributes) -> tuple[str, ...]:
+    """A warning for each pattern that matches nothing in a file or folder that `scan` has accepted.
+    Folders that are left out are not entered."""
+    has_seen_all = True
+
+    def below(top: str) -> Iterator[tuple[str, bool]]:
+        nonlocal has_seen_all
+        folders = [("", kept.selection.top())]
+        while folders:
+            folder, match = folders.pop()
+            with os.scandir(f"{top}/{folder}") as found:
+                for entry in found:
+                    is_folder = _is_folder(entry, follows_links=kept.follows_links)
+                    yield folder + entry.name, is_folder
+                    if is_folder and (inner := match.below(entry.name, is_folder=True)).may_contain:
+                        folders.append((f"{folder}{entry.name}/", inner))
+                    elif is_folder:
+                        has_seen_all = False
+
+    try:
+        seen = below(os.fspath(path)) if path.is_dir() else [(name, False)]
+        unmatched = Unmatched(kept.selection).see(seen)
+    except OSError:
+        return ()  # it has changed since
+    return unmatched.warnings(name, has_seen_all=has_seen_all)
+
+
+def _is_folder(entry: os.DirEntry[str], *, follows_links: bool) -> bool:
+    is_link = follows_links and entry.is_symlink()
+    return os.path.isdir(entry) if is_link else entry.is_dir(follow_symlinks=False)
 
 
 def size_of(path: Path, selection: Selection = EVERYTHING) -> int | None:
