@@ -110,6 +110,12 @@ def test_hosts_that_fail_are_named_and_the_others_finish(hosts: Hosts) -> None:
     ("words", "code", "message"),
     [
         ("m", 2, "HOSTS:FOLDER is missing"),
+        ("-r m a:/x", 2, "unknown flag '-r'"),
+        ("-z m a:/x", 2, "unknown flag '-z'"),
+        ("m/w.bin m/sub a:/x", 2, "2 sources, but strew cp copies one"),
+        ("m a:/x b:/x", 2, "there is only one"),
+        ("m/w.bin a:x/w.bin", 2, "would become 'x/w.bin/w.bin'"),
+        ("m/w.bin a:new.bin", 2, "would become 'new.bin/w.bin'"),
         ("m :/x", 2, "this is not a Slurm job"),
         ("- a:/x", 2, "standard input needs a name"),
         ("oci://alpine a:/x", 2, "a container image is not a file"),
@@ -207,7 +213,7 @@ def test_the_deadline_names_the_hosts_that_lack_it(hosts: Hosts) -> None:
 def test_a_host_without_strew(hosts: Hosts) -> None:
     done = hosts.cp("m", "a:", "--remote-strew", "/nowhere/strew")
     assert done.code == 8
-    assert "a: strew is not installed, or not on the PATH (install it there" in done.err
+    assert "a: cannot find '/nowhere/strew' there (check --remote-strew)" in done.err
 
 
 @pytest.mark.long

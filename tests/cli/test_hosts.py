@@ -1,11 +1,13 @@
 """Which hosts `strew cp` is to copy to."""
 
+import shutil
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from strew.client.copy.hosts import expand_hosts, parse_destination, read_hosts
-from strew.client.copy.shells import job_hosts
+from strew.client.copy.shells import Shell, job_hosts, shell_for
 from strew.errors import UsageError
 
 
@@ -57,7 +59,7 @@ def test_mistakes_in_destinations(text: str, message: str) -> None:
         b"# the hosts\na  # first\n#old\nb1, b2\n",
         b"a slots=8\nb1 slots=8 max_slots=8\nb2 slots = 8\n",
         b'"a"\n"b1"\n"b2"\n',
-        b"[db]\na ansible_user=me\n; more\n[web]\nb[1:2]\n[web:vars]\nx=1\n[all:children]\nweb\n",
+        b"[db]\na ansible_become=1\n; more\n[web]\nb[1:2]\n[web:vars]\nx=1\n[all:children]\nweb\n",
     ],
 )
 def test_files_as_people_save_them(raw: bytes, tmp_path: Path) -> None:
@@ -73,6 +75,10 @@ def test_files_as_people_save_them(raw: bytes, tmp_path: Path) -> None:
         (b"\xff\x00\x01", "not a text file"),
         (b"a\nb:2222\n", "line 2: 'b:2222': a host has no port"),
         (b"a\n\n-b\n", "line 3: '-b' is not a host"),
+        (b"a ansible_host=-oProxyCommand=x\n", "host a: '-oProxyCommand=x' is not a host"),
+        (b"a ansible_user='{{ me }}'\n", "without templates"),
+        (b"a ansible_port=ssh\n", "not a port"),
+        (b"a\n[x:children]\ny\n[y:children]\nx\n", "contains itself"),
     ],
 )
 def test_mistakes_in_files(raw: bytes | None, message: str, tmp_path: Path) -> None:
@@ -80,6 +86,52 @@ def test_mistakes_in_files(raw: bytes | None, message: str, tmp_path: Path) -> N
         (tmp_path / "hosts").write_bytes(raw)
     with pytest.raises(UsageError, match=message):
         read_hosts(tmp_path / "hosts")
+
+
+INVENTORY = """
+alpha ansible_host=10.0.0.1 note="not ansible_user=x"
+[web]
+beta ansible_ssh_host='fd00::2' ansible_port=2222
+gpu[1:2]
+[db]
+gpu2 ansible_user=own
+delta
+[site:children]
+web
+db
+[web:vars]
+ansible_user = www
+[site:vars]
+ansible_user=site
+[all:vars]
+ansible_user=me
+"""
+
+
+def test_an_inventory_says_how_to_log_in(tmp_path: Path) -> None:
+    (tmp_path / "hosts").write_text(INVENTORY)
+    logins = "me@10.0.0.1 ssh://www@[fd00::2]:2222 www@gpu1 own@gpu2 site@delta"
+    assert read_hosts(tmp_path / "hosts") == logins.split()
+
+
+@pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
+def test_ssh_leaves_out_what_is_set_up_for_interactive_logins(tmp_path: Path) -> None:
+    config = tmp_path / "config"
+    config.write_text("RequestTTY force\nRemoteCommand tmux attach\nLocalForward 8888 db:80\n")
+    ssh, *words = shell_for(None, None, is_job=False).command("ssh://me@db:2222")
+    shown = subprocess.check_output([ssh, "-G", "-F", config, *words], text=True)
+    assert {"user me", "port 2222", "requesttty false"} <= set(shown.splitlines())
+    assert "tmux" not in shown and "8888" not in shown
+
+
+def test_a_folder_that_all_can_write_to_is_named_but_not_tried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tmp_path.chmod(0o777)
+    monkeypatch.setattr("sysconfig.get_path", lambda _: str(tmp_path))
+    shell = Shell(("ssh",))
+    assert bytes(tmp_path) not in shell.script()
+    assert f"--remote-strew {tmp_path}/strew " in shell.not_found().hint
 
 
 def test_the_hosts_of_a_job() -> None:

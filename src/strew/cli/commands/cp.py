@@ -1,11 +1,14 @@
 """`strew cp`: copies a file or a folder to hosts that are reached by ssh or srun."""
 
 import os
+import re
+from pathlib import Path
 from typing import Annotated
 
 from cyclopts import Parameter
 
 from strew.cli.call import command_app
+from strew.cli.commands.push import STDIN
 from strew.cli.inputs.flags import (
     ClientFlags,
     ConfigFlags,
@@ -24,7 +27,8 @@ from strew.client.copy.copying import Copy, run_copy
 from strew.client.copy.hosts import parse_destination, read_hosts, unique
 from strew.client.copy.receiver import receive
 from strew.client.copy.shells import job_hosts, shell_for
-from strew.errors import UsageError
+from strew.client.remote_sources import is_address, name_in
+from strew.errors import UsageError, quoted
 from strew.store.system.textfile import expanded
 
 app = command_app(
@@ -39,6 +43,7 @@ app = command_app(
 _DESTINATION = Parameter(
     name="HOSTS:FOLDER", help="Hosts, such as gpu[01-16],me@db, and the folder that gets it."
 )
+_MORE = Parameter(show=False, allow_leading_hyphen=False)
 _HOSTS = Parameter(  # not by `flag`: a variable must not add hosts unnoticed
     name="--hosts", help="File with more hosts, one on each line.", metavar="FILE"
 )
@@ -52,7 +57,7 @@ async def cp(
     source: Annotated[Text, SOURCE] = None,
     destination: Annotated[Text, _DESTINATION] = None,
     /,
-    *,
+    *more: Annotated[str, _MORE],
     hosts: Annotated[Text, _HOSTS] = None,
     rsh: Annotated[Text, _RSH] = None,
     remote_strew: Annotated[Text, _REMOTE] = None,
@@ -86,8 +91,10 @@ async def cp(
             f"{'SOURCE' if source is None else 'HOSTS:FOLDER'} is missing",
             hint="such as: strew cp model 'gpu[1-16]:/models'",
         )
+    _refuse_more(source, destination, more)
     share = how.share(source)
     named, folder = parse_destination(destination)
+    _check_folder(source, how.file_name, folder, out)
     named = unique([*named, *(read_hosts(expanded(hosts)) if hosts is not None else ())])
     request = Copy(
         share=share,
@@ -101,6 +108,44 @@ async def cp(
         deadline(deadline_in(within), "use a longer --deadline") as limit,
     ):
         return await run_copy(request, found.settings, out, limit)
+
+
+def _refuse_more(source: str, destination: str, more: tuple[str, ...]) -> None:
+    """Raises UsageError for the flags and the further arguments that scp and rsync would take."""
+    if re.fullmatch(r"-[a-zA-Z]*[rRa][a-zA-Z]*|--recursive|--archive", source):
+        raise UsageError(
+            f"unknown flag {quoted(source)}", hint="leave it out: a folder is always copied whole"
+        )
+    if not more or (source.startswith("-") and source != STDIN):
+        return  # `ShareFlags.share` names the flag
+    if ":" in destination and not is_address(destination) and not os.path.lexists(destination):
+        raise UsageError(
+            "HOSTS:FOLDER must be the last argument, and there is only one",
+            hint="join hosts with commas, such as a,b:/models",
+        )
+    raise UsageError(
+        f"{len(more) + 1} sources, but strew cp copies one file or folder",
+        hint="copy the folder that has them, and select files with --include",
+    )
+
+
+def _check_folder(source: str, file_name: str | None, folder: str, out: Output) -> None:
+    """With scp, the destination can be the path of the copy. Here it is always the folder above.
+    Raises UsageError if it looks like the name of a file. A slash at its end says that it is
+    meant."""
+    own = name_in(source) if is_address(source) else os.path.basename(os.path.abspath(source))
+    name = file_name or own
+    last = folder.rpartition("/")[2]
+    suffix = Path(name).suffix
+    is_file = source == STDIN or os.path.isfile(source) or source.startswith(("http:", "https:"))
+    path = quoted(f"{folder}/{name}")
+    if is_file and suffix[1:2].isalpha() and Path(last).suffix == suffix:
+        raise UsageError(
+            f"{quoted(folder)} is taken as a folder, so the file would become {path}",
+            hint="name only the folder, or end it with a slash if you mean that",
+        )
+    if last and last == name:
+        out.warn(f"{quoted(folder)} is taken as the folder above, so the copy becomes {path}")
 
 
 def _hosts_of_job() -> list[str]:

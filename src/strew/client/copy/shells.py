@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from strew.client.copy.hosts import expand_hosts
-from strew.errors import ConfigurationError, StrewError, UnavailableError, UsageError
+from strew.errors import ConfigurationError, StrewError, UnavailableError, UsageError, quoted
 from strew.tasks import uninterrupted
 
 CONNECT_WITHIN_S: Final = 15
@@ -46,7 +46,12 @@ WORDS_KEPT: Final = 5
 
 _EVENT: Final = '{"type":'
 
-_SSH: Final = ("ssh", "-T", "-o", "BatchMode=yes", "-o", f"ConnectTimeout={CONNECT_WITHIN_S}")
+_SSH: Final = (
+    *("ssh", "-T", "-x", "-a", "-oBatchMode=yes", f"-oConnectTimeout={CONNECT_WITHIN_S}"),
+    *("-oRemoteCommand=none", "-oPermitLocalCommand=no", "-oClearAllForwardings=yes"),
+)
+"""As scp does, it turns off what ~/.ssh/config sets up for interactive logins."""
+
 _SRUN: Final = (
     *("srun", "--nodes=1", "--ntasks=1", "--ntasks-per-node=1"),
     *("--overlap", "--mpi=none", "--cpu-bind=none", "--job-name=strew", "--quiet"),
@@ -60,6 +65,7 @@ _REMEDIES: Final = {
     "could not resolve": "check the name of the host",
     "host key": "log in once with ssh, to check and accept its host key",
     "permission denied (": "ssh must log in without a prompt: use ssh-copy-id and ssh-add",
+    "command-line and remote command": "add -o RemoteCommand=none to the ssh of --rsh",
     "connection refused": "check that sshd runs there",
     **dict.fromkeys(
         ("timed out", "no route to host", "network is unreachable"),
@@ -95,6 +101,22 @@ class Shell:
         folders = ['"$PATH"', '"$HOME/.local/bin"', *map(shlex.quote, _own_folder())]
         begin = f"""echo '{_EVENT}"shell"}}'; PATH={":".join(folders)}"""
         return os.fsencode(f"{begin}; {self.strew or 'exec strew'} cp --receive --json; exit\n")
+
+    def not_found(self) -> ConfigurationError:
+        """The error for a host whose shell has not found strew."""
+        if self.strew:
+            return ConfigurationError(
+                f"cannot find {quoted(self.strew)} there", hint="check --remote-strew"
+            )
+        hint = "install it there, or give its path with --remote-strew"
+        if not _own_folder():
+            program = shlex.quote(os.path.join(sysconfig.get_path("scripts"), "strew"))
+            hint = (
+                f"install it there, or give --remote-strew {program} if you trust that path "
+                "there: strew does not try it by itself, as it is below a folder that all users "
+                "can write to"
+            )
+        return ConfigurationError("strew is not on the PATH, nor in ~/.local/bin", hint=hint)
 
 
 def _own_folder() -> list[str]:
@@ -137,9 +159,10 @@ class Session:
     Its streams are pipes. One socket would not do for all: srun reads a byte from it whenever it
     writes a message."""
 
-    def __init__(self, command: list[str]) -> None:
+    def __init__(self, shell: Shell, host: str) -> None:
         """Start it. Raises UnavailableError if this machine cannot."""
-        self._command = command
+        self._shell = shell
+        self._command = command = shell.command(host)
         try:
             self._process = subprocess.Popen(
                 command,
@@ -209,10 +232,7 @@ class Session:
         code, said = self._process.returncode, " ".join(self._words).lower()
         last = self._words[-1] if self._words else f"{self._command[0]} ended with exit code {code}"
         if code == _NOT_FOUND:
-            return ConfigurationError(
-                "strew is not installed, or not on the PATH",
-                hint="install it there, or give its path with --remote-strew",
-            )
+            return self._shell.not_found()
         for part, remedy in _REMEDIES.items():
             if part in said:
                 line = next((word for word in reversed(self._words) if part in word.lower()), last)
@@ -247,7 +267,7 @@ class Session:
 async def session_with(shell: Shell, host: str) -> AsyncIterator[Session]:
     """Log in at a host, and start strew there. Raises UnavailableError if that fails, and
     ConfigurationError if the host has no `sh`."""
-    session, has_started = Session(shell.command(host)), False
+    session, has_started = Session(shell, host), False
     try:
         await session.listen()
         session.send(shell.script())
