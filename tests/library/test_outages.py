@@ -29,6 +29,8 @@ def test_what_is_on_the_disk_needs_no_tracker_and_other_calls_wait_for_it(
     Path("note").write_text("text")
     strew.push("note", "note:1")
     artifact = strew.get("model:1", "in").artifact
+    strew.push("note", "untagged")
+    strew.get("untagged", "untagged")
     held = strew.wait_for("model:1")
     fleet.serve.kill()
     monkeypatch.setattr(finding, "_answered", BoundedMap(8))
@@ -42,6 +44,7 @@ def test_what_is_on_the_disk_needs_no_tracker_and_other_calls_wait_for_it(
         with pytest.raises(strew.DeadlineExceededError):
             strew.wait_for(pattern, after=after, timeout=0.2)
     assert fsspec.filesystem("strew").isfile("model:1/w.bin")
+    assert fsspec.filesystem("strew").cat("untagged") == b"text"
     with pytest.raises(strew.DeadlineExceededError, match="cannot be reached"):
         strew.open("note:1", timeout=0.3)
 

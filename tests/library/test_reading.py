@@ -209,6 +209,28 @@ def test_a_single_file_is_a_file_for_fsspec_and_is_listed_as_a_folder(here: Path
         assert file.read() == b"a,b\n"
 
 
+def test_fsspec_needs_no_tag_and_takes_brackets_in_names(fleet: Fleet, here: Path) -> None:
+    Path("odd/d[0]").mkdir(parents=True)
+    for name in ("x[1].csv", "x2.csv", "d[0]/y"):
+        Path("odd", name).write_text(name)
+    strew.push("odd", "plain/odd")
+    strew.push("odd/x2.csv", "single")
+    fs = fsspec.filesystem("strew")
+    for top in ("plain/odd", "plain/odd:latest", f"{fleet.at}/plain/odd"):
+        assert fs.find(f"strew://{top}") == [f"{top}/d[0]/y", f"{top}/x2.csv", f"{top}/x[1].csv"]
+        assert fs.cat(f"{top}/x[1].csv") == b"x[1].csv"
+        assert fs.cat(f"{top}/x[23].csv") == {f"{top}/x2.csv": b"x2.csv"}
+        assert fs.expand_path(f"{top}/d[0]", recursive=True) == [f"{top}/d[0]", f"{top}/d[0]/y"]
+    fs.get("plain/odd/x[1].csv", "copy")
+    assert Path("copy").read_text() == "x[1].csv"
+    assert fs.ls("plain", detail=False) == ["plain/odd:latest"]
+    for url, text in (("single", "x2.csv"), ("plain/odd/x[1].csv", "x[1].csv")):
+        with fsspec.open(f"strew://{url}", "rt") as file:
+            assert file.read() == text
+    with pytest.raises(strew.UsageError, match="not a ticket"):
+        fs.cat("ticket+AQ/x2.csv")
+
+
 def test_arguments_that_no_file_can_have_are_usage_errors(here: Path) -> None:
     Path("file").touch()
     for call in (

@@ -110,6 +110,18 @@ def _is_surely_host(address: Address) -> bool:
     return address.host == "localhost" or parse_ip(address.host) is not None
 
 
+def without_tracker(path: str, settings: Settings) -> tuple[str, Settings]:
+    """The rest of a path that surely begins with HOST:PORT/, and settings with those trackers.
+    Another path is returned as it is."""
+    first, _, rest = path.partition("/")
+    if ":" in first:
+        with suppress(UsageError):
+            addresses = tuple(map(parse_address, first.split(",")))
+            if _is_surely_host(addresses[0]):
+                return rest, msgspec.structs.replace(settings, at=addresses)
+    return path, settings
+
+
 def versions_meant(text: str) -> list[Meaning]:
     """The meanings without a path. Raises UsageError if there is none."""
     meanings = meanings_of(text)

@@ -4,7 +4,7 @@
 
 A version is listed as a folder, also if it is a single file. `NAME:TAG` alone is then that file,
 and `NAME:TAG/` the folder. Above the versions are the parts of names: `team/app:1` is in the folder
-`team`.
+`team`. A name that is no such folder may be written without its tag `latest`.
 
 A file system object keeps the version that a name first meant, so one scan never mixes two. fsspec
 does not cache these objects, so the next `fsspec.open` or `load_dataset` sees the next version.
@@ -15,26 +15,32 @@ does so for any OSError. So an outage, and a version that is gone, are errors of
 
 import errno
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from glob import has_magic
+from itertools import accumulate
 from typing import Any, cast
 
 from fsspec import AbstractFileSystem
+from fsspec.implementations.local import make_path_posix
 from fsspec.spec import AbstractBufferedFile
 
 from strew.client.connection import Deadline, Found, connected
-from strew.client.finding import patiently
+from strew.client.finding import OUTAGE, patiently, versions_here
+from strew.client.fleetkey import fleet_key
 from strew.client.reading import GoneError, Located, gone, locate
 from strew.client.tree import NoEntryError
 from strew.content.digest import ARTIFACT_ID_PREFIX
-from strew.content.reference import LINK_PREFIX, Link, Reference
+from strew.content.reference import LATEST, LINK_PREFIX, Link, Reference, refuse_ticket
 from strew.errors import NotFoundError, StrewError
-from strew.library.addresses import first_found, meanings_of_path
+from strew.library.addresses import Meaning, first_found, meanings_of_path, without_tracker
 from strew.library.arrow import teach_pyarrow
 from strew.library.calls import Operation, Reporter
 from strew.library.file import File, file_in
 from strew.library.options import Options, settings_of
+from strew.protocol.publication import Publication
+from strew.settings.settings import Settings
 
 FSSPEC_KEYWORDS = frozenset(
     {"use_listings_cache", "listings_expiry_time", "max_paths", "skip_instance_cache"}
@@ -59,20 +65,20 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         self._versions: dict[Reference, Found] = {}
         """What each name has meant since it was first found."""
         self._located: dict[Reference, Located] = {}
+        self._untagged: set[str] = set()
+        """Beginnings of paths that were found to be a name without its tag."""
         teach_pyarrow()
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Worker processes get the versions too: they read chunks without opening the array."""
-        return *super().__reduce__(), dict(self._versions)
+        return *super().__reduce__(), (dict(self._versions), set(self._untagged))
 
-    def __setstate__(self, versions: dict[Reference, Found]) -> None:
-        self._versions = versions
+    def __setstate__(self, state: tuple[dict[Reference, Found], set[str]]) -> None:
+        self._versions, self._untagged = state
 
     def invalidate_cache(self, path: str | None = None) -> None:
         """Resolve the name in a path anew at the next call; without a path, all names."""
-        named = [
-            meaning.reference for meaning in meanings_of_path(self._strip_protocol(path or ""))
-        ]
+        named = [each.reference for each in self._meanings(self._strip_protocol(path or ""))]
         for reference in named or list(self._versions):
             self._versions.pop(reference, None)
             self._located.pop(reference, None)
@@ -86,7 +92,7 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         return self._file(path)
 
     def _file(self, path: str) -> File:
-        located, inside = self._version_of(path)
+        located, inside = self._version_of(self._tagged(path))
         return Operation(lambda _out, _limit: file_in(located, inside)).run()
 
     def info(self, path: str, **_: Any) -> Info:
@@ -102,13 +108,38 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
 
     created = modified
 
-    def expand_path(self, path: Any, *words: Any, **keywords: Any) -> list[str]:
+    def expand_path(
+        self, path: Any, recursive: bool = False, maxdepth: int | None = None, **keywords: Any
+    ) -> list[str]:
         """A single file that is listed as a folder ends with a slash, so that `get` makes one."""
-        paths: list[str] = super().expand_path(path, *words, **keywords)
+        given = [path] if isinstance(path, str | os.PathLike) else list(path)
+        literal = {each for each in map(self._strip_protocol, given) if self._is_literal(each)}
+        others = [each for each in given if self._strip_protocol(each) not in literal]
+        expanded = set(literal)
+        if others or not literal:
+            expanded.update(super().expand_path(others, recursive, maxdepth, **keywords))
+        for each in literal if recursive else ():
+            expanded.update(self.find(each, maxdepth, withdirs=True))
+        paths = sorted(expanded)
         parents = {each.rpartition("/")[0] for each in paths}
-        versions = (each for each in paths if each in parents and ":" in each.rpartition("/")[2])
+        versions = (
+            each
+            for each in paths
+            if each in parents and (":" in each.rpartition("/")[2] or each in self._untagged)
+        )
         single = set(filter(self.isfile, versions))
         return [f"{each}/" if each in single else each for each in paths]
+
+    def _is_literal(self, path: str) -> bool:
+        """Whether a path looks like a pattern, but exists as it is written, as `x[1].csv` may."""
+        return "*" not in path and has_magic(path) and self.exists(path)
+
+    def get(self, rpath: Any, lpath: Any, *words: Any, **keywords: Any) -> Any:
+        """fsspec would make a folder of `lpath` for a file whose name looks like a pattern."""
+        is_file = isinstance(rpath, str) and self._is_literal(rpath) and self.isfile(rpath)
+        if is_file and isinstance(lpath, str) and not (lpath.endswith("/") or os.path.isdir(lpath)):
+            rpath, lpath = [rpath], [make_path_posix(lpath)]
+        return super().get(rpath, lpath, *words, **keywords)
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Info] | list[str]:
         path = self._strip_protocol(path)
@@ -127,7 +158,7 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     ) -> Any:
         """With one request for a whole artifact, not one for each of its folders."""
         path = self._strip_protocol(path)
-        if ":" not in path or (maxdepth is not None and maxdepth < 1):
+        if ":" not in self._tagged(path) or (maxdepth is not None and maxdepth < 1):
             return super().find(path, maxdepth, withdirs, detail, **keywords)
         infos: list[Info] = []
         with suppress(FileNotFoundError):
@@ -140,13 +171,17 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
 
     def glob(self, path: str, maxdepth: int | None = None, **keywords: Any) -> Any:
         """With `detail`, the paths know their version; see `_Listed`."""
-        found = super().glob(path, maxdepth=maxdepth, **keywords)
+        found: Any
+        if self._is_literal(literal := self._strip_protocol(path)):
+            found = {literal: self.info(literal)} if keywords.get("detail") else [literal]
+        else:
+            found = super().glob(path, maxdepth=maxdepth, **keywords)
         if not isinstance(found, dict):
             return found
         return {self._listed(name): info for name, info in found.items()}
 
     def _listed(self, path: str) -> str:
-        for reference, inside, _ in meanings_of_path(path):
+        for reference, inside, _ in self._meanings(path):
             if (found := self._versions.get(reference)) is not None:
                 at = ",".join(map(str, reference.addresses)) if isinstance(reference, Link) else ""
                 listed = _Listed(path)
@@ -171,7 +206,7 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         except FileNotFoundError:
             return None
         except GoneError:
-            if all(meaning.inside for meaning in meanings_of_path(self._strip_protocol(path))):
+            if all(meaning.inside for meaning in self._meanings(self._strip_protocol(path))):
                 raise
             return None
 
@@ -233,17 +268,54 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
 
     def _folder(self, path: str) -> "_Files | _Names":
         """What knows a path. Raises FileNotFoundError if no version has it."""
-        if ":" in path:
-            return _Files(*self._version_of(path))
+        if ":" in (tagged := self._tagged(path)):
+            return _Files(*self._version_of(tagged))
+        return _Names(self._references(self._settings))
 
-        async def names() -> list[str]:
-            async with connected(self._settings) as client:
-                return [record.reference for record in await client.names()]
+    def _references(self, settings: Settings, wanted: Collection[str] = ()) -> list[str]:
+        """All names. During an outage those of `wanted` that are on this machine will do."""
+
+        async def names() -> list[Publication]:
+            try:
+                async with connected(settings) as client:
+                    return await client.names()
+            except OUTAGE:
+                key = fleet_key(settings, *settings.at)
+                if here := await versions_here(settings, key, lambda at: at.reference in wanted):
+                    return here
+                raise
 
         async def work(_out: Reporter, limit: Deadline) -> list[str]:
-            return await patiently(names, self._settings.at, limit)
+            return [record.reference for record in await patiently(names, settings.at, limit)]
 
-        return _Names(Operation(work).run())
+        return Operation(work).run()
+
+    def _meanings(self, path: str) -> list[Meaning]:
+        """The meanings of a path, as far as they are known without a request."""
+        return meanings_of_path(self._with_known_tag(path))
+
+    def _with_known_tag(self, path: str) -> str:
+        for name in _beginnings(path) if self._untagged else ():
+            if name in self._untagged:
+                return f"{name}:{LATEST}{path[len(name) :]}"
+        return path
+
+    def _tagged(self, path: str) -> str:
+        """A path with the tag `latest` written out, if it begins with a name that lacks it. Raises
+        UsageError for a ticket."""
+        refuse_ticket(path)
+        path = self._with_known_tag(path)
+        rest, settings = without_tracker(path, self._settings)
+        if not rest or meanings_of_path(rest):
+            return path
+        names = _beginnings(rest)
+        references = self._references(settings, {f"{name}:{LATEST}" for name in names})
+        for name in names:
+            if not any(reference.startswith(f"{name}/") for reference in references):
+                if f"{name}:{LATEST}" in references:
+                    self._untagged.add(path.removesuffix(rest) + name)
+                break
+        return self._with_known_tag(path)
 
     def _version_of(self, path: str) -> tuple[Located, str]:
         """The version that a path is in, and the path inside it. Raises FileNotFoundError only if
@@ -308,6 +380,11 @@ class _Blocks(AbstractBufferedFile):  # type: ignore[misc]
         self._file.close()
 
 
+def _beginnings(path: str) -> list[str]:
+    """`a`, `a/b` and `a/b/c` for `a/b/c`."""
+    return list(accumulate(path.split("/"), "{}/{}".format))
+
+
 def _folder_info(path: str) -> Info:
     return {"name": path, "size": 0, "type": "directory"}
 
@@ -363,7 +440,8 @@ class _Names:
     def info(self, path: str) -> Info:
         if path and not any(self.below(path, 1)):
             raise NoEntryError(
-                f"no name begins with {path}/", hint=f"write {LINK_PREFIX}NAME:TAG/PATH"
+                f"{path}:{LATEST} is not published, and no name begins with {path}/",
+                hint=f"write {LINK_PREFIX}NAME:TAG/PATH",
             )
         return _folder_info(path)
 
