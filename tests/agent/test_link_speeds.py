@@ -36,10 +36,11 @@ def verdict(speeds, link, *samples, now=0.0, peer_limit=0):
         ([344, 344, 2, 5], "unknown"),
         ([344, 344, 2, 5, 4], "thorough"),
         ([40, 45, 30], "quick"),
-        ([5, 2237, 3835, 3, 526, 2557, 1, 2557], "fast"),
+        ([400] * 20 + [7, 6, 7], "thorough"),
+        ([5, 2237, 3835, 3, 526, 2557, 1, 2557] * 4, "fast"),
         ([2000] * 40 + [12] * 20, "fast"),
-        ([2000] * 40 + [4] * 250 + [280] * 16 + [4] * 250, "thorough"),
-        ([0] * 8, "fast"),
+        ([2000] * 40 + [4] * 25 + [280] + [4] * 35, "thorough"),
+        ([0] * 32, "fast"),
     ],
 )
 def test_samples(samples, expected):
@@ -50,14 +51,14 @@ def test_samples(samples, expected):
 def test_more_cores_pack_for_faster_links():
     link = Link()
     assert verdict(speeds_of(link, cores=4), link, 118, 117, 118) == "quick"
-    assert verdict(speeds_of(link, cores=4), link, *[290] * 8) == "fast"
+    assert verdict(speeds_of(link, cores=4), link, *[290] * 32) == "fast"
 
 
 def test_connections_that_share_a_fast_uplink_are_not_slow():
     links = [Link() for _ in range(24)]
     for link in links:
         link.is_sending = True
-    assert verdict(speeds_of(*links), links[0], *[45] * 8) == "fast"
+    assert verdict(speeds_of(*links), links[0], *[45] * 32) == "fast"
 
 
 def test_a_new_link_takes_the_verdict_of_the_others_until_that_expires():
@@ -71,9 +72,9 @@ def test_a_new_link_takes_the_verdict_of_the_others_until_that_expires():
 def test_a_busy_process_on_this_machine_is_no_slow_link():
     local, remote = Link("127.0.0.1"), Link()
     speeds = speeds_of(local, remote)
-    assert verdict(speeds, local, 1820, 2645, 14, 14, 23, 106, 106, 106) == "fast"
+    assert verdict(speeds, local, *[1820, 2645, 14, 14, 23, 106, 106, 106] * 4) == "fast"
     assert verdict(speeds, remote) == "unknown"
-    assert verdict(speeds, local, *[3] * 500) == "thorough"  # a tunnel
+    assert verdict(speeds, local, *[3] * 50) == "thorough"  # a tunnel
 
 
 def test_limits_need_no_samples():

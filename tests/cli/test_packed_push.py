@@ -40,6 +40,11 @@ def test_base_names_the_earlier_version(fleet, tmp_path):
     (tmp_path / "two").rename(tmp_path / "yesterday")
     words = ("two:2", "--pack", "ALWAYS", "--base", str(tmp_path / "yesterday"))
     assert uploaded(fleet, tmp_path / "two", rebuilt(old), *words) < 0.01
+    (tmp_path / "unrelated").write_bytes(OLD)
+    (tmp_path / "other").write_bytes(program(300_000, seed=6))
+    words = ("other:1", *SLOW, "--base", str(tmp_path / "unrelated"))
+    said = fleet.run("push", str(tmp_path / "other"), *words).err
+    assert "is not the origin's last version" in said
 
 
 @pytest.mark.long

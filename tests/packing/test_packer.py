@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from strew.errors import NotFoundError
 from strew.packing.bases import Base, RecentRanges, key_of
 from strew.packing.packer import QUICK, THOROUGH, Earlier, Packer
 from strew.packing.records import decode, dictionary_of
@@ -104,8 +105,9 @@ def test_a_base_may_be_of_any_size(share, old):
     assert share(PROGRAM[:200_001], old) < 0.45
 
 
-def test_a_base_that_is_gone_leaves_compression(share):
-    assert 0.2 < share(rebuilt(PROGRAM), PROGRAM, then=lambda old: old.unlink()) < 0.45
+def test_a_base_that_is_gone_is_an_error(share):
+    with pytest.raises(NotFoundError):
+        share(rebuilt(PROGRAM), PROGRAM, then=lambda old: old.unlink())
 
 
 def test_the_key_of_a_base_depends_on_its_content_alone(tmp_path):

@@ -49,7 +49,11 @@ class LastPush:
     """Gives a publishing process its bases, and keeps a copy of `source` at `path` for the next
     push. Without a path nothing is kept."""
 
-    def __init__(self, source: LocalInput, path: Path | None, bases: list[Base]) -> None:
+    def __init__(
+        self, source: LocalInput, path: Path | None, bases: list[Base], given: str | None
+    ) -> None:
+        self.given = given
+        """The path of `--base`."""
         self._source = source
         self._path = path
         self._part = path.with_suffix(f".{secrets.token_hex(4)}") if path is not None else None
@@ -110,7 +114,7 @@ async def last_push(
             with contextlib.suppress(OSError, StrewError):
                 bases.append(await in_thread(_kept_base, stack.enter_context(path.open("rb"))))
 
-        async with contextlib.aclosing(LastPush(source, path, bases)) as last:
+        async with contextlib.aclosing(LastPush(source, path, bases, base)) as last:
             yield last
             await last.keep()
 

@@ -114,11 +114,11 @@ class Packer:
         }
 
     def pack(self, data: bytes, index: int, earlier: Earlier | None, effort: Effort) -> bytes:
-        """The record of a chunk; empty if none is worth it."""
+        """The record of a chunk; empty if none is worth it. Raises StrewError if the base cannot be
+        read."""
         record, planes = b"", cache(partial(self._planes_for, data))
         if earlier is not None:
-            with contextlib.suppress(StrewError):  # the base is damaged or gone
-                record = self._patch(data, planes, earlier, index, effort)
+            record = self._patch(data, planes, earlier, index, effort)
         if not 0 < len(record) <= GOOD_PATCH_SHARE * len(data) and planes():
             compressor = self._huffman if planes() > 1 else self._by_level[effort.level]
             compressed = encode(data, Recipe(planes=planes()), compressor)

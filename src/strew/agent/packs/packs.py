@@ -175,6 +175,12 @@ class Packs:
         counts = Counter(base.key for message in taken for base in message.bases)
         return sorted(bases, key=lambda base: -counts[base.key])
 
+    def lacks_base(self, artifact: ArtifactId) -> bool:
+        """Whether this node has made records of an artifact, but had no base in common with their
+        receivers."""
+        pack = self.by_swarm.get(swarm_key_of(artifact))
+        return self.has_packed.is_set() and pack is not None and not any(pack.earlier.values())
+
     # --- freeing ---------------------------------------------------------------------------------
 
     def _free_unused(self) -> None:

@@ -235,26 +235,29 @@ class PackedSending:
         async with self._threads:
             packer = packs.idle_packers.pop() if packs.idle_packers else Packer(packs.compressors)
             try:
-                is_kept = await in_thread(self._pack, packer, pack, action, earlier, effort)
+                form = await in_thread(self._pack, packer, pack, action, earlier, effort)
             except (StrewError, OSError):
                 return  # sending it as it is fails too, and that is handled
             packs.idle_packers.append(packer)
-        if is_kept:
+        if form & Form.RECORD:
             packs.has_packed.set()
-        form = Form.COMPRESSION_TRIED | (Form.PATCH_TRIED if earlier is not None else 0)
-        pack.forms[action.index] |= form | (Form.RECORD if is_kept else 0)
+        pack.forms[action.index] |= form
 
     def _pack(
         self, packer: Packer, pack: Pack, action: SendChunk, earlier: Earlier | None, effort: Effort
-    ) -> bool:
-        """Make and keep a record. Returns False if none is worth it. This runs in a thread."""
+    ) -> int:
+        """Make and keep a record, if one is worth it. Returns its form. This runs in a thread."""
         with self._store.reader(pack.manifest.id, action.index) as reader:
             data = b"".join(os.pread(fd, length, offset) for fd, offset, length in reader.spans)
-        record = packer.pack(data, action.index, earlier, effort)
+        form = Form.COMPRESSION_TRIED | (Form.PATCH_TRIED if earlier is not None else 0)
+        try:
+            record = packer.pack(data, action.index, earlier, effort)
+        except StrewError:  # the base is damaged or gone, but the next machine may have it
+            form, record = Form.COMPRESSION_TRIED, packer.pack(data, action.index, None, effort)
         if record:
             key = RecordKey(action.swarm, action.index, recipe_of(record).base)
             self._packs.records.add(key, record)
-        return bool(record)
+        return form | (Form.RECORD if record else 0)
 
     async def _earlier_of(self, pack: Pack, bases: Sequence[OfferedBase]) -> Earlier | None:
         """The first of a peer's bases that this machine has too."""

@@ -26,12 +26,15 @@ UNPACKING_BYTES_PER_S = 150e6
 """No quicker link gets records made for it. A receiver decodes in one thread, at 200 to 500
 MB/s."""
 
-FIRST_SAMPLES, SLOW_SAMPLES = 8, 3
-"""A link is slow if so many of its first samples in a row are. Some of these are of a burst, and a
-patch of 1 % leaves room for only a few whole chunks."""
+SAMPLES = 32
+"""A link is fast only after so many samples, because a traffic shaper lets a burst pass first."""
 
-LATER_SAMPLES, HIGH_SAMPLES = 32, 4
-"""After that its rate is the fourth highest of the last 32, so that neither a burst nor a receiver
+SLOW_SAMPLES = 3
+"""Until then it is slow after so many slow samples in a row. A patch of 1 % leaves room for only a
+few whole chunks."""
+
+HIGH_SAMPLES = 4
+"""Later its rate is the fourth highest of the last samples, so that neither a burst nor a receiver
 that waits for its processor counts."""
 
 UNMEASURED_CHUNKS = 16
@@ -47,7 +50,7 @@ class _Samples:
 
     def __init__(self, slow_rate: float) -> None:
         self._slow_rate = slow_rate
-        self._rates: deque[float] = deque(maxlen=LATER_SAMPLES)
+        self._rates: deque[float] = deque(maxlen=SAMPLES)
         self._rate: float | None = None
         self._added_s = -math.inf
 
@@ -56,23 +59,20 @@ class _Samples:
         self._expire(now)
         rates.append(rate)
         self._added_s = now
-        if self.are_many:
+        if len(rates) == SAMPLES:
             self._rate = sorted(rates)[-HIGH_SAMPLES]
-        elif len(rates) <= FIRST_SAMPLES and self._rate is None:
+        elif self._rate is None and len(rates) >= SLOW_SAMPLES:
             last = max(islice(reversed(rates), SLOW_SAMPLES))
-            if len(rates) >= SLOW_SAMPLES and last <= self._slow_rate:
-                self._rate = last
-            elif len(rates) == FIRST_SAMPLES:
-                self._rate = max(rates)
+            self._rate = last if last <= self._slow_rate else None
 
     def rate(self, now: float) -> float | None:
         """None if it is too early to tell, or the samples are too old."""
         self._expire(now)
         return self._rate
 
-    @property
-    def are_many(self) -> bool:
-        return len(self._rates) == LATER_SAMPLES
+    def is_fast(self, slow_rate: float) -> bool:
+        """Whether there are enough samples, and the last one is above a rate."""
+        return len(self._rates) == SAMPLES and self._rates[-1] > slow_rate
 
     def _expire(self, now: float) -> None:
         if now - self._added_s >= MEASURED_FOR_S:
@@ -122,7 +122,7 @@ class LinkSpeeds:
         measured = next(filter(None, (each.rate(now) for each in self._samples_of(link))), None)
         limits = (measured, peer_limit, self._uplink.rate_bytes_per_s, link.rate_limit)
         rate = min(filter(None, limits), default=math.inf)
-        if rate > self._slow_rate and measured and self._samples_of(link)[0].are_many:
+        if rate > self._slow_rate and self._samples_of(link)[0].is_fast(self._slow_rate):
             self.fast.setdefault(link, UNMEASURED_CHUNKS)
         return rate if measured or rate <= self._slow_rate else None
 
