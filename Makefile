@@ -20,7 +20,8 @@ SHELL := /bin/sh
 
 VENV := .venv
 BIN := $(VENV)/bin
-WORKERS ?= 2
+# One more than two cores: many tests wait for the processes that they start.
+WORKERS ?= 3
 # With these and the set-up 'make demo' takes about a minute.
 DEMO_ARGS ?= --size 32M --rate 16M
 # With these three rounds of all contenders take about six minutes.

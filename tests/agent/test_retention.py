@@ -247,7 +247,7 @@ def artifacts(publications: Collection[Publication]) -> set[ArtifactId]:
 
 async def test_nothing_goes_while_somebody_fetches_it(tmp_path: Path) -> None:
     async with (
-        serving(tmp_path / "serve", rate_up_bytes_per_s=100_000) as origin,
+        serving(tmp_path / "serve", rate_up_bytes_per_s=100_000, pack="never") as origin,
         member(tmp_path / "reader") as reader,
     ):
         pushed = await push(origin, version(tmp_path, 1), "app:1")

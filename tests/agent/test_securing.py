@@ -68,7 +68,7 @@ def test_lab_needs_nothing_and_takes_nothing(tmp_path: Path) -> None:
     assert Security.from_settings(load({"data": str(tmp_path)}, environ={}).settings) is None
     for key in ("tls-ca", "tls-cert", "tls-key", "tls-issuer"):
         settings = load({key: str(tmp_path)}, environ={}).settings
-        with pytest.raises(ConfigurationError, match=f"{key} is set, but profile lab"):
+        with pytest.raises(ConfigurationError, match=f"{key} is set, but profile shared-key"):
             Security.from_settings(settings)
 
 

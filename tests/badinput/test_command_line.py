@@ -84,7 +84,7 @@ WORDS: dict[str, tuple[tuple[str, ...], str]] = {
     "a name of hidden direction": (("get", "app\u202e:1"), "\\u202e"),
     "a name of 10,000 signs": (("get", "a" * 10_000 + ":1"), "longer than"),
     "an absolute name": (("get", "/etc/passwd:1"), "empty part"),
-    "a name that starts with a dash": (("get", "--", "-app:1"), "does not start with '-'"),
+    "a name that starts with a dash": (("get", "--", "-app:1"), "unknown flag '-app:1'"),
     "a link without a name": (("get", "strew://127.0.0.1:7300"), "names no artifact"),
     "a link to port 99999": (("get", "strew://127.0.0.1:99999/app:1"), "a port is between"),
     "another scheme": (("get", "http://127.0.0.1/app:1"), "not a strew link"),

@@ -178,7 +178,7 @@ class Tracker(NodeClient):
     async def nodes(self, *, deployments: bool = False) -> list[NodeReport]:
         return [machine.report(deployment=self._deployment(machine)) for machine in self._living()]
 
-    async def set_priority(self, artifact: ArtifactId, name: object, *, background: bool) -> None:
+    async def set_priority(self, artifact: ArtifactId, name: object, request: object) -> None:
         pass
 
     async def away(self) -> list[NodeReport]:

@@ -130,7 +130,7 @@ class TestCatalogue:
         monkeypatch.setattr(state_module, "REFERENCES_MAX", 1)
         store.apply([PutPublication(publication("app", 1))])
         store.apply([PutPublication(publication("app", 2))])
-        with pytest.raises(DeniedError, match="names"):
+        with pytest.raises(DeniedError, match="versions"):
             store.apply([PutPublication(publication("more", 3))])
         assert store.last_version() == 2
 
@@ -148,7 +148,7 @@ class TestCatalogue:
             publication("more", 9),
         ]
         store.apply([PutPublication(publication("most", 10))])
-        with pytest.raises(DeniedError, match="names"):
+        with pytest.raises(DeniedError, match="versions"):
             store.apply([PutPublication(publication("over", 11))])
 
 

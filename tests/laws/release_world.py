@@ -246,7 +246,7 @@ class World(NodeClient):
     async def put_manifest(self, *_: Any) -> None:
         """The tracker knows all that it needs from the names."""
 
-    async def set_priority(self, artifact: ArtifactId, name: object, *, background: bool) -> None:
+    async def set_priority(self, artifact: ArtifactId, name: object, request: object) -> None:
         """All transfers have the same."""
 
     async def events(self, **_: Any) -> Any:

@@ -99,8 +99,10 @@ def test_one_machine_at_a_time_has_the_turn(
 def test_other_disks_at_one_path_have_other_stores(tmp_path: Path) -> None:
     settings = load({"data": str(tmp_path / "data")}, environ={}).settings
     target = tmp_path / "scratch/model"
+    target.parent.mkdir()
     places = [download_folder.place_for(settings, target, ARTIFACT) for _ in range(2)]
     target.parent.rename(tmp_path / "unmounted")
+    target.parent.mkdir()
     assert places[0] == places[1] != download_folder.place_for(settings, target, ARTIFACT)
 
 
