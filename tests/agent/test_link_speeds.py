@@ -8,6 +8,8 @@ from strew.transfer.limits import ByteRate
 
 
 class Link:
+    is_far = False
+
     def __init__(self, host="", rate_limit=None):
         self.host, self.rate_limit, self.is_sending, self.delivery_rate = host, rate_limit, False, 0
 
@@ -67,6 +69,14 @@ def test_a_new_link_takes_the_verdict_of_the_others_until_that_expires():
     verdict(speeds, one, 5, 2, 3)
     assert verdict(speeds, other) == "thorough"
     assert verdict(speeds, one, now=MEASURED_FOR_S) == "unknown"
+
+
+def test_a_slow_link_to_another_site_says_nothing_about_this_one():
+    near, far = Link(), Link()
+    far.is_far = True
+    speeds = speeds_of(near, far)
+    assert verdict(speeds, far, 5, 2, 3) == "thorough"
+    assert verdict(speeds, near) == "unknown"
 
 
 def test_a_busy_process_on_this_machine_is_no_slow_link():

@@ -19,8 +19,8 @@ from strew.transfer.paths import is_own_address
 from strew.transfer.peer import PeerLink
 
 QUICK_BYTES_PER_S, THOROUGH_BYTES_PER_S = 50e6, 16e6
-"""Each effort is used on links up to this rate for each core. A core packs about twice as
-quickly as that at 2 GHz."""
+"""Each effort is used on links up to this rate for each core. A core makes quick patches at about
+60 MB/s and thorough ones at 20 MB/s, and compresses at 100 MB/s or more."""
 
 UNPACKING_BYTES_PER_S = 150e6
 """No quicker link gets records made for it. A receiver decodes in one thread, at 200 to 500
@@ -49,7 +49,7 @@ class _Samples:
     first few suffice."""
 
     def __init__(self, slow_rate: float) -> None:
-        self._slow_rate = slow_rate
+        self.slow_rate = slow_rate
         self._rates: deque[float] = deque(maxlen=SAMPLES)
         self._rate: float | None = None
         self._added_s = -math.inf
@@ -63,7 +63,7 @@ class _Samples:
             self._rate = sorted(rates)[-HIGH_SAMPLES]
         elif self._rate is None and len(rates) >= SLOW_SAMPLES:
             last = max(islice(reversed(rates), SLOW_SAMPLES))
-            self._rate = last if last <= self._slow_rate else None
+            self._rate = last if last <= self.slow_rate else None
 
     def rate(self, now: float) -> float | None:
         """None if it is too early to tell, or the samples are too old."""
@@ -88,12 +88,12 @@ class LinkSpeeds:
         self._uplink = uplink
         self._cores = cores
         self._slow_rate = min(cores * QUICK_BYTES_PER_S, UNPACKING_BYTES_PER_S)
-        self._by_link: dict[PeerLink, tuple[_Samples, ...]] = {}
+        self._by_link: dict[PeerLink, _Samples] = {}
         """The links whose rate was ever needed."""
         self.fast: dict[PeerLink, int] = {}
         """The links that need no look now, each with the number of chunks until the next."""
-        self._of_all = _Samples(self._slow_rate)
-        """These stand for links that have too few of their own, because they share the uplink."""
+        self._of_all = {is_far: _Samples(self._slow_rate) for is_far in (False, True)}
+        """Those of all near and of all far links stand for a link that has too few of its own."""
 
     def forget(self, link: PeerLink) -> None:
         """A link is closed."""
@@ -130,10 +130,9 @@ class LinkSpeeds:
         """A link within this machine says nothing about the uplink. It is slow only if it leads
         into a tunnel, so its first samples do not suffice."""
         if link not in self._by_link:
-            is_local = is_own_address(link.host)
-            own = (_Samples(0.0),) if is_local else (_Samples(self._slow_rate), self._of_all)
-            self._by_link[link] = own
-        return self._by_link[link]
+            self._by_link[link] = _Samples(0.0 if is_own_address(link.host) else self._slow_rate)
+        own = self._by_link[link]
+        return (own, self._of_all[link.is_far]) if own.slow_rate else (own,)
 
     def effort_at(self, rate: float | None) -> Effort | None:
         """The effort that pays at a rate; None if packing does not, or the rate is not known."""
