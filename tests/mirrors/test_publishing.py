@@ -94,9 +94,9 @@ def test_files_that_are_left_out_are_not_read_from_the_hub(origin: Origin, tmp_p
     assert list(content_of(tmp_path / "c/snapshots" / ("8" * 40))) == ["c/d.json"]
     origin.call("get", "hf://org/formats", "-o", str(into), "--include", "*.gguf", code=3)
     assert origin.hub.sent_bytes - sent_bytes < 2 * 9000
-    for name in ("a.bin", "b.h5"):
-        origin.call("get", "hf://org/formats", "-o", str(into), "--include", name)
-        assert content_of(into) == {name: files[name]}
+    for names in (["a.bin"], ["a.bin", "b.h5"]):  # what an earlier selection brought stays
+        origin.call("get", "hf://org/formats", "-o", str(into), "--include", names[-1])
+        assert content_of(into) == {name: files[name] for name in names}
     origin.call("get", "hf://org/formats", "-o", str(into))
     assert content_of(into) == files
 

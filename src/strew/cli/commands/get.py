@@ -109,7 +109,6 @@ async def get(
     out: Output = Output(),
 ) -> int:
     """Download what the reference names."""
-    reference = _reference_in(reference)
     disks = DiskFlags(data=store.data, keep_free=keep_free)
     site = SiteFlags(background=background)
     found = configuration("client", file, client, access, rates, disks, site, transfers=True)
@@ -122,7 +121,7 @@ async def get(
             hint="the file is written to standard output",
         )
     request = Get(
-        reference=reference,
+        reference=_reference_in(reference),
         output=output,
         replace=replace,
         hf_cache=hf_cache,
