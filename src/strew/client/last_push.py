@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 FOLDER = "pushed"
 
 KEPT_S = 14 * 86400.0
-"""Each push deletes the copies that are older."""
+"""A push deletes the copies that are older, unless it is run with `--pack never`."""
 
 DISK_SHARE = 0.1
 """All copies together take at most this share of their disk; the oldest are deleted first."""

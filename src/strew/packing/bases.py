@@ -14,8 +14,8 @@ from strew.limits.bounded import BoundedMap
 from strew.packing.records import BaseRange, Data
 
 RECENT_RANGES_MAX = 2
-"""Chunks travel about in order, so two wide dictionaries are in use at a time. One takes 3 MB for
-decoding, and 11 MB for packing."""
+"""Chunks travel about in order, so two wide dictionaries are in use at a time. Higher: each further
+one takes at least 2.5 MiB of memory; lower: they are read and indexed again and again."""
 
 _Made = TypeVar("_Made")
 

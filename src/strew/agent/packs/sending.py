@@ -35,7 +35,7 @@ from strew.transfer.limits import ByteRate
 from strew.transfer.peer import PeerLink
 
 THREADS_MAX = 4
-"""Each thread that packs takes about six times the size of a chunk in memory."""
+"""The threads that pack. Each has a chunk, its range of the base and its record in memory."""
 
 PROBES_MAX = 2
 """The chunks that are queued on a link whose rate is not known yet. With fewer the link idles; with
