@@ -3,6 +3,9 @@
 The peers (bench.peers) are counted separately. The floor is the same work in bare threads, two for
 each pair of connections: one receives, hashes and writes, and one sends from the file. Its file is
 allocated before the clock starts, which strew cannot do.
+
+With payload threads from the start, the main thread moves no payload. That run gives the costs for
+`strew sim --cpu-chunk` and `--cpu-gib`.
 """
 
 import asyncio
@@ -17,6 +20,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
+from typing import NamedTuple, Self
 
 import aiohttp
 from blake3 import blake3
@@ -38,24 +42,46 @@ from strew.protocol.codec import (
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import scan
 from strew.store.system.cores import available_cores
+from strew.transfer.payload_loops import threads_for
 
 CASE = "relay"
 Written = queue.SimpleQueue[ChunkHeader]
 PAIRS = 4
 """Peers that send to the relay, and as many that receive from it."""
 
+THREADED = "strew, payload threads"
+
+
+class Spent(NamedTuple):
+    """The user and system time of a process so far."""
+
+    all_s: float
+    main_s: float
+    """That of its main thread."""
+
+    @classmethod
+    def by(cls, process: Process) -> Self:
+        # utime and stime follow the command, which can contain spaces (proc_pid_stat(5))
+        stat = Path(f"/proc/{process.pid}/task/{process.pid}/stat").read_text()
+        ticks = sum(map(int, stat.rpartition(")")[2].split()[11:13]))
+        return cls(process.cpu_s(), ticks / os.sysconf("SC_CLK_TCK"))
+
 
 class Run:
     """One transfer. Received and sent bytes both count."""
 
     def __init__(
-        self, size_bytes: int, relay: Process, before_s: float, ends: tuple[Process, Process]
+        self, manifest: Manifest, relay: Process, before: Spent, ends: tuple[Process, Process]
     ) -> None:
         results = sources, sinks = [end.wait_for("result") for end in ends]
         seconds = sinks["ended_s"] - sources["began_s"]
-        moved_gib = 2 * size_bytes / GIB
+        moved_gib = 2 * manifest.size_bytes / GIB
+        after = Spent.by(relay)
+        all_s, main_s = after.all_s - before.all_s, after.main_s - before.main_s
         self.gib_per_s = moved_gib / seconds
-        self.cpu_s_per_gib = (relay.cpu_s() - before_s) / moved_gib
+        self.cpu_s_per_gib = all_s / moved_gib
+        self.main_s_per_chunk = main_s / (2 * manifest.chunk_count)
+        self.others_s_per_gib = (all_s - main_s) / moved_gib
         self.peers_cpu_s_per_gib = sum(result["cpu_s"] for result in results) / moved_gib
         self.peak_bytes = relay.rss_peak_bytes()
 
@@ -64,6 +90,7 @@ def run(bench: Bench) -> Iterator[Figure]:
     ways: dict[str, tuple[str, dict[str, str]] | None] = {
         "bare threads": None,
         "strew, one loop": (sys.executable, {"STREW_PAYLOAD_THREADS": "0"}),
+        THREADED: (sys.executable, {"STREW_PAYLOAD_THREADS": str(threads_for(None).count or 1)}),
         "strew": (sys.executable, {}),
         **{f"strew with {python}": (str(python), {}) for python in bench.against},
     }
@@ -82,6 +109,24 @@ def run(bench: Bench) -> Iterator[Figure]:
                     runs[way].append(_strew(processes, folder, manifest, *node))
     for way, found in runs.items():
         yield from _figures(way, found, runs["bare threads"] if ways[way] is not None else None)
+    yield from _costs(runs[THREADED], manifest)
+
+
+def _costs(found: list[Run], manifest: Manifest) -> Iterator[Figure]:
+    """The values for the simulator's flags."""
+    chunk_mib = manifest.size_bytes / manifest.chunk_count / MIB
+    yield Figure(
+        case=CASE,
+        what=f"sim --cpu-chunk: main thread, chunks of {chunk_mib:.2f} MiB",
+        unit="CPU ms/chunk",
+        samples=tuple(1000 * sample.main_s_per_chunk for sample in found),
+    )
+    yield Figure(
+        case=CASE,
+        what="sim --cpu-gib: other threads",
+        unit="CPU s/GiB",
+        samples=tuple(sample.others_s_per_gib for sample in found),
+    )
 
 
 def _figures(way: str, found: list[Run], floor: list[Run] | None) -> Iterator[Figure]:
@@ -126,9 +171,9 @@ def _bare(processes: Processes, folder: Path, manifest: Manifest) -> Run:
     target = folder / "bare"
     relay = processes.python("-m", "bench.relay", str(folder / "manifest"), str(target))
     port = relay.wait_for("listening")["port"]
-    before_s = relay.cpu_s()
+    before = Spent.by(relay)
     ends = _ends(processes, folder, "bare", port)
-    found = Run(manifest.size_bytes, relay, before_s, ends)
+    found = Run(manifest, relay, before, ends)
     for process in (*ends, relay):
         processes.stop(process)
     target.unlink()
@@ -148,10 +193,10 @@ def _strew(
             **settings,
         )
         port = relay.wait_for("listening")["port"]
-        before_s = relay.cpu_s()
+        before = Spent.by(relay)
         ends = _ends(processes, folder, "strew", port)
         asyncio.run(_fetch(manifest, tracker, port))
-        found = Run(manifest.size_bytes, relay, before_s, ends)
+        found = Run(manifest, relay, before, ends)
         for process in (*ends, relay):
             processes.stop(process)
     shutil.rmtree(folder / "data")

@@ -41,6 +41,7 @@ from strew_experiments.sim.like import LIKE
 from strew_experiments.sim.like import like as like_recorded
 from strew_experiments.sim.network import Network
 from strew_experiments.sim.plot import duration
+from strew_experiments.sim.processor import Costs
 from strew_experiments.sim.run import STRATEGIES, SWARM, Outcome, admitted, simulate, why_not
 from strew_experiments.sim.scenarios import SCENARIOS, Scenario, line_s
 from strew_experiments.sim.topology import Sites
@@ -142,6 +143,30 @@ class SiteFlags:
     no_zones: Annotated[bool, flag("--no-zones", "Do not tell machines their zones.")] = False
 
 
+@Parameter(name="*", group="Processor")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProcessorFlags:
+    """What each machine's processor is charged, parsed by `_costs`."""
+
+    cpu_chunk: Annotated[
+        Text,
+        flag("--cpu-chunk", "Time of the main thread for a chunk, received or sent. [default: 0]"),
+        Parameter(metavar="TIME"),
+    ] = None
+    cpu_gib: Annotated[
+        Text,
+        flag("--cpu-gib", "Time of a payload core for a GiB, received or sent. [default: 0]"),
+        Parameter(metavar="TIME"),
+    ] = None
+    cpu_cores: Annotated[
+        int,
+        flag(
+            "--cpu-cores",
+            f"Cores for payload, beside the main thread. [default: {DEFAULTS.processor.cores}]",
+        ),
+    ] = DEFAULTS.processor.cores
+
+
 @app.default
 def sim(
     *,
@@ -169,6 +194,7 @@ def sim(
     ] = "flash",
     network: SimFlags = SimFlags(),
     sites: SiteFlags = SiteFlags(),
+    processor: ProcessorFlags = ProcessorFlags(),
     seed: Annotated[
         int, flag("--seed", "Seed of the random generator. [default: 1]")
     ] = DEFAULTS.seed,
@@ -198,7 +224,8 @@ def sim(
     """Simulate one transfer, or several in turn."""
     if like is not None:
         return _simulate_like(like, client, seed, out)
-    config = replace(_config(nodes, size, chunks, network, seed, limit), sites=_sites(sites))
+    config = _config(nodes, size, chunks, network, seed, limit)
+    config = replace(config, sites=_sites(sites), processor=_costs(processor))
     pairs = _pairs(strategy, scenario, config, out)
     if plot is not None:
         _check_plot(Path(plot), pairs)
@@ -257,6 +284,15 @@ def _sites(flags: SiteFlags) -> Sites:
         loss=flags.site_loss,
         nat=flags.nat,
         zones="none" if flags.no_zones else "all",
+    )
+
+
+def _costs(flags: ProcessorFlags) -> Costs:
+    """The costs of a processor. Raises UsageError, which names an invalid flag."""
+    return Costs(
+        chunk_s=read_flag("--cpu-chunk", flags.cpu_chunk, parse_duration, 0.0),
+        gib_s=read_flag("--cpu-gib", flags.cpu_gib, parse_duration, 0.0),
+        cores=flags.cpu_cores,
     )
 
 
@@ -420,6 +456,10 @@ def _print_options(config: SimConfig, strategy: str, scenario: str, out: Output)
         options["loss"] = f"{config.loss:g}"
     if config.limit_s:
         options["limit"] = f"{config.limit_s:g}"
+    if not config.processor.is_free:
+        options["cpu-chunk"] = f"{1000 * config.processor.chunk_s:g}ms"
+        options["cpu-gib"] = f"{config.processor.gib_s:g}s"
+        options["cpu-cores"] = str(config.processor.cores)
     words = " ".join(f"--{name} {value}" for name, value in options.items())
     if config.trackerless:
         words += " --trackerless"
@@ -478,6 +518,8 @@ def _print_results(outcomes: list[Outcome], out: Output, *, is_list: bool) -> No
     if sites := report.site_rows(results):
         print_table(sites, out, report.SITE_NUMBERS)
         print_table(report.level_rows(results), out, report.LEVEL_NUMBERS)
+    if processors := report.processor_rows(results):
+        print_table(processors, out, report.PROCESSOR_NUMBERS)
     print_table(report.bound_rows(outcomes), out)
     print_table(report.digest_rows(results), out)
     facts = [msgspec.to_builtins(result) for result in results]

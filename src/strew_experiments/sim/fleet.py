@@ -31,6 +31,7 @@ from strew_experiments.sim.datagrams import Datagrams
 from strew_experiments.sim.manifests import Manifests, manifest_bytes_of
 from strew_experiments.sim.network import Host, Network
 from strew_experiments.sim.peers import DONE, Services, Shared, SimPeer
+from strew_experiments.sim.processor import Costs
 from strew_experiments.sim.topology import Sites, Topology, racks_topology, sites_topology
 from strew_experiments.sim.tracker import ADDRESS, EPOCH_S, FEED_S, SimTracker
 from strew_experiments.sim.world import World
@@ -129,6 +130,7 @@ class SimConfig:
     """Rate of the publisher or source that fills the origin (sim.filling)."""
     sites: Sites = field(default_factory=Sites)
     """A network of sites, instead of `racks`."""
+    processor: Costs = field(default_factory=Costs)
 
     @property
     def gossips(self) -> bool:
@@ -208,7 +210,7 @@ class SimFleet:
             self.world.now = -GATHER_S
         self.lengths = chunk_lengths(config.size_bytes, config.chunks, self.world.rng)
         self._unchanged = unchanged_chunks(self.lengths, random.Random(config.seed))
-        self._shared = Shared(self.network, self.lengths)
+        self._shared = Shared(self.network, self.lengths, config.processor)
         up = rate * config.origin_ratio
         origin = self._identity(self.network.host(up, up, 0))
         self.tracker = SimTracker(self.world, self.network, origin.host)
@@ -300,13 +302,15 @@ class SimFleet:
         self.world.run(self._finished, self.config.limit_s or self._default_limit_s())
 
     def _default_limit_s(self) -> float:
-        """A minute more than twice the time of a single server behind the slowest link."""
+        """A minute more than twice the time of a single server behind the slowest link, with one
+        core."""
         config = self.config
         rates = [config.rate_bytes_per_s * min(1.0, config.origin_ratio, config.source_ratio)]
         if config.sites.shape:
             rates += [zone.bytes_per_s for zone in self.network.topology.zones]
             rates.append(config.sites.connection_bytes_per_s)
-        return 60.0 + 2.0 * config.nodes * config.size_bytes / min(rates)
+        work_s = config.processor.serial_s(config.size_bytes, config.chunks)
+        return 60.0 + 2.0 * config.nodes * (config.size_bytes / min(rates) + work_s)
 
     def gather(self) -> None:
         """Let every machine join at its time."""

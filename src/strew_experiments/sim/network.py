@@ -63,6 +63,7 @@ class Flow:
     """Bytes that one host sends to another.
 
     `marked` is called once, when no more than `mark_bytes` are left to send; below 0: never.
+    `rate_max` is a limit that does not come from the links.
     """
 
     source: Host
@@ -71,6 +72,7 @@ class Flow:
     size_bytes: float
     at_s: float
     done: Callable[[Flow], None]
+    rate_max: float = math.inf
     left_bytes: float = 0.0
     rate: float = 0.0
     end_s: float = NEVER_S
@@ -167,10 +169,16 @@ class Network:
     # --- flows -----------------------------------------------------------------------------------
 
     def start(
-        self, source: Host, target: Host, size_bytes: float, done: Callable[[Flow], None]
+        self,
+        source: Host,
+        target: Host,
+        size_bytes: float,
+        done: Callable[[Flow], None],
+        rate_max: float = math.inf,
     ) -> Flow:
         """Start a flow; `done(flow)` when the last byte was sent (see `transit_s`)."""
-        flow = Flow(source, target, self.route(source, target), size_bytes, self.world.now, done)
+        route = self.route(source, target)
+        flow = Flow(source, target, route, size_bytes, self.world.now, done, rate_max)
         source.outgoing.append(flow)
         target.incoming.append(flow)
         for trunk in flow.route.trunks:
@@ -301,6 +309,8 @@ class Network:
             down = target.down_bytes_per_s
             count = len(target.incoming)
             cap = down if count == 1 else max(down / count, down - target.receiving + flow.rate)
+            if cap > flow.rate_max:
+                cap = flow.rate_max
             if sender.rack != target.rack:
                 cap = min(cap, flow.route.bytes_per_s)
                 for trunk in flow.route.trunks:

@@ -1,8 +1,9 @@
 """SimPeer: carries out a node's actions in the virtual network, as an agent does in the real one.
 
 The node is the product's. Modelled here is what lies between its decisions and their effect:
-connections, payload that waits in a sender's kernel, the time to verify and store. With every chunk
-the node's invariants are checked: it sends only what it has, keeps its limits and loses no chunk.
+connections, payload that waits in a sender's kernel, the time to verify and store, and a busy
+processor (sim.processor). With every chunk the node's invariants are checked: it sends only what it
+has, keeps its limits and loses no chunk.
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ from strew.swarm.serving import queue_max
 from strew.swarm.slots import DETACHED_MAX_RATIO, PIPELINE_MAX
 from strew.transfer.sending import UNSENT_BYTES_MAX
 from strew_experiments.sim.network import Flow, Host, Network
+from strew_experiments.sim.processor import Costs, Processor, charge_flow
 
 DIAL_ROUND_TRIPS = 2.5
 """TCP connection, hello and proof; the two connections of a link are opened at the same time."""
@@ -98,6 +100,7 @@ class Link:
         "peer",
         "queue",
         "twin",
+        "undecided",
         "up",
     )
 
@@ -106,6 +109,8 @@ class Link:
         self.far = far
         self.twin: Link
         self.queue: list[SendChunk] = []
+        self.undecided = 0
+        """So many chunks at the end of the queue wait for the main thread."""
         self.handing = False
         self.kernel: list[SendChunk] = []
         self.flow: Flow | None = None
@@ -121,10 +126,12 @@ Services = dict[type[Action], Callable[["SimPeer", Any], None]]
 @dataclass(frozen=True, slots=True)
 class Shared:
     """What all machines of a fleet share: the network, the lengths of the artifact's chunks, the
-    peers by address, and the handlers of actions that are not about links."""
+    costs of a processor, the peers by address, and the handlers of actions that are not about
+    links."""
 
     network: Network
     lengths: Sequence[int]
+    costs: Costs
     peers: dict[Address, SimPeer] = field(default_factory=dict)
     services: Services = field(default_factory=dict)
 
@@ -140,6 +147,7 @@ class SimPeer:
         self.id: PeerId = node.me
         self.host = host
         self.address = address
+        self.processor = Processor(shared.costs)
         self.links: dict[PeerId, Link] = {}
         self.alive = True
         self.corrupts = False
@@ -155,6 +163,7 @@ class SimPeer:
         self.duplicate_bytes = 0
         self.control_bytes = 0
         self._lengths = shared.lengths
+        self._is_charged = not shared.costs.is_free
         self._peers = shared.peers
         self._had = 0
         self._discards: set[tuple[PeerId, int]] = set()
@@ -224,6 +233,8 @@ class SimPeer:
             return
         delay_s = self.network.control_delay_s(self.host, far.host, size_bytes)
         arrives_s = self.world.now + delay_s + PROCESS_S
+        if arrives_s < far.processor.main_free_s:
+            arrives_s = far.processor.main_free_s
         if arrives_s < link.control_s:
             arrives_s = link.control_s
         link.control_s = arrives_s
@@ -247,8 +258,15 @@ class SimPeer:
             return  # the link was lost, and the node is about to hear of it
         link.queue.append(action)
         self._check_queue(link, action)
-        if not link.handing:
-            self._start(link)
+        if self._is_charged:
+            link.undecided += 1
+            self.world.at(self.processor.charge_chunk(self.world.now), self._decided, link)
+        else:
+            self._go_on(link)
+
+    def _decided(self, link: Link) -> None:
+        link.undecided -= 1
+        self._go_on(link)
 
     def _check_queue(self, link: Link, action: SendChunk) -> None:
         slots, part = self.node.slots, self.node.participations[action.swarm]
@@ -287,8 +305,11 @@ class SimPeer:
         action = link.kernel[0]
         self._begins(link, action)
         length_bytes = self._lengths[action.index]
+        rate_max = math.inf
+        if self._is_charged:
+            rate_max = charge_flow(self.processor, link.far.processor, self.world.now, length_bytes)
         link.flow = self.network.start(
-            self.host, link.far.host, length_bytes, lambda flow: self._left(link)
+            self.host, link.far.host, length_bytes, lambda flow: self._left(link), rate_max
         )
 
     def _begins(self, link: Link, action: SendChunk) -> None:
@@ -333,7 +354,7 @@ class SimPeer:
         }
 
     def _go_on(self, link: Link) -> None:
-        if link.queue and not link.handing and link.up:
+        if len(link.queue) > link.undecided and not link.handing and link.up:
             self._start(link)
 
     def _left(self, link: Link) -> None:
@@ -370,7 +391,13 @@ class SimPeer:
         self._discards.add((action.peer, action.index))
 
     def on_chunk(self, link: Link, action: SendChunk) -> None:
-        """A chunk was received, verified and written."""
+        """A chunk was received, verified and written. It now waits for the main thread."""
+        if self._is_charged:
+            self.world.at(self.processor.charge_chunk(self.world.now), self._stored, link, action)
+        else:
+            self._stored(link, action)
+
+    def _stored(self, link: Link, action: SendChunk) -> None:
         if not self.alive or not link.up:
             return
         sender = link.far

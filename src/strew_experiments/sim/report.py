@@ -6,7 +6,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 from strew_experiments.sim.plot import completion_svg, duration
-from strew_experiments.sim.result import ClassResult, SimResult, SiteResult, ZoneResult
+from strew_experiments.sim.result import (
+    ClassResult,
+    ProcessorResult,
+    SimResult,
+    SiteResult,
+    ZoneResult,
+)
 from strew_experiments.sim.run import SWARM, Outcome
 
 Row = tuple[str, ...]
@@ -86,6 +92,16 @@ _LEVEL_COLUMNS: Columns[tuple[str, ZoneResult]] = {
 }
 LEVEL_NUMBERS = frozenset(range(2, len(_LEVEL_COLUMNS)))
 
+_PROCESSOR_COLUMNS: Columns[tuple[str, ProcessorResult]] = {
+    "run": lambda row: row[0],
+    "CPU/chunk": lambda row: f"{1000 * row[1].chunk_seconds:g} ms",
+    "CPU/GiB": lambda row: f"{row[1].gib_seconds:g} s",
+    "payload cores": lambda row: str(row[1].cores),
+    "busiest main thread": lambda row: duration(row[1].main_seconds_max),
+    "busiest cores, each": lambda row: duration(row[1].payload_seconds_max / row[1].cores),
+}
+PROCESSOR_NUMBERS = frozenset(range(1, len(_PROCESSOR_COLUMNS)))
+
 
 def rows(results: Sequence[SimResult]) -> list[Row]:
     """The table with its header. Times are virtual, except `wall`."""
@@ -114,6 +130,12 @@ def level_rows(results: Sequence[SimResult]) -> list[Row]:
             zones = [zone for zone in result.zones if zone.level == level]
             found.append((result.scenario, max(zones, key=lambda zone: zone.entered_ratio)))
     return table(_LEVEL_COLUMNS, found) if found else []
+
+
+def processor_rows(results: Sequence[SimResult]) -> list[Row]:
+    """The table of what processors were charged, with its header; empty if they cost nothing."""
+    found = [(result.scenario, result.processor) for result in results if result.processor]
+    return table(_PROCESSOR_COLUMNS, found) if found else []
 
 
 def bound_rows(outcomes: Sequence[Outcome]) -> list[Row]:

@@ -45,6 +45,17 @@ class SiteResult(msgspec.Struct, frozen=True, kw_only=True):
     ratio_to_bound: float
 
 
+class ProcessorResult(msgspec.Struct, frozen=True, kw_only=True):
+    """What processors were charged for each chunk and each GiB that they received or sent, and the
+    most that a machine spent in all: on its main thread, and on its payload cores together."""
+
+    chunk_seconds: float
+    gib_seconds: float
+    cores: int
+    main_seconds_max: float
+    payload_seconds_max: float
+
+
 class SimResult(msgspec.Struct, frozen=True, kw_only=True):
     """One run, as `--json` shows it. Seconds are virtual and count from the publication, except
     `wall_seconds`, the real time that the simulation took.
@@ -54,6 +65,7 @@ class SimResult(msgspec.Struct, frozen=True, kw_only=True):
     `crossed_ratio` is the payload between racks over the size; None with one rack. `control_ratio`
     is control bytes over payload, datagrams since the start included; None for other strategies.
     `classes` is empty if all machines are equal. `sites` and `zones` are empty without sites.
+    `processor` is None if processors cost nothing; the bounds are always those of the links.
     """
 
     strategy: str
@@ -86,6 +98,7 @@ class SimResult(msgspec.Struct, frozen=True, kw_only=True):
     classes: tuple[ClassResult, ...] = ()
     sites: tuple[SiteResult, ...] = ()
     zones: tuple[ZoneResult, ...] = ()
+    processor: ProcessorResult | None = None
     wall_seconds: float
     trace_digest: str
 

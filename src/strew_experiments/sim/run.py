@@ -30,6 +30,7 @@ from strew_experiments.sim.network import Network
 from strew_experiments.sim.recording import FleetRecorder
 from strew_experiments.sim.result import (
     ClassResult,
+    ProcessorResult,
     SimResult,
     SiteResult,
     ZoneResult,
@@ -91,6 +92,7 @@ def check(config: SimConfig) -> None:
     _within("racks", config.racks, 1, min(RACKS_MAX, config.nodes))
     _within("slots", config.slots, 1, SLOTS_MAX)
     _within("neighbours", config.neighbours, NEIGHBOURS_MIN, NEIGHBOURS_MAX)
+    config.processor.check()
     if config.gossips:
         _within("nodes that gossip", config.nodes, 1, MEMBERS_MAX - 1)
     if not 0.0 <= config.loss < 1.0:
@@ -130,6 +132,8 @@ def why_not(
         return f"strategy {strategy} does not support sites"
     if config.racks > 1:
         return f"strategy {strategy} does not support several racks"
+    if not config.processor.is_free:
+        return f"strategy {strategy} does not support processor time"
     return ""
 
 
@@ -277,9 +281,24 @@ def _swarm(chosen: Scenario, config: SimConfig, began: Began | None, record: boo
         classes=_classes(fleet, kinds),
         sites=sites,
         zones=_zones(fleet) if sites else (),
+        processor=_processor(fleet),
     )
     recording = recorder.recording(bound_s) if recorder else None
     return Outcome(result, formula, times_s, recording)
+
+
+def _processor(fleet: SimFleet) -> ProcessorResult | None:
+    costs = fleet.config.processor
+    if costs.is_free:
+        return None
+    processors = [peer.processor for peer in (fleet.origin, *fleet.peers)]
+    return ProcessorResult(
+        chunk_seconds=costs.chunk_s,
+        gib_seconds=costs.gib_s,
+        cores=costs.cores,
+        main_seconds_max=max(processor.main_spent_s for processor in processors),
+        payload_seconds_max=max(processor.payload_spent_s for processor in processors),
+    )
 
 
 def _sites(

@@ -75,6 +75,16 @@ def test_a_network_of_sites_is_reported_and_its_command_repeats_it(tmp_path: Pat
     assert [zone["zone"] for zone in result["zones"][:2]] == ["region0", "region0/rack0"]
 
 
+def test_processor_time_is_reported_and_its_command_repeats_it(tmp_path: Path) -> None:
+    lines = sim(tmp_path, "--cpu-chunk", "0.25ms", "--cpu-gib", "1.5", "--cpu-cores", "2").out
+    assert "busiest main thread" in lines
+    words = lines.splitlines()[1].split()[1:]
+    result = call(*words, "--json", env=environment(tmp_path), cwd=tmp_path).final
+    assert lines.split()[-1] == result["trace_digest"]
+    charged = [result["processor"][name] for name in ("chunk_seconds", "gib_seconds", "cores")]
+    assert charged == [0.00025, 1.5, 2]
+
+
 def test_seed_and_every_option_come_first_and_the_digest_last(tmp_path: Path) -> None:
     done = sim(tmp_path, "--seed", "7")
     lines = done.out.splitlines()
