@@ -166,7 +166,8 @@ class MainLoop:
     def run(self, call: Callable[..., object], *args: Any) -> None:
         call(*args)
 
-    run_on_main = run
+    def run_on_main(self, call: Callable[..., object], *args: Any) -> None:
+        call(*args)
 
 
 class ThreadLoop:
@@ -186,9 +187,9 @@ class ThreadLoop:
         self.run_on_main = main.put
         self._loop = asyncio.new_event_loop()
         self.run = Calls(self._loop).put
-        self._thread = threading.Thread(target=self._serve, name="strew-payload", daemon=True)
+        self._worker = threading.Thread(target=self._serve, name="strew-payload", daemon=True)
         try:
-            self._thread.start()
+            self._worker.start()
         except RuntimeError:
             self._loop.close()
             raise
@@ -214,7 +215,7 @@ class ThreadLoop:
     async def stop(self) -> None:
         """Stop the loop after all calls made before, and wait for its thread."""
         self.run(self._loop.stop)
-        await in_thread(self._thread.join, STOP_WITHIN_S)
+        await in_thread(self._worker.join, STOP_WITHIN_S)
 
     async def _finish(self) -> None:
         """Cancel all tasks, and let closed transports call connection_lost."""

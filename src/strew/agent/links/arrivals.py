@@ -135,7 +135,7 @@ class Arrivals:
         """`thread` writes the chunks that arrive on the main loop."""
         self._driver = driver
         self._store = store
-        self._thread = thread
+        self._storing = thread
         self._threads: dict[DataLoop, StoreThread] = {}
         self._manifests = manifests
         self._sampler = sampler
@@ -244,7 +244,7 @@ class Arrivals:
     def _thread_of(self, link: PeerLink) -> StoreThread:
         """The store thread that writes for the event loop of a link."""
         if link.data_loop.is_main:
-            return self._thread
+            return self._storing
         thread = self._threads.get(link.data_loop)
         if thread is None:
             thread = StoreThread(asyncio.get_running_loop(), SLOW_BESIDE_S)

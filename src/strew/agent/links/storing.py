@@ -46,16 +46,16 @@ class StoreThread:
         self._outstanding = 0
         self._threaded_until_s = 0.0
         self._slow_s = -SLOW_TWICE_S
-        self._thread: threading.Thread | None = None
+        self._worker: threading.Thread | None = None
 
     def submit(self, work: Work, done: Done, *, apart: bool = False) -> None:
         """Run or queue work; call this on the event loop. With `apart`, the work always runs in the
         thread. The queue is bounded by the number of receive buffers."""
         now = self._loop.time()
         if apart or self._outstanding or now < self._threaded_until_s:
-            if self._thread is None:
-                self._thread = threading.Thread(target=self._run, name="strew-store", daemon=True)
-                self._thread.start()
+            if self._worker is None:
+                self._worker = threading.Thread(target=self._run, name="strew-store", daemon=True)
+                self._worker.start()
             self._outstanding += 1
             self._work.put((work, done))
             return
@@ -93,9 +93,9 @@ class StoreThread:
 
     def stop(self) -> None:
         """Finish what is queued, then end."""
-        if self._thread is not None:
+        if self._worker is not None:
             self._work.put(None)
-            self._thread.join(timeout=10.0)
+            self._worker.join(timeout=10.0)
 
 
 def _switches() -> tuple[int, int]:

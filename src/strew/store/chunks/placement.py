@@ -194,31 +194,46 @@ class Placement:
         keeps_times: bool = False,
     ) -> None:
         """Write a range of the content. `keeps_times`: see `keeping_time`."""
-        position = 0
-        with self._parents() as parents:
+        position, parents = 0, _Parents(self)
+        try:
             for span in manifest.spans_of(offset_bytes, len(data)):
-                entry_index, inside_bytes, length_bytes = span
-                piece = data[position : position + length_bytes]
-                position += length_bytes
-                if self.is_shared(entry_index):
-                    if self._has(manifest, entry_index, piece, inside_bytes):
-                        continue
-                    self.copy_shared(manifest, entry_index)
-                if self.awaited is not None and self.awaited[entry_index]:
-                    entry = manifest.entries[entry_index]
-                    with self._writing(manifest, span, None):
-                        if self._create(parents, entry, entry_index, piece, inside_bytes):
-                            continue
-                file = self.acquire(manifest, entry_index, writing=True)
-                try:
-                    with (
-                        self._writing(manifest, span, file.fd),
-                        keeping_time(file.fd) if keeps_times else contextlib.nullcontext(),
-                    ):
-                        write_all(file.fd, piece, inside_bytes)
-                    self._pool.wrote(file, length_bytes)
-                finally:
-                    self._pool.release(file)
+                piece = data[position : position + span[2]]
+                position += span[2]
+                self._write_span(manifest, span, piece, parents, keeps_times)
+        finally:
+            parents.close()
+
+    def _write_span(
+        self,
+        manifest: Manifest,
+        span: Span,
+        piece: memoryview,
+        parents: "_Parents",
+        keeps_times: bool,
+    ) -> None:
+        entry_index, inside_bytes, length_bytes = span
+        if self.is_shared(entry_index):
+            if self._has(manifest, entry_index, piece, inside_bytes):
+                return
+            self.copy_shared(manifest, entry_index)
+        if self.awaited is not None and self.awaited[entry_index]:
+            entry = manifest.entries[entry_index]
+            with self._writing(manifest, span, None):
+                if self._create(parents, entry, entry_index, piece, inside_bytes):
+                    return
+        file = self.acquire(manifest, entry_index, writing=True)
+        try:
+            if self.room.is_limited or keeps_times:
+                with (
+                    self._writing(manifest, span, file.fd),
+                    keeping_time(file.fd) if keeps_times else contextlib.nullcontext(),
+                ):
+                    write_all(file.fd, piece, inside_bytes)
+            else:
+                write_all(file.fd, piece, inside_bytes)
+            self._pool.wrote(file, length_bytes)
+        finally:
+            self._pool.release(file)
 
     def _create(
         self,
@@ -276,7 +291,7 @@ class Placement:
     def _read_spans(self, manifest: Manifest, spans: list[Span], buffer: memoryview) -> bool:
         position = 0
         first, last = spans[0].entry_index, spans[-1].entry_index
-        with self._parents() as parents:
+        with contextlib.closing(_Parents(self)) as parents:
             for number, (entry_index, inside_bytes, length_bytes) in enumerate(spans):
                 piece = buffer[position : position + length_bytes]
                 position += length_bytes
@@ -295,15 +310,8 @@ class Placement:
                     return False
         return True
 
-    @contextlib.contextmanager
-    def _parents(self) -> Iterator["_Parents"]:
-        parents = _Parents(self._acquire_folder_locked, self._pool.release)
-        try:
-            yield parents
-        finally:
-            parents.close()
-
-    def _acquire_folder_locked(self, path: str) -> OpenFile:
+    def acquire_parent(self, path: str) -> OpenFile:
+        """Open a folder below the root. Must be followed by `release`."""
         with self._moving:
             return self._acquire_folder(path)
 
@@ -465,11 +473,8 @@ class Placement:
 class _Parents:
     """The open folder of a file. Consecutive files mostly lie in the same."""
 
-    def __init__(
-        self, acquire: Callable[[str], OpenFile], release: Callable[[OpenFile], None]
-    ) -> None:
-        self._acquire = acquire
-        self._release = release
+    def __init__(self, placement: Placement) -> None:
+        self._placement = placement
         self._path = ""
         self._folder: OpenFile | None = None
 
@@ -477,13 +482,13 @@ class _Parents:
         """A folder's descriptor, good until the next call."""
         if self._folder is None or path != self._path:
             self.close()
-            self._folder = self._acquire(path)
+            self._folder = self._placement.acquire_parent(path)
             self._path = path
         return self._folder.fd
 
     def close(self) -> None:
         if self._folder is not None:
-            self._release(self._folder)
+            self._placement.release(self._folder)
             self._folder = None
 
 
