@@ -54,6 +54,9 @@ RECORDED_LOOK_S = 0.2
 
 FIRST_BYTE_LOOK_S = 0.01
 
+FIRST_CHUNKS_BYTES = 256 << 10
+"""An origin that has sent so much sends chunks, and not only messages."""
+
 SITES_LINKED_WITHIN_S = 10.0
 """How long the clock waits for all links that are possible between sites. A build may choose to
 keep fewer of them."""
@@ -180,10 +183,20 @@ class _Fleet:
         words = [*self._command(host, self._way.command)[1:], *self._bench.config.push_flags]
         push = await self._process(host, "push", words)
         if self._way == PUBLISHED:
-            artifact = await _artifact(push)
-            self._bench.mark()
+            async with Tasks() as tasks:
+                publishing = tasks.submit(_artifact(push))
+                await self._until_origin_sends(publishing)
+                self._bench.mark()
+                artifact = await publishing
             transfer.started_s = await published_s(self._client(self._bench.origin), artifact)
         return push
+
+    async def _until_origin_sends(self, publishing: asyncio.Future[ArtifactId]) -> None:
+        """Wait until the first chunks leave the origin, at most until the push reports the name.
+        On fast links it does that only when nearly all chunks have spread."""
+        bench = self._bench
+        while not publishing.done() and bench.sent_bytes(bench.origin) < FIRST_CHUNKS_BYTES:
+            await asyncio.wait([publishing], timeout=FIRST_BYTE_LOOK_S)
 
     @property
     def _publisher(self) -> Host:
