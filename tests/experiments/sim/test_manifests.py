@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from typing import Any
 from unittest import mock
 
 from strew.discovery.announce.redirects import ANSWERED_MAX
@@ -33,10 +34,8 @@ def senders(
     found: Counter[int] = Counter()
     start = Network.start
 
-    def counting(
-        self: Network, source: Host, target: Host, size: float, done: Callable[[Flow], None]
-    ) -> Flow:
-        flow = start(self, source, target, size, done)
+    def counting(self: Network, source: Host, target: Host, size: float, *rest: Any) -> Flow:
+        flow = start(self, source, target, size, *rest)
         if size == size_bytes:
             found[source.number] += 1
             if on_sent is not None:
