@@ -5,12 +5,13 @@
 #   make test         format, lint, strict types, layering, tests: the one test command
 #   make test-minimum the core of the tests with the oldest libraries that strew takes
 #   make test-free-threaded  the tests of what threads share, in a Python without its lock
+#   make test-compiled  the tests of the compiled modules, and the simulations, in compiled form
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
 #   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root, micromamba)
 #   make fuzz         every reader of bytes from outside under a fuzzer, FUZZ_SECONDS=60 each
 #   make bench        what strew costs on this machine (docs/performance.md)
 #   make packages     an apt and a dnf repository in dist, for this machine's architecture
-#   make compiled     the cores as extension modules in build/compiled, for large simulations
+#   make compiled     strew and the simulator compiled in build/compiled, for PYTHONPATH
 #   make fmt          formats and fixes what can be fixed
 #   make clean        removes .venv and every cache
 
@@ -45,6 +46,14 @@ MINIMUM_TESTS ?= tests/content tests/protocol tests/security tests/settings \
 THREAD_TESTS ?= tests/transfer/test_payload_loops.py tests/transfer/test_peer.py \
 	tests/agent/test_arrivals.py tests/agent/test_storing.py tests/agent/test_on_threads.py \
 	tests/conformance/test_chunk_store.py
+# Compiled modules check types at run time, and cannot be patched.
+COMPILED_TESTS ?= tests/in_compiled_form.py tests/swarm tests/node tests/transfer \
+	tests/content/test_bitfield.py tests/agent/test_arrivals.py tests/agent/test_on_threads.py \
+	$(SIMULATIONS)
+# CI runs these only in compiled form, where they are quicker.
+SIMULATIONS := tests/laws tests/experiments/sim
+# What make compiles besides compiled-modules.txt.
+SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
 FUZZ_SECONDS ?= 60
 FUZZ_ARGS ?=
 PACKAGES_ARGS ?=
@@ -68,6 +77,9 @@ SSH_TOOLS := sshd ssh rsync clush
 # What breaks processes, disks and clocks in the tests of faults.
 FAULT_PACKAGES := strace faketime e2fsprogs mount systemd
 FAULT_TOOLS := strace faketime mkfs.ext4 losetup systemd-analyze
+# What compiles strew's modules.
+COMPILER_PACKAGES := gcc libc6-dev python3-dev
+COMPILER_TOOLS := gcc python3-config
 # What makes packages, and what looks at them and installs them in the tests.
 BUILD_PACKAGES := dpkg rpm
 BUILD_TOOLS := dpkg-deb rpmbuild
@@ -94,7 +106,8 @@ UNPACKED := docker-registry:docker-registry containerd:containerd podman:podman
 SUDO := $(shell [ "$$(id -u)" -eq 0 ] || echo sudo)
 
 .PHONY: help demo lab lab-tools checks quick test test-minimum test-tools test-faults fuzz bench \
-	test-cluster test-free-threaded packages package-tools fleet-tools compiled fmt clean
+	test-cluster test-free-threaded packages package-tools fleet-tools compiled fmt clean \
+	test-compiled compiler-tools
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -137,18 +150,20 @@ demo: $(VENV)/.run-stamp
 lab-tools: TOOLS := $(LAB_TOOLS) $(SSH_TOOLS)
 lab-tools: PACKAGES := $(LAB_PACKAGES) $(SSH_PACKAGES)
 test-tools: TOOLS := $(LAB_TOOLS) $(FAULT_TOOLS) $(SIGHT_TOOLS) $(BUILD_TOOLS) $(INSTALL_TOOLS) \
-	$(DATABASE_TOOLS) $(CONTAINER_TOOLS)
+	$(DATABASE_TOOLS) $(CONTAINER_TOOLS) $(COMPILER_TOOLS)
 test-tools: PACKAGES := $(LAB_PACKAGES) $(FAULT_PACKAGES) $(SIGHT_PACKAGES) $(BUILD_PACKAGES) \
-	$(INSTALL_PACKAGES) $(DATABASE_PACKAGES) $(CONTAINER_PACKAGES)
+	$(INSTALL_PACKAGES) $(DATABASE_PACKAGES) $(CONTAINER_PACKAGES) $(COMPILER_PACKAGES)
 test-tools: TO_UNPACK = $(UNPACKED)
 test-faults: UNPACKED += dockerd:docker.io runc:runc
-package-tools: TOOLS := $(BUILD_TOOLS) $(INDEX_TOOLS)
-package-tools: PACKAGES := $(BUILD_PACKAGES) $(INDEX_PACKAGES)
+compiler-tools: TOOLS := $(COMPILER_TOOLS)
+compiler-tools: PACKAGES := $(COMPILER_PACKAGES)
+package-tools: TOOLS := $(BUILD_TOOLS) $(INDEX_TOOLS) $(COMPILER_TOOLS)
+package-tools: PACKAGES := $(BUILD_PACKAGES) $(INDEX_PACKAGES) $(COMPILER_PACKAGES)
 fleet-tools: TOOLS := $(INDEX_TOOLS) $(FLEET_TOOLS)
 fleet-tools: PACKAGES := $(INDEX_PACKAGES) $(FLEET_PACKAGES)
 
 # /usr/sbin is where Debian has ip and nginx, and not on everybody's PATH.
-lab-tools test-tools package-tools fleet-tools:
+lab-tools test-tools compiler-tools package-tools fleet-tools:
 	@set -e; PATH="$$PATH:/usr/sbin:/sbin"; missing=; \
 	for tool in $(TOOLS); do command -v $$tool >/dev/null 2>&1 || missing="$$missing $$tool"; done; \
 	if [ -z "$$missing" ]; then exit 0; fi; \
@@ -213,6 +228,11 @@ build/pythons/.stamp: $(VENV)/.dev-stamp tests/pythons.py
 test-free-threaded: build/pythons/.stamp
 	build/pythons/free-threaded/bin/python -m pytest -q -m 'not long and not faults' $(THREAD_TESTS)
 
+# The folder takes the place of src, for the processes that tests start too.
+test-compiled: build/unoptimized/.stamp $(VENV)/.tools-stamp
+	$(PYTEST) -n $(WORKERS) --dist worksteal -m 'not long' -o pythonpath='build/unoptimized .' \
+		$(COMPILED_TESTS) $(TEST_ARGS)
+
 # Of each promise it prints what was measured beside it, last of all.
 test-faults: $(VENV)/.dev-stamp test-tools fleet-tools lab-tools
 	$(PYTEST) -m 'faults or long' $(TEST_ARGS)
@@ -233,11 +253,15 @@ bench: $(VENV)/.tools-stamp
 packages: $(VENV)/.run-stamp package-tools
 	@$(BIN)/python -m packages $(PACKAGES_ARGS)
 
-# Nothing needs it; PYTHONPATH=build/compiled uses it. Needs gcc and Python's headers.
 compiled: build/compiled/.stamp
 
-build/compiled/.stamp: $(VENV)/.tools-stamp bench/compiled.py $(shell find src -name '*.py')
-	@$(BIN)/python -m bench.compiled
+# Both are built as a user's compiled wheel is. Without optimization, gcc takes a third of the time.
+build/unoptimized/.stamp: export CFLAGS += -O0
+build/compiled/.stamp build/unoptimized/.stamp: $(VENV)/.run-stamp hatch_build.py \
+		compile_modules.py compiled-modules.txt $(shell find src -name '*.py')
+	@echo "compiling strew into $(@D), which takes minutes"
+	@rm -rf $(@D)
+	@STREW_COMPILE=1 STREW_COMPILE_ALSO='$(SIMULATOR)' $(PIP_INSTALL) --no-deps --target $(@D) .
 	@touch $@
 
 fmt: $(VENV)/.tools-stamp

@@ -10,11 +10,11 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 
-from packages import manpage
+from packages import compiled, manpage
 from strew import __version__
 from strew.errors import MANUAL
 
@@ -32,6 +32,9 @@ Pythons above comes with being 2.34."""
 
 EXTRAS = "top,otel,postgres,cloud"
 """All that a running strew can ask for, since pip cannot add one later. The image has the same."""
+
+PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "-qq")
+PINS = dict.fromkeys(("PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT"), str(ROOT / "constraints.txt"))
 
 LIBRARY = "usr/lib/strew"
 PROGRAM = """\
@@ -62,10 +65,15 @@ def packaged(version: str) -> str:
 VERSION = packaged(__version__)
 
 
-def lay_out(scratch: Path, machine: str, progress: Progress) -> Path:
-    """Make the tree in a folder below `scratch`."""
+def lay_out(scratch: Path, machine: str, progress: Progress, compilers: Mapping[str, str]) -> Path:
+    """Make the tree in a folder below `scratch`.
+
+    `compilers` has an interpreter for each version of Python that gets strew's extension modules.
+    Raises CompiledError if these need a newer glibc than the packages promise.
+    """
     tree = scratch / "tree"
-    _install_wheels(scratch, tree, machine, progress)
+    wheels = _build_wheels(scratch, machine, progress, compilers)
+    _install_wheels(wheels, scratch, tree, machine, progress)
     progress("adding units, settings, completions and the manual page")
     _write(tree / LIBRARY / "bin/strew", PROGRAM)
     _write(tree / LIBRARY / "pyvenv.cfg", ENVIRONMENT)
@@ -90,30 +98,48 @@ def lay_out(scratch: Path, machine: str, progress: Progress) -> Path:
     return tree
 
 
-def _install_wheels(scratch: Path, tree: Path, machine: str, progress: Progress) -> None:
+def _build_wheels(
+    scratch: Path, machine: str, progress: Progress, compilers: Mapping[str, str]
+) -> dict[str, Path]:
+    """Build strew's wheel for each version of Python. Those without a compiler share one."""
+
+    def build(name: str, python: str, compiles: bool) -> Path:
+        folder = scratch / f"wheel-{name}"
+        command = [*PIP, "--python", python, "wheel", "--no-deps", "-w", str(folder), str(ROOT)]
+        env = os.environ | PINS | {"STREW_COMPILE": str(int(compiles))}
+        subprocess.run(command, env=env, check=True)
+        (wheel,) = folder.iterdir()
+        return wheel
+
+    progress(f"building strew {VERSION} for {machine}")
+    wheels = {}
+    if plain := [version for version in PYTHONS if version not in compilers]:
+        progress(f"source only, without compiled modules, for Python {', '.join(plain)}")
+        wheels = dict.fromkeys(plain, build("source", sys.executable, compiles=False))
+    for version, python in compilers.items():
+        progress(f"compiling strew for Python {version} with {python}, which takes minutes")
+        wheels[version] = build(version, python, compiles=True)
+        compiled.check_glibc(wheels[version])
+    return wheels
+
+
+def _install_wheels(
+    wheels: Mapping[str, Path], scratch: Path, tree: Path, machine: str, progress: Progress
+) -> None:
     """Install strew with its manual and `deploy`, and its libraries with the compiled modules of
     all versions of Python."""
     library = tree / LIBRARY
-    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "-qq"]
-    pins = {
-        "PIP_CONSTRAINT": str(ROOT / "constraints.txt"),
-        "PIP_BUILD_CONSTRAINT": str(ROOT / "constraints.txt"),
-    }
-    env = os.environ | pins
-    wheels = scratch / "wheel"
-    progress(f"building strew {VERSION} for {machine}")
-    subprocess.run([*pip, "wheel", "--no-deps", "-w", wheels, ROOT], env=env, check=True)
-    (wheel,) = wheels.iterdir()
     platforms = [f"--platform=manylinux_2_{minor}_{machine}" for minor in GLIBC]
     platforms.append(f"--platform=manylinux2014_{machine}")
+    platforms.append(f"--platform=linux_{machine}")  # strew's own wheel
     packages = library / "lib/python3/site-packages"
     for number, version in enumerate(PYTHONS, 1):
         progress(f"fetching the libraries for Python {version} ({number} of {len(PYTHONS)})")
         target = scratch / version
         python = [f"--python-version={version}", "--implementation=cp", "--only-binary=:all:"]
-        command: list[str | Path] = [*pip, "install", "--no-compile", "--target", target]
-        command += [*python, *platforms, f"{wheel}[{EXTRAS}]"]
-        subprocess.run(command, env=env, check=True)
+        command: list[str | Path] = [*PIP, "install", "--no-compile", "--target", target]
+        command += [*python, *platforms, f"{wheels[version]}[{EXTRAS}]"]
+        subprocess.run(command, env=os.environ | PINS, check=True)
         for shared in (MANUAL, "share/strew"):
             shutil.copytree(target / shared, tree / "usr" / shared, dirs_exist_ok=True)
         for needless in (target / "bin", target / "share"):

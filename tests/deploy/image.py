@@ -17,6 +17,7 @@ def _download_wheels(context: Path, folder: Path) -> None:
     """Fetch the libraries as this machine's pip is set up: the folder has no such settings."""
     project = tomllib.loads((context / "pyproject.toml").read_text())
     needed = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
+    needed += ["mypy", "setuptools"]  # what hatch_build.py adds
     for extra in EXTRAS.split(","):
         needed += project["project"]["optional-dependencies"][extra]
     constraints = context / "constraints.txt"

@@ -3,6 +3,7 @@
 import re
 import shutil
 import subprocess
+import sys
 import tomllib
 from datetime import UTC, datetime
 from pathlib import Path
@@ -79,6 +80,12 @@ test -e /var/lib/strew-serve/data/fleet.key
 grep -r '^listen = "127' /etc/strew
 """
 
+IS_COMPILED = """
+strew doctor > doctor.log || true
+grep 'modules  *compiled$' doctor.log
+kill $(jobs -p); wait
+"""
+
 PURGE = """
 echo purge
 dpkg --purge strew
@@ -120,6 +127,23 @@ def test_a_package_does_the_main_job_and_keeps_data(
     root = debian.copy_of(debian.pristine(request.config.cache), tmp_path / "root")
     shutil.copytree(built / kind.__name__, root / "tmp", dirs_exist_ok=True)
     print(debian.run(root, story, within_s=400))
+
+
+@pytest.mark.faults
+@pytest.mark.long
+@pytest.mark.timeout(2400)
+def test_a_compiled_package_does_the_main_job(
+    request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    """As `make packages` builds it. The other tests use packages that are not compiled."""
+    command = [sys.executable, "-m", "packages", "--only=deb", f"--into={tmp_path / 'dist'}"]
+    subprocess.run(command, cwd=ROOT, check=True)
+    (package,) = (tmp_path / "dist").glob("*.deb")
+    root = debian.copy_of(debian.pristine(request.config.cache), tmp_path / "root")
+    (root / "tmp/1").mkdir()
+    shutil.copy(package, root / "tmp/1")
+    first_part = STORY.partition("echo upgrade")[0].format(install="dpkg --install")
+    print(debian.run(root, first_part + IS_COMPILED, within_s=400))
 
 
 @pytest.mark.long

@@ -9,6 +9,7 @@ import errno
 import http.client
 import importlib
 import importlib.metadata
+import importlib.util
 import os
 import platform
 import resource
@@ -16,6 +17,7 @@ import shutil
 import socket
 import stat
 import sys
+import sysconfig
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -75,6 +77,9 @@ ANSWER_WITHIN_S = 1.0
 LIBRARIES = ("aiohttp", "blake3", "cryptography", "msgspec", "pyfastcdc")
 """Libraries with compiled parts, which can be missing although pip succeeded."""
 
+COMPILED_LIBRARY = "strew._compiled__mypyc"
+"""The code of all compiled modules. A Python finds it only if strew was compiled for it."""
+
 
 @dataclass(frozen=True, slots=True)
 class Finding:
@@ -90,6 +95,7 @@ def check_machine(settings: Settings) -> Iterator[Finding]:
     """Run all checks, in the order in which problems should be solved."""
     checks: tuple[Callable[[Settings], Iterator[Finding]], ...] = (
         _runtime,
+        _form,
         _libraries,
         _descriptors,
         _clock,
@@ -115,6 +121,17 @@ def _runtime(_: Settings) -> Iterator[Finding]:
         yield Finding("system", "failed", detail, "use a Python that has os.sendfile")
     else:
         yield Finding("system", "ok", detail)
+
+
+def _form(_: Settings) -> Iterator[Finding]:
+    """Say whether this Python runs strew's compiled modules or their source. Both are right."""
+    if importlib.util.find_spec(COMPILED_LIBRARY) is not None:
+        detail = "compiled"
+    elif sysconfig.get_config_var("Py_GIL_DISABLED"):
+        detail = "Python source; strew is not compiled for a free-threaded Python"
+    else:
+        detail = "Python source; 'STREW_COMPILE=1 pip install .' saves processor time"
+    yield Finding("modules", "ok", detail)
 
 
 def _libraries(_: Settings) -> Iterator[Finding]:
