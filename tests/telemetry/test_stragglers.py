@@ -1,11 +1,11 @@
 """Each case: an observed machine and the cause to report."""
 
 import json
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from strew.agent.install.hooks import Ended, _failure_text
 from strew.telemetry.protocol import SwarmTelemetry

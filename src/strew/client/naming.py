@@ -6,7 +6,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -54,8 +53,7 @@ def own_signatory(settings: Settings) -> Signatory | None:
     return signatory_of(settings, fleet_key(settings, *settings.at), publisher)
 
 
-@dataclass(frozen=True, slots=True)
-class PublishedName:
+class PublishedName(msgspec.Struct, frozen=True):
     """A published name. `requested_s` is the time of the request on the event loop's clock; None if
     the name was already published, and valid for long enough."""
 

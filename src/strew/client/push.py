@@ -12,6 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO
 
+import msgspec
+
 from strew.api.client import NodeClient
 from strew.client.connection import Deadline, connected
 from strew.client.images import name_for, withdraw_outdated
@@ -267,7 +269,7 @@ async def _ingested(
             ingested(path, folder / "store", out, kept) as ingest,
             last_push(settings, name.name, ingest, request.base, kept) as last,
         ):
-            yield replace(ingest, last=last)
+            yield msgspec.structs.replace(ingest, last=last)
 
 
 async def spool_input(source: BinaryIO, path: Path, request: Push, settings: Settings) -> None:

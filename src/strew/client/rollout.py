@@ -8,8 +8,9 @@ the same command, from any machine. The decisions are in `pointers`, `readiness`
 import asyncio
 import contextlib
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from strew.api.client import NodeClient
 from strew.api.values import NodeReport, SwarmReport
@@ -212,8 +213,7 @@ def warn_of_failures(progress: WaveProgress, out: Listener) -> None:
     waiting.warn_of(progress.failures, out, more="failed")
 
 
-@dataclass(frozen=True, slots=True)
-class Activation:
+class Activation(msgspec.Struct, frozen=True):
     """The activation of a version that was pushed without --stage. `nodes` were running then."""
 
     rollout: Rollout

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -28,8 +27,7 @@ from strew.telemetry.view import MachineRow, TransferSummary
 _ORDER = {"seeding": 0, "fetching": 1, "waiting": 2, "paused": 3, "failed": 4}
 
 
-@dataclass(frozen=True, slots=True)
-class TransferStatus:
+class TransferStatus(msgspec.Struct, frozen=True):
     """How far each machine is with an artifact. Of `nodes` the slowest are last."""
 
     found: Found
@@ -52,8 +50,7 @@ class TransferStatus:
         }
 
 
-@dataclass(frozen=True, slots=True)
-class FleetStatus:
+class FleetStatus(msgspec.Struct, frozen=True):
     """All nodes, and the transfers and active versions that a tracker knows."""
 
     nodes: list[NodeReport]

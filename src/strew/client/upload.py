@@ -10,7 +10,6 @@ import contextlib
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -63,8 +62,7 @@ _ERRORS: dict[str, type[StrewError]] = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class LocalInput:
+class LocalInput(msgspec.Struct, frozen=True):
     """A file or folder to publish. The store serves it from its original place."""
 
     manifest: Manifest

@@ -19,6 +19,8 @@ from enum import IntEnum
 from pathlib import Path
 from typing import Any, Literal
 
+import msgspec
+
 from strew.errors import ConfigurationError, StrewError, UsageError, quoted
 from strew.settings.keys import ANY_KEYS, KEYS, RATE_BOTH, SETTINGS
 from strew.settings.secret import read_database, read_fleet_key, read_secret, read_small, read_token
@@ -65,8 +67,7 @@ class Precedence(IntEnum):
     FLAG = 3
 
 
-@dataclass(frozen=True, slots=True)
-class Origin:
+class Origin(msgspec.Struct, frozen=True):
     """Source of a value, and the name of the flag, variable or file."""
 
     source: Precedence
@@ -90,8 +91,7 @@ class Configuration:
     """What the file contained when it was read. It may have secrets."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Given:
+class _Given(msgspec.Struct, frozen=True):
     """A value before it is parsed."""
 
     texts: tuple[str, ...]

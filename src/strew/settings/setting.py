@@ -7,7 +7,6 @@ import contextlib
 import ipaddress
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -47,8 +46,7 @@ VALUE_MAX_CHARS = 4096
 """PATH_MAX of Linux; no value is longer."""
 
 
-@dataclass(frozen=True, slots=True)
-class Setting:
+class Setting(msgspec.Struct, frozen=True):
     """The description of a setting.
 
     `parse` reads its text and raises UsageError. `default` is text in the same form; empty means

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import replace
 from statistics import median
 from typing import Final, NamedTuple
 
@@ -275,7 +274,10 @@ def medians_by_site(rows: Sequence[Row]) -> Steps[dict[str, FleetMedians]]:
         medians[site] = _medians_of(machines)
         yield
     reporting = sum(found.machines for found in medians.values())
-    return {site: replace(found, fleet_machines=reporting) for site, found in medians.items()}
+    return {
+        site: msgspec.structs.replace(found, fleet_machines=reporting)
+        for site, found in medians.items()
+    }
 
 
 def _medians_of(rows: Sequence[Row]) -> FleetMedians:

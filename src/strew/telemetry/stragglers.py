@@ -10,7 +10,6 @@ has, is not compared. Nor is a rate that was held for less than SETTLING_S."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final, Literal
 
 import msgspec
@@ -96,8 +95,7 @@ class Diagnosis(msgspec.Struct, frozen=True):
 FINE = Diagnosis("", "", "")
 
 
-@dataclass(frozen=True, slots=True)
-class FleetMedians:
+class FleetMedians(msgspec.Struct, frozen=True):
     """Medians over the machines of a site that sent telemetry, and their number."""
 
     machines: int = 0
@@ -116,8 +114,7 @@ class FleetMedians:
     """The best progress of the machines that are receiving from them, if any is."""
 
 
-@dataclass(frozen=True, slots=True)
-class Observation:
+class Observation(msgspec.Struct, frozen=True):
     """The state of one machine."""
 
     state: MachineState

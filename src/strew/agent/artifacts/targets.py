@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
+
+import msgspec
 
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -13,15 +14,13 @@ from strew.protocol.publication import Publication
 from strew.store.values import StoredArtifact
 
 
-@dataclass(frozen=True, slots=True)
-class GivenPath:
+class GivenPath(msgspec.Struct, frozen=True):
     """A path given on the command line."""
 
     path: Path
 
 
-@dataclass(frozen=True, slots=True)
-class Followed:
+class Followed(msgspec.Struct, frozen=True):
     """A place in the folder of a node that follows names.
 
     With a name's hold it allows files there to be replaced. The follower asks for that only after

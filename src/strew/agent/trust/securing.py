@@ -14,7 +14,6 @@ import math
 import ssl
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 
 import msgspec
 from cryptography import x509
@@ -58,8 +57,7 @@ Issuer = Callable[[bytes], Awaitable[bytes]]
 _log = Logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class Tls:
+class Tls(msgspec.Struct, frozen=True):
     """Gives clients the TLS context of the present certificate."""
 
     security: Security

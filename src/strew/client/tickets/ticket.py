@@ -19,8 +19,9 @@ import ipaddress
 import struct
 import zlib
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import BinaryIO, Final
+
+import msgspec
 
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.reference import TICKET_PREFIX, Address, is_ticket
@@ -41,8 +42,7 @@ _HEAD: Final = struct.Struct("!B?32s32sH")
 _CHECKSUM_BYTES: Final = 4
 
 
-@dataclass(frozen=True, slots=True)
-class Ticket:
+class Ticket(msgspec.Struct, frozen=True):
     """The fields of a ticket. The key does not appear in its repr."""
 
     key: FleetKey

@@ -13,7 +13,6 @@ the tracker forgot.
 """
 
 import random
-from dataclasses import dataclass
 
 import msgspec
 
@@ -91,8 +90,7 @@ AnnouncerEvent = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class AnnouncerSnapshot:
+class AnnouncerSnapshot(msgspec.Struct, frozen=True):
     """For the dashboard and `strew doctor`. `silent_s`: time since the last answer, or since the
     start. `stale`: that is longer than the lease, so the tracker has forgotten this node."""
 

@@ -8,7 +8,6 @@ name is published again, so that older versions cannot return.
 Versions are unix milliseconds. They increase over all names, also those that only nodes know. If a
 clock was ahead once, each new version is one more than the last, until the time has caught up."""
 
-from dataclasses import dataclass
 from typing import Protocol
 
 import msgspec
@@ -54,8 +53,7 @@ class Signer(Protocol):
     def is_current(self, publication: Publication, now_s: float) -> bool: ...
 
 
-@dataclass(frozen=True, slots=True)
-class PublishAsked:
+class PublishAsked(msgspec.Struct, frozen=True):
     """Publish a name for an artifact. A `draft` is not stored; the caller signs it and sends it
     back. `above`: the highest version that nodes know."""
 
@@ -65,8 +63,7 @@ class PublishAsked:
     above: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class RecordGiven:
+class RecordGiven(msgspec.Struct, frozen=True):
     """Store a name or withdrawal that was signed elsewhere with a trusted key. `above` as in
     PublishAsked."""
 
@@ -74,8 +71,7 @@ class RecordGiven:
     above: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class WithdrawAsked:
+class WithdrawAsked(msgspec.Struct, frozen=True):
     """Withdraw the name whose current record is `present`. `draft` and `above` as in
     PublishAsked."""
 

@@ -12,6 +12,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Literal, NamedTuple, Protocol
 
+import msgspec
+
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import Handout, Holding, MachineFacts, Peer
@@ -23,8 +25,7 @@ from strew.protocol.releases import Deployment
 from strew.telemetry.site_map import SiteLinks
 
 
-@dataclass(frozen=True, slots=True)
-class TrackedHolding:
+class TrackedHolding(msgspec.Struct, frozen=True):
     """A holding as last announced, with values derived from several announces.
 
     `done_at_s` is when it was first reported complete. None if it is not complete, or already was
@@ -36,8 +37,7 @@ class TrackedHolding:
     done_at_s: float | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Rival:
+class Rival(msgspec.Struct, frozen=True):
     """Another address that announced with the id of a known node, for the first time at `at_s`."""
 
     host: str
@@ -132,46 +132,40 @@ class Candidate(NamedTuple):
 # --- writes -------------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class PutNode:
+class PutNode(msgspec.Struct, frozen=True):
     """Store a node's record and its memberships in swarms, instead of earlier ones."""
 
     record: NodeRecord
 
 
-@dataclass(frozen=True, slots=True)
-class NoteRival:
+class NoteRival(msgspec.Struct, frozen=True):
     """Store that another machine announced with this node's id and was rejected."""
 
     peer: PeerId
     rival: Rival
 
 
-@dataclass(frozen=True, slots=True)
-class DropNode:
+class DropNode(msgspec.Struct, frozen=True):
     """Delete a node and its memberships."""
 
     peer: PeerId
 
 
-@dataclass(frozen=True, slots=True)
-class CountListed:
+class CountListed(msgspec.Struct, frozen=True):
     """Count that a response listed these members of the swarm."""
 
     artifact: ArtifactId
     peers: tuple[PeerId, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Enrol:
+class Enrol(msgspec.Struct, frozen=True):
     """Add nodes to the swarm of an artifact, because they follow its new name."""
 
     artifact: ArtifactId
     peers: tuple[PeerId, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class PutPublication:
+class PutPublication(msgspec.Struct, frozen=True):
     """Store the new record of a name. It must be durable once applied."""
 
     publication: Publication
@@ -222,8 +216,7 @@ class RegistryView(Protocol):
         """The highest version and place so far; 0 if there is none."""
 
 
-@dataclass(frozen=True, slots=True)
-class Refused:
+class Refused(msgspec.Struct, frozen=True):
     """A rejected request. `limited`: too many requests, retry after `retry_after_s`. `denied`: not
     permitted. `conflict`: not possible in the current state. `invalid`: the message breaks a
     rule."""
@@ -234,8 +227,7 @@ class Refused:
     retry_after_s: float = 0.0
 
 
-@dataclass(frozen=True, slots=True)
-class Decision:
+class Decision(msgspec.Struct, frozen=True):
     """The reply, the writes to apply, and the swarms whose members or progress changed."""
 
     reply: Handout | Publication | Refused | None

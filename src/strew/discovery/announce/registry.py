@@ -17,7 +17,6 @@ call. `now` is unix seconds of a clock that does not jump."""
 
 import random
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 import msgspec
 
@@ -108,8 +107,7 @@ INLINE_BYTES_PER_REPLY_MAX = 256 << 10
 assert ANNOUNCE_EVERY_S <= FETCHING_INTERVAL_S < IDLE_INTERVAL_S
 
 
-@dataclass(frozen=True, slots=True)
-class AnnounceReceived:
+class AnnounceReceived(msgspec.Struct, frozen=True):
     """An announce. `source` and `reached` are the remote and the local address of its connection.
     `is_gone`: the port at the node's previous address is closed. `listens`: its event stream is
     open."""
@@ -121,8 +119,7 @@ class AnnounceReceived:
     listens: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class LeasesDue:
+class LeasesDue(msgspec.Struct, frozen=True):
     """Drop nodes whose lease has ended."""
 
 

@@ -17,7 +17,8 @@ import math
 import random
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+
+import msgspec
 
 from strew.discovery.gossip.exchange import (
     AnswerExchange,
@@ -143,8 +144,7 @@ GossipEvent = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class GossipSnapshot:
+class GossipSnapshot(msgspec.Struct, frozen=True):
     """For the dashboard, metrics and tests. `strangers`: living members known only from others.
     `health`: 0 is good. `conflicts`: publications that lost against one by another publisher."""
 

@@ -8,9 +8,10 @@ import importlib.util
 import os
 import re
 from collections.abc import AsyncGenerator, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 from aiohttp import hdrs
 from yarl import URL
 
@@ -99,8 +100,7 @@ def _store(bucket: str, profile: Profile) -> S3Store:
     return S3Store(bucket, **options)
 
 
-@dataclass(frozen=True, slots=True)
-class _Bucket:
+class _Bucket(msgspec.Struct, frozen=True):
     store: S3Store
     name: str
     host: str
@@ -203,8 +203,7 @@ def _described(found: Listed) -> Description:
     return Description.from_answer(found["size"], {hdrs.ETAG: f'"{etag}"'} if etag else {})
 
 
-@dataclass(frozen=True, slots=True)
-class _Object:
+class _Object(msgspec.Struct, frozen=True):
     """See source.Endpoint."""
 
     store: S3Store

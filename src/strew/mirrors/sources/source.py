@@ -13,11 +13,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from itertools import chain, pairwise
 from typing import Protocol
 
+import msgspec
 from blake3 import blake3
 
 from strew.errors import InputChangedError, ProtocolError, UnavailableError
@@ -43,8 +44,7 @@ def range_bytes_for(size_bytes: int) -> int:
     return max(RANGE_BYTES_MIN, min(RANGE_BYTES_MAX, size_bytes // RANGES_PER_CONTENT))
 
 
-@dataclass(frozen=True, slots=True)
-class SourceAnswer:
+class SourceAnswer(msgspec.Struct, frozen=True):
     """An answer with content. `span` is its first and end offset, None if it has all of it.
 
     `body` raises UnavailableError if it breaks off. Without `has_framing` it cannot notice that,
@@ -58,8 +58,7 @@ class SourceAnswer:
     is_stored: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Unchanged:
+class Unchanged(msgspec.Struct, frozen=True):
     """An answer without content, which says that an earlier version is current."""
 
     description: Description

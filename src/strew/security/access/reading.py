@@ -10,7 +10,6 @@ Operations without a rule are refused, so a new route discloses nothing by mista
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, Final, NamedTuple
 
@@ -67,8 +66,7 @@ _EMPTIED: Final[Mapping[str, Any]] = {
 _GONE: Final = object()
 
 
-@dataclass(frozen=True, slots=True)
-class Limit:
+class Limit(msgspec.Struct, frozen=True):
     """`patterns` has a tuple for each credential; a name must match one pattern of each. `names`
     returns the index of all known names, `upcoming` the name that an artifact is about to get."""
 

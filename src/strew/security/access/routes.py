@@ -7,9 +7,10 @@ each route with every kind of credential.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import Enum
 from typing import Final
+
+import msgspec
 
 from strew.fleet import Role
 
@@ -43,8 +44,7 @@ of three other types or none (Fetch standard, "CORS-safelisted request-header");
 Browsers do not send PUT and DELETE for other sites, because no response here allows it."""
 
 
-@dataclass(frozen=True, slots=True)
-class Route:
+class Route(msgspec.Struct, frozen=True):
     """A route. `op` names its handler, and is its label in metrics and in the audit log."""
 
     method: str

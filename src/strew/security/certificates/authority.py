@@ -15,9 +15,9 @@ import ipaddress
 import os
 import threading
 from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
+import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
@@ -71,8 +71,7 @@ LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 """Hosts in every node's certificate, for commands on the same machine."""
 
 
-@dataclass(frozen=True, slots=True)
-class Issued:
+class Issued(msgspec.Struct, frozen=True):
     """A certificate, and its private key if the authority created it, both in PEM."""
 
     certificate: bytes

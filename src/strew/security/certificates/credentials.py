@@ -12,9 +12,9 @@ each connection shows its certificate.
 import contextlib
 import datetime
 import ssl
-from dataclasses import dataclass
 from pathlib import Path
 
+import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.x509.oid import ExtendedKeyUsageOID
@@ -29,8 +29,7 @@ RENEW_AT_RATIO = 2 / 3
 time to fix what prevents it (for a week's certificate it is two days and eight hours)."""
 
 
-@dataclass(frozen=True, slots=True)
-class TlsFiles:
+class TlsFiles(msgspec.Struct, frozen=True):
     """The files in the settings tls-ca, tls-cert and tls-key."""
 
     ca: Path
@@ -50,8 +49,7 @@ class TlsFiles:
         return tuple(stamps)
 
 
-@dataclass(frozen=True, slots=True)
-class TlsCredentials:
+class TlsCredentials(msgspec.Struct, frozen=True):
     """Loaded and checked. `server` requires a client certificate.
 
     `named` is for dialling addresses that a user has configured: the certificate must be valid for

@@ -13,9 +13,9 @@ URIs with `strew:read:` and a percent-encoded pattern limit which names the hold
 import asyncio
 import hashlib
 import secrets
-from dataclasses import dataclass
 from urllib.parse import quote, unquote
 
+import msgspec
 from cryptography import x509
 from cryptography.exceptions import InternalError, InvalidSignature, UnsupportedAlgorithm
 
@@ -51,8 +51,7 @@ these classes have no common base but Exception."""
 _HEX = frozenset("0123456789abcdef")
 
 
-@dataclass(frozen=True, slots=True)
-class Certified:
+class Certified(msgspec.Struct, frozen=True):
     """The identity in a certificate. `digits` are a node id, or the first half of a user's ids.
     `reads` are patterns of readable names; empty for all names."""
 

@@ -14,10 +14,11 @@ Checking a signature takes 0.3 ms, and each one arrives many times, so results a
 """
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Literal, NamedTuple
+
+import msgspec
 
 from strew.content.digest import ArtifactId
 from strew.content.pattern import matches
@@ -44,8 +45,7 @@ RefusalKind = Literal["unsigned", "untrusted", "older", "expired"]
 older: than a version accepted before. expired: starts no new downloads."""
 
 
-@dataclass(frozen=True, slots=True)
-class Anchor:
+class Anchor(msgspec.Struct, frozen=True):
     """A key that is trusted for names matching `pattern`."""
 
     key: PublicKey
@@ -64,8 +64,7 @@ class Floor(NamedTuple):
     artifact: ArtifactId
 
 
-@dataclass(frozen=True, slots=True)
-class Refusal:
+class Refusal(msgspec.Struct, frozen=True):
     """Why a publication is not trusted, in one line with its name."""
 
     kind: RefusalKind
