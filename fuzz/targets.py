@@ -62,7 +62,7 @@ from strew.security.access import signing
 from strew.security.access.joining import ChallengeRequest, JoinRequest
 from strew.security.access.tokens import is_token, parse_token
 from strew.security.certificates.authority import Authority, request_of
-from strew.security.certificates.identity import certified_by, certified_by_der
+from strew.security.certificates.parsing import certified_by, certified_by_der
 from strew.security.credentials import Credentials
 from strew.security.trust import dsse
 from strew.security.trust.keys import PublicKey, SigningKey, member_key

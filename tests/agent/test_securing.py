@@ -13,7 +13,8 @@ import pytest
 from cryptography import x509
 
 from strew.agent.trust import securing
-from strew.agent.trust.securing import Security, require_valid_today
+from strew.agent.trust.profile import require_valid_today
+from strew.agent.trust.securing import Security
 from strew.errors import ConfigurationError, NotFoundError, StrewError, UnavailableError
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.files import write_public

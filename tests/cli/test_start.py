@@ -9,8 +9,16 @@ import pytest
 
 from tests.cli.processes import environment
 
-NEVER = {"fsspec", "rich", "psycopg", "obstore", "opentelemetry", "strew_experiments"}
-"""For help pages, for settings that are off by default, and for the Python API."""
+NEVER = {
+    "cryptography.x509",
+    "fsspec",
+    "rich",
+    "psycopg",
+    "obstore",
+    "opentelemetry",
+    "strew_experiments",
+}
+"""For help pages, for settings that are off by default, such as TLS, and for the Python API."""
 
 SERVER = {"structlog", "strew.mirrors.service", "strew.dashboard.assets"}
 """What only `serve` and `node` need."""
@@ -18,7 +26,6 @@ SERVER = {"structlog", "strew.mirrors.service", "strew.dashboard.assets"}
 NODE = {
     "aiohttp.web",
     "cryptography.hazmat.primitives.serialization",
-    "cryptography.x509",
     "prometheus_client",
     "sqlite3",
     "strew.agent.process",
@@ -59,6 +66,7 @@ print("\\n", authorities, os.environ.get("SSL_CERT_FILE"), *sys.modules)
             (("completion", "words", "--", "strew push --"), SERVER | NODE),
             (("completion", "words", "--", "strew status a"), SERVER | NODE),
             (("node", "--rate", "wrong"), {"pyfastcdc", "strew.client.push"}),
+            (("serve", "--rate", "wrong"), {"strew.client.push"}),
         )
     ],
 )

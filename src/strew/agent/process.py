@@ -65,7 +65,7 @@ from strew.agent.requests.node import NodeRequests
 from strew.agent.requests.notices import Notices
 from strew.agent.requests.transfers import TransferRequests
 from strew.agent.trust.eviction import CertificateEviction, FleetKeyReplacement
-from strew.agent.trust.securing import Security
+from strew.agent.trust.profile import security_for
 from strew.agent.trust.trusting import Trusting, trusting_of
 from strew.api.client import Clients
 from strew.api.contents import ContentHandlers
@@ -146,7 +146,7 @@ class Process:
         loop = self._loop = asyncio.get_running_loop()
         self.settings, self.store, self.key = settings, store, key
         self.tracker, self.trusting = tracker, trusting
-        self.security = Security.from_settings(settings)
+        self.security = security_for(settings)
         if self.security is not None:
             peer = self.security.certified.peer_id()
             self.security.on_evicted = self._on_evicted

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import aiohttp
 import msgspec
 
+from strew.agent.trust.profile import security_for
 from strew.api.client import Clients, NodeClient
 from strew.api.failover import FailoverClient, TrackerChoice
 from strew.client.datafolders import is_loopback
@@ -31,7 +32,6 @@ from strew.tasks import in_thread
 from strew.transfer.paths import small_socket
 
 if TYPE_CHECKING:
-    from strew.agent.trust.securing import Security
     from strew.agent.trust.trusting import Trusting
     from strew.api.connection import ClientTls
 
@@ -160,20 +160,12 @@ async def member_clients(settings: Settings, key: FleetKey) -> AsyncIterator[Cli
 def unopened_clients(settings: Settings, key: FleetKey) -> Clients:
     """The same for a caller that has a session. Raises ConfigurationError if the profile's
     certificates are missing."""
-    return Clients(key, _security(settings), signed_only=settings.signed_requests)
+    return Clients(key, security_for(settings), signed_only=settings.signed_requests)
 
 
 def _tls(settings: Settings) -> ClientTls | None:
-    security = _security(settings)
+    security = security_for(settings)
     return security.for_named if security is not None else None
-
-
-def _security(settings: Settings) -> Security | None:
-    if settings.profile == "lab" and not (settings.tls_ca or settings.tls_cert or settings.tls_key):
-        return None
-    from strew.agent.trust.securing import Security
-
-    return Security.from_settings(settings)
 
 
 async def resolve(

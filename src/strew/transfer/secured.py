@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from strew.errors import DeniedError, StrewError, UnavailableError
-from strew.security.certificates.identity import CERTIFIED, Certified, certified_by_der
+from strew.security.certificates.identity import CERTIFIED, Certified
 from strew.security.certificates.refusals import refusal
 
 FIRST_BYTE = 0x16
@@ -143,6 +143,9 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
     # --- the handshake ---------------------------------------------------------------------------
 
     def _continue_handshake(self) -> None:
+        # here, so that a process without TLS does not load the code for certificates
+        from strew.security.certificates.parsing import certified_by_der
+
         try:
             self._ssl.do_handshake()
             certificate = self._ssl.getpeercert(binary_form=True)

@@ -24,7 +24,7 @@ from strew.security.certificates.authority import (
     Issued,
     request_of,
 )
-from strew.security.certificates.identity import certified_by
+from strew.security.certificates.parsing import certified_by
 from tests.security.certificates.issued import WEEK_S, Issuer, company, utc
 
 

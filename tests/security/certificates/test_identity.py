@@ -6,7 +6,8 @@ import pytest
 from cryptography import x509
 
 from strew.errors import DeniedError
-from strew.security.certificates.identity import Certified, certified_by, certified_by_der
+from strew.security.certificates.identity import Certified
+from strew.security.certificates.parsing import certified_by, certified_by_der
 from tests.security.certificates.issued import company
 
 NODE = "0123456789abcdef0123456789abcdef"

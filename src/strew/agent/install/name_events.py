@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from strew.agent.artifacts.cached import CachedSwarms
 from strew.agent.artifacts.retention import Retention
@@ -13,13 +13,15 @@ from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.install.following import Follower
 from strew.agent.install.images import Prefetches
-from strew.agent.trust.securing import Security
 from strew.agent.trust.trusting import Trusting
 from strew.errors import DiskError
 from strew.logs import Logger
 from strew.node import Obtain, TrustChanged, Withdrawn
 from strew.protocol.messages import Declined, Invited, Voided
 from strew.protocol.publication import Publication
+
+if TYPE_CHECKING:
+    from strew.agent.trust.securing import Security
 
 _log = Logger(__name__)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from strew.agent.artifacts.priorities import Priorities
 from strew.agent.artifacts.repairs import Repairs
@@ -20,7 +20,6 @@ from strew.agent.observe.sampling import Sampler
 from strew.agent.packs.packs import Packs
 from strew.agent.packs.receiving import Unpacking
 from strew.agent.packs.sending import PackedSending
-from strew.agent.trust.securing import Security
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError, StrewError
 from strew.fleet import FleetKey
@@ -62,6 +61,9 @@ from strew.transfer.payload_loops import Threads
 from strew.transfer.peer import PeerLink
 from strew.transfer.port import Identity, Port
 from strew.transfer.receiving import SliceBuffer
+
+if TYPE_CHECKING:
+    from strew.agent.trust.securing import Security
 
 _log = Logger(__name__)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from strew.agent.artifacts.space import Space
 from strew.agent.driver import Driver
@@ -12,7 +12,6 @@ from strew.agent.fleet.gossip_fleet import NodeGossip
 from strew.agent.fleet.gossiping import Gossiping
 from strew.agent.fleet.site_reporter import SiteReporter
 from strew.agent.observe.this_machine import ThisMachine
-from strew.agent.trust.securing import Security
 from strew.agent.trust.trusting import Trusting
 from strew.api.members import members_report
 from strew.api.turns import LoopTurns
@@ -33,6 +32,9 @@ from strew.security.trust.keys import KeyId
 from strew.settings.quantity import format_size
 from strew.settings.settings import Settings
 from strew.transfer.port import Identity, Port
+
+if TYPE_CHECKING:
+    from strew.agent.trust.securing import Security
 
 
 class NodeRequests:

@@ -16,12 +16,12 @@ import datetime
 import secrets
 import time
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.supervision import restart
-from strew.agent.trust.securing import Security
 from strew.agent.trust.trusting import Trusting
 from strew.api.values import EvictionReport, EvictionRequest
 from strew.discovery.announce.naming import next_version
@@ -31,12 +31,15 @@ from strew.logs import Logger
 from strew.node import PublishedHere
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import NOTHING, TAKEN_BACK_S, Publication
-from strew.security.certificates.eviction import EVICTED_BACK_S, reference_for
+from strew.security.certificates.identity import EVICTED_BACK_S, reference_for
 from strew.security.vault import Vault
 from strew.settings.config import FLEET_KEY_FILE
 from strew.settings.settings import Settings
 from strew.store.system.posix import disk_error, write_whole
 from strew.tasks import in_thread
+
+if TYPE_CHECKING:
+    from strew.agent.trust.securing import Security
 
 ANSWER_WITHIN_S = 0.5
 """Delay of the restart, to send the answer first."""

@@ -25,16 +25,16 @@ from strew.errors import (
     DeniedError,
     NotFoundError,
     StrewError,
-    UnavailableError,
 )
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.security.certificates.authority import Authority, request_of
 from strew.security.certificates.credentials import TlsCredentials, TlsFiles, load
-from strew.security.certificates.eviction import EVICTED_BACK_S, Evictions
+from strew.security.certificates.eviction import Evictions
 from strew.security.certificates.files import write_public
-from strew.security.certificates.identity import UNREADABLE, Certified, certified_by
+from strew.security.certificates.identity import EVICTED_BACK_S, Certified
+from strew.security.certificates.parsing import certified_by
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
@@ -262,32 +262,6 @@ class Security:
                 hint="restart the process to use it",
             )
         return new
-
-
-def require_valid_today(settings: Settings) -> None:
-    """Raises UnavailableError if the certificate of this machine, or its CA, is not valid at the
-    machine's present date. The date may be wrong for a while after booting, so a service ends with
-    an exit code after which it is started again."""
-    if settings.profile != "strict" or settings.tls_cert is None or settings.tls_ca is None:
-        return
-    now = _utc()
-    for path, needs in ((settings.tls_cert, all), (settings.tls_ca, any)):
-        try:
-            found = x509.load_pem_x509_certificates(path.read_bytes())
-        except (OSError, *UNREADABLE):
-            return  # whoever loads the files says what is wrong with them
-        if not needs(
-            certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc
-            for certificate in found
-        ):
-            since = min(certificate.not_valid_before_utc for certificate in found)
-            until = min(certificate.not_valid_after_utc for certificate in found)
-            reason = "has expired" if now >= until else "is not valid yet"
-            raise UnavailableError(
-                f"certificate {str(path)!r} {reason}: it is valid from {since:%F} to {until:%F}, "
-                f"and this machine's date is {now:%F}",
-                hint="set the clock, or issue a new one: strew key issue NAME --ca DIR",
-            )
 
 
 def _utc() -> datetime.datetime:

@@ -6,7 +6,7 @@ from functools import partial
 from strew.agent.data_folder import open_guard, peer_id_in
 from strew.agent.process import open_process
 from strew.agent.supervision import is_restarting, supervised
-from strew.agent.trust.securing import require_valid_today
+from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import open_trusting
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import joining_key

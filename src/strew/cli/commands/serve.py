@@ -17,7 +17,7 @@ from strew.agent.fleet.gossiping import first_host
 from strew.agent.fleet.tracker_copies import TrackerCopies
 from strew.agent.process import open_process
 from strew.agent.supervision import is_restarting, supervised
-from strew.agent.trust.securing import require_valid_today
+from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import Trusting, open_trusting
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (

@@ -11,7 +11,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from strew.agent.trust.securing import Security
+from strew.agent.trust.profile import security_for
 from strew.api.mirror_values import IMAGE_MIRROR_PATH, ImageMirror
 from strew.api.problem import Problem
 from strew.cli.inputs.flags import ConfigFlags, FlagGroup, own_configuration
@@ -60,7 +60,7 @@ class LocalMirror:
     def __init__(self, settings: Settings, address: Address) -> None:
         self.address = address
         self._settings = settings
-        self._security = Security.from_settings(settings)
+        self._security = security_for(settings)
         self.report: ImageMirror | None = None
         self.problem: StrewError | None = None
         """Why there is no report, after `look`: UnavailableError if nothing listens, NotFoundError

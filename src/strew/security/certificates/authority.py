@@ -32,13 +32,12 @@ from strew.security.certificates.files import (
 )
 from strew.security.certificates.identity import (
     NODE_URI,
-    UNREADABLE,
     USER_DIGITS,
     USER_URI,
-    certified_by,
     digits_of,
     read_uri,
 )
+from strew.security.certificates.parsing import UNREADABLE, certified_by
 
 KEY_FILE = "ca.key"
 CERTIFICATE_FILE = "ca.pem"

@@ -22,7 +22,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from strew.errors import ConfigurationError, DeniedError
 from strew.security.certificates.eviction import Context, EvictableConnection, Evictions
 from strew.security.certificates.files import private_bytes, public_bytes
-from strew.security.certificates.identity import UNREADABLE, Certified, certified_by
+from strew.security.certificates.identity import Certified
+from strew.security.certificates.parsing import UNREADABLE, certified_by
 
 RENEW_AT_RATIO = 2 / 3
 """Share of its lifetime after which a certificate is renewed. Lower: more renewals; higher: less

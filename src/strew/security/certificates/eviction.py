@@ -20,16 +20,7 @@ from cryptography import x509
 from strew.content.reference import EVICTED_NAME
 from strew.errors import DeniedError
 from strew.protocol.publication import Publication, is_withdrawn
-from strew.security.certificates.identity import UNREADABLE, certified_by
-
-EVICTED_BACK_S = 1.0
-"""Evictions are dated back by this time, so that a certificate issued right afterwards is valid.
-Certificates begin before they are issued, so none is missed."""
-
-
-def reference_for(peer: str) -> str:
-    """The name to withdraw in order to evict a node, or a user."""
-    return f"{EVICTED_NAME}:{peer}"
+from strew.security.certificates.parsing import UNREADABLE, certified_by
 
 
 class Evictions:

@@ -13,12 +13,11 @@ URIs with `strew:read:` and a percent-encoded pattern limit which names the hold
 import asyncio
 import hashlib
 import secrets
-from urllib.parse import quote, unquote
+from urllib.parse import quote
 
 import msgspec
-from cryptography import x509
-from cryptography.exceptions import InternalError, InvalidSignature, UnsupportedAlgorithm
 
+from strew.content.reference import EVICTED_NAME
 from strew.errors import DeniedError
 from strew.protocol.messages import PeerId
 
@@ -35,20 +34,9 @@ NODE_DIGITS = 32
 USER_DIGITS = 16
 """Half a node id: 64 bits for the user, and 64 to distinguish the user's commands."""
 
-UNREADABLE = (
-    ValueError,
-    TypeError,
-    UnsupportedAlgorithm,
-    InternalError,
-    InvalidSignature,
-    x509.DuplicateExtension,
-    x509.InvalidVersion,
-    x509.UnsupportedGeneralNameType,
-)
-"""Exceptions of `cryptography` for malformed or unusual certificates, requests and keys. Most of
-these classes have no common base but Exception."""
-
-_HEX = frozenset("0123456789abcdef")
+EVICTED_BACK_S = 1.0
+"""Evictions are dated back by this time, so that a certificate issued right afterwards is valid.
+Certificates begin before they are issued, so none is missed."""
 
 
 class Certified(msgspec.Struct, frozen=True):
@@ -94,41 +82,14 @@ def require_certified(transport: asyncio.BaseTransport | None, peer: str) -> Non
         certified.require(peer)
 
 
-def certified_by(certificate: x509.Certificate) -> Certified:
-    """The identity in a certificate. Raises DeniedError if it has none, or several."""
-    uris = _uris(certificate)
-    reads = tuple(unquote(uri.removeprefix(READ_URI)) for uri in uris if uri.startswith(READ_URI))
-    named = [uri for uri in uris if uri.startswith((NODE_URI, USER_URI))]
-    if len(named) > 1:
-        raise DeniedError("the certificate has several peer ids", hint="issue one for each")
-    if named:
-        digits = named[0].rpartition(":")[2]
-        wanted = NODE_DIGITS if named[0].startswith(NODE_URI) else USER_DIGITS
-        if len(digits) != wanted or not _HEX.issuperset(digits):
-            raise DeniedError(
-                f"the certificate has an invalid peer id: {named[0][:80]!a}",
-                hint=f"{NODE_URI} takes {NODE_DIGITS} hex digits, {USER_URI} {USER_DIGITS}",
-            )
-        return Certified(digits, reads)
-    if not list(certificate.subject):
-        raise DeniedError(
-            "the certificate has no identity: no strew URI and an empty subject",
-            hint="give each machine a subject of its own",
-        )
-    return Certified(digits_of(b"subject", certificate.subject.public_bytes()), reads)
+def reference_for(peer: str) -> str:
+    """The name to withdraw in order to evict a node, or a user."""
+    return f"{EVICTED_NAME}:{peer}"
 
 
 def read_uri(pattern: str) -> str:
     """The URI in a certificate that allows its holder to read names matching a pattern."""
     return READ_URI + quote(pattern, safe=":/*!")
-
-
-def certified_by_der(der: bytes) -> Certified:
-    """The identity in a certificate in DER. Raises DeniedError."""
-    try:
-        return certified_by(x509.load_der_x509_certificate(der))
-    except UNREADABLE as error:
-        raise DeniedError(f"the certificate cannot be read: {error}") from None
 
 
 def digits_of(label: bytes, *parts: bytes) -> str:
@@ -138,13 +99,3 @@ def digits_of(label: bytes, *parts: bytes) -> str:
     for part in parts:
         digest.update(len(part).to_bytes(8, "big") + part)
     return digest.hexdigest()[:NODE_DIGITS]
-
-
-def _uris(certificate: x509.Certificate) -> list[str]:
-    try:
-        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
-    except x509.ExtensionNotFound:
-        return []
-    except UNREADABLE as error:  # duplicated or malformed extension
-        raise DeniedError(f"the names in the certificate cannot be read: {error}") from None
-    return names.value.get_values_for_type(x509.UniformResourceIdentifier)

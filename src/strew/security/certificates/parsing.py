@@ -1,0 +1,75 @@
+"""Reads the identity from an X.509 certificate; strew.security.certificates.identity says how it is
+written there. Only profile strict imports this module, as `cryptography.x509` is slow to load."""
+
+from urllib.parse import unquote
+
+from cryptography import x509
+from cryptography.exceptions import InternalError, InvalidSignature, UnsupportedAlgorithm
+
+from strew.errors import DeniedError
+from strew.security.certificates.identity import (
+    NODE_DIGITS,
+    NODE_URI,
+    READ_URI,
+    USER_DIGITS,
+    USER_URI,
+    Certified,
+    digits_of,
+)
+
+UNREADABLE = (
+    ValueError,
+    TypeError,
+    UnsupportedAlgorithm,
+    InternalError,
+    InvalidSignature,
+    x509.DuplicateExtension,
+    x509.InvalidVersion,
+    x509.UnsupportedGeneralNameType,
+)
+"""Exceptions of `cryptography` for malformed or unusual certificates, requests and keys. Most of
+these classes have no common base but Exception."""
+
+_HEX = frozenset("0123456789abcdef")
+
+
+def certified_by(certificate: x509.Certificate) -> Certified:
+    """The identity in a certificate. Raises DeniedError if it has none, or several."""
+    uris = _uris(certificate)
+    reads = tuple(unquote(uri.removeprefix(READ_URI)) for uri in uris if uri.startswith(READ_URI))
+    named = [uri for uri in uris if uri.startswith((NODE_URI, USER_URI))]
+    if len(named) > 1:
+        raise DeniedError("the certificate has several peer ids", hint="issue one for each")
+    if named:
+        digits = named[0].rpartition(":")[2]
+        wanted = NODE_DIGITS if named[0].startswith(NODE_URI) else USER_DIGITS
+        if len(digits) != wanted or not _HEX.issuperset(digits):
+            raise DeniedError(
+                f"the certificate has an invalid peer id: {named[0][:80]!a}",
+                hint=f"{NODE_URI} takes {NODE_DIGITS} hex digits, {USER_URI} {USER_DIGITS}",
+            )
+        return Certified(digits, reads)
+    if not list(certificate.subject):
+        raise DeniedError(
+            "the certificate has no identity: no strew URI and an empty subject",
+            hint="give each machine a subject of its own",
+        )
+    return Certified(digits_of(b"subject", certificate.subject.public_bytes()), reads)
+
+
+def certified_by_der(der: bytes) -> Certified:
+    """The identity in a certificate in DER. Raises DeniedError."""
+    try:
+        return certified_by(x509.load_der_x509_certificate(der))
+    except UNREADABLE as error:
+        raise DeniedError(f"the certificate cannot be read: {error}") from None
+
+
+def _uris(certificate: x509.Certificate) -> list[str]:
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
+    except x509.ExtensionNotFound:
+        return []
+    except UNREADABLE as error:  # duplicated or malformed extension
+        raise DeniedError(f"the names in the certificate cannot be read: {error}") from None
+    return names.value.get_values_for_type(x509.UniformResourceIdentifier)
