@@ -321,6 +321,21 @@ def test_a_chunk_without_a_holder_is_lost_after_a_while() -> None:
     assert "8 of its missing chunks" in transfer.rows[1].verdict.why
 
 
+@pytest.mark.parametrize(("have", "cause"), [({0, 1}, "ended"), (set(range(CHUNKS)), "")])
+def test_an_origin_that_left_has_a_cause_only_if_chunks_left_with_it(
+    have: set[int], cause: str
+) -> None:
+    transfer = board()
+    transfer.add_announce(origin(), NOW_S)
+    for number, chunks in ((1, {0}), (2, have)):
+        transfer.add_announce(machine(number), NOW_S)
+        transfer.add_telemetry(peer(number), telemetry(chunks, elapsed_s=20.0), NOW_S)
+    transfer.mark_left(peer(0), NOW_S)
+    transfer.set_probe(peer(0), "refused")
+    at_once(transfer.diagnose(NOW_S + 1.0, 0.5, {}))
+    assert transfer.rows[0].verdict.cause == cause
+
+
 def test_a_cause_found_by_comparison_is_shown_once_it_lasts() -> None:
     transfer = board()
     for number in (1, 2, 3):

@@ -354,7 +354,8 @@ class Board:
                 yield
             machine = self._observation(row, now, wait_s, bans, lost, is_over=over)
             verdict = _lasting(row, diagnose(machine, medians.get(row.site, FleetMedians())), now)
-            if not row.is_live and row.number not in counting:
+            is_missed = row.is_origin and self._lost  # no other machine has all its chunks
+            if not (row.is_live or row.number in counting or is_missed):
                 verdict = FINE  # it was not expected to download this, or has a newer version
             if verdict != row.verdict:
                 is_other = verdict.cause != row.verdict.cause
