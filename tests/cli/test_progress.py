@@ -61,6 +61,26 @@ def test_rate_and_eta_follow_what_is_done(clock: Clock) -> None:
     assert "ETA 1:20" in stream.getvalue()
 
 
+def test_a_short_transfer_that_waited_first_ends_with_its_mean_rate(clock: Clock) -> None:
+    stream = io.StringIO()
+    progress = ProgressLines(stream=stream, clock=clock)
+    for passed_s, done_bytes in ((0.0, 0), (1.0, 0), (0.9, 0), (0.1, 8 * MIB), (3.0, 8 * MIB)):
+        clock.now_s += passed_s
+        progress.update("x", TransferState(done_bytes, 8 * MIB))
+    progress.close()
+    assert stream.getvalue().splitlines()[-1].endswith("4.00 MiB/s")
+
+
+def test_a_transfer_that_was_whole_at_first_sight_has_no_rate(clock: Clock) -> None:
+    stream = io.StringIO()
+    progress = ProgressLines(stream=stream, clock=clock)
+    for _ in range(2):
+        progress.update("x", TransferState(MIB, MIB))
+        clock.now_s += 1
+    progress.close()
+    assert stream.getvalue().splitlines()[-1] == "x  100.0 %  1.00 MiB of 1.00 MiB"
+
+
 def test_resumed_bytes_are_not_a_rate(clock: Clock) -> None:
     stream = io.StringIO()
     progress = ProgressLines(stream=stream, clock=clock)

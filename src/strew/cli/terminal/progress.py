@@ -32,17 +32,24 @@ class _Row:
     rate_bytes_per_s: float | None = None
     marked_bytes: int = 0
     marked_s: float = 0.0
+    measured_s: float = 0.0
+    """The time that the rate is an average of, up to RATE_WINDOW_S."""
 
     def measure(self, transfer: TransferState, now_s: float) -> None:
-        """Update the exponential moving average of the rate."""
+        """Update the rate: the mean since the start, and later an exponential moving average. The
+        last bytes count at once, and the time after them does not count."""
+        before, self.transfer = self.transfer, transfer
         passed_s = now_s - self.marked_s
-        if passed_s >= TERMINAL_INTERVAL_S:
+        is_last = _is_whole(transfer) and self.rate_bytes_per_s is not None
+        if passed_s <= 0.0 or (passed_s < TERMINAL_INTERVAL_S and not is_last):
+            return
+        if not (_is_whole(before) and self.marked_bytes == transfer.done_bytes):
             latest = max(0, transfer.done_bytes - self.marked_bytes) / passed_s
-            weight = min(1.0, passed_s / RATE_WINDOW_S)
-            old = latest if self.rate_bytes_per_s is None else self.rate_bytes_per_s
+            self.measured_s = min(self.measured_s + passed_s, RATE_WINDOW_S)
+            weight = min(1.0, passed_s / self.measured_s)
+            old = self.rate_bytes_per_s or 0.0
             self.rate_bytes_per_s = old + weight * (latest - old)
-            self.marked_bytes, self.marked_s = transfer.done_bytes, now_s
-        self.transfer = transfer
+        self.marked_bytes, self.marked_s = transfer.done_bytes, now_s
 
     @property
     def eta_s(self) -> float | None:
@@ -106,6 +113,10 @@ class ProgressLines:
         if len(self._rows) > most:
             lines[-1] = f"… and {len(self._rows) - most + 1} more"
         self._screen.draw([((line, ""),) for line in lines])
+
+
+def _is_whole(transfer: TransferState) -> bool:
+    return 0 < transfer.total_bytes <= transfer.done_bytes
 
 
 def _line(key: str, row: _Row) -> str:
