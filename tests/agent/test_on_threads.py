@@ -1,27 +1,30 @@
 """Tests of whole agents once more, with every data connection on a payload thread."""
 
+import threading
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
 from strew.agent import process
-from strew.transfer.payload_loops import PayloadLoops, ThreadLoop, Threads
+from strew.store.disk import DiskStore
+from strew.transfer.payload_loops import Threads
 from tests.agent import test_early, test_feeding, test_reloading
 
 
 @pytest.fixture(autouse=True)
 def on_threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    receiving: list[bool] = []
-    choose = PayloadLoops.choose
+    writers: set[str] = set()
+    put = DiskStore.put
 
-    def record(loops: PayloadLoops, *, receives: bool) -> ThreadLoop:
-        receiving.append(receives)
-        return choose(loops, receives=receives)
+    def record(store: DiskStore, *arguments: Any) -> bool:
+        writers.add(threading.current_thread().name)
+        return put(store, *arguments)
 
     monkeypatch.setattr(process, "threads_for", lambda wanted: Threads(2))
-    monkeypatch.setattr(PayloadLoops, "choose", record)
+    monkeypatch.setattr(DiskStore, "put", record)
     yield
-    assert any(receiving), "no chunk was received on a thread"
+    assert "strew-payload" in writers, "no chunk was received on a thread"
 
 
 test_a_new_limit = test_reloading.test_a_new_limit_holds_for_a_connection_that_is_in_use

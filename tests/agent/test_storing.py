@@ -187,4 +187,4 @@ async def test_stop_finishes_what_is_queued(thread: StoreThread, clock: Clock) -
         thread.submit(lambda: None, lambda *out, i=index: done.append(i))
     await asyncio.to_thread(thread.stop)
     await until(lambda: len(done) == 50)
-    assert not thread._thread.is_alive()
+    assert not thread._worker.is_alive()

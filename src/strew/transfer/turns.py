@@ -152,7 +152,8 @@ class SendQueue:
         """A swarm with a queued chunk takes a turn of so many bytes."""
         lane = self._lanes[swarm]
         self._position = max(self._position, lane.position)
-        self._position += count_bytes / sum(map(self._weight_of, self._lanes)) / 2
+        total_weight = sum([self._weight_of(other) for other in self._lanes])
+        self._position += count_bytes / total_weight / 2
         lane.position += count_bytes / self._weight_of(swarm)
 
     def cancel(self, swarm: int, index: int) -> Outgoing | None:

@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
-from weakref import WeakSet
 
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
@@ -58,7 +57,7 @@ class Pack:
     refused: set[int] = field(default_factory=set)
     """The chunks whose records did not fit."""
     takes_patches: bool = True
-    told: WeakSet[PeerLink] = field(default_factory=WeakSet)
+    told: set[PeerLink] = field(default_factory=set)
     """The links that got its `Unpacks`."""
     earlier: BoundedMap[int, Earlier | None] = field(
         default_factory=lambda: BoundedMap(4 * BASES_MAX)
@@ -161,8 +160,10 @@ class Packs:
         self._taken[link][message.swarm] = message
 
     def link_lost(self, link: PeerLink) -> None:
-        """Forget what a peer took."""
+        """Forget what a peer took, and what it was told."""
         self._taken.pop(link, None)
+        for pack in self.by_swarm.values():
+            pack.told.discard(link)
 
     def taken_by(self, link: PeerLink, swarm: int) -> Unpacks | None:
         """Which records of a swarm a peer takes; None if it takes none."""

@@ -4,23 +4,43 @@ Seals and digests are kept in memory only, so the next process deletes such a `.
 installed and its chunks never enter the index: an ordinary download takes it over."""
 
 import threading
-from collections.abc import Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
 
 from strew.content.digest import ArtifactId, Digest, digest_of
 from strew.content.manifest import SEAL_BYTES, Manifest
 from strew.errors import NotFoundError
 from strew.store.chunks.comparing import compare
 from strew.store.chunks.copy import LocalCopy, wrong_bytes
+from strew.store.chunks.placement import Placement
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.seals import UnknownReaderError, signer_of
+from strew.store.chunks.states import CopyState
+from strew.store.values import Kind
 
 
 class ProvisionalCopy(LocalCopy):
     """Takes and sends chunks with their seals; `read` gives the data alone."""
 
-    def __init__(self, manifest: Manifest, *arguments: Any, **options: Any) -> None:
-        super().__init__(manifest, *arguments, **options)
+    def __init__(
+        self,
+        manifest: Manifest,
+        placement: Placement,
+        *,
+        root: str,
+        kind: Kind,
+        state: CopyState,
+        load_manifest: Callable[[ArtifactId], Manifest],
+        on_loss: Callable[[LocalCopy], None],
+    ) -> None:
+        super().__init__(
+            manifest,
+            placement,
+            root=root,
+            kind=kind,
+            state=state,
+            load_manifest=load_manifest,
+            on_loss=on_loss,
+        )
         self.readers = {manifest.reader_key}
         """The keys whose seals are accepted."""
         self.digests: dict[int, Digest] = {}
