@@ -47,6 +47,14 @@ def pytest_collection_finish() -> None:
     gc.enable()
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _survivors_frozen() -> Iterator[None]:
+    """What a module of tests leaves in caches stays too, and would slow down all later modules."""
+    yield
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture
 def measured(record_property: Callable[[str, object], None]) -> Measured:
     """Note a figure beside its promise; all are listed when the run ends."""

@@ -1,6 +1,7 @@
 """The promises about the shape of the code that no other tool of `make test` checks."""
 
 import ast
+import gc
 import re
 from collections.abc import Iterator
 from functools import cache
@@ -54,6 +55,15 @@ def tree_of(path: Path) -> ast.Module:
     return ast.parse(path.read_text(), str(path))
 
 
+@pytest.fixture(autouse=True, scope="module")
+def _trees_without_collections() -> Iterator[None]:
+    """The trees are millions of objects without cycles, which the collector need not search."""
+    gc.disable()
+    yield
+    tree_of.cache_clear()
+    gc.enable()
+
+
 def name_of(path: Path) -> str:
     return str(path.relative_to(SOURCE.parent))
 
@@ -85,19 +95,20 @@ def breaches_of_purity(tree: ast.Module) -> Iterator[str]:
 
 def starts_without_owner(tree: ast.Module) -> Iterator[str]:
     """Every task or thread that is started by other means than strew.tasks and TaskGroup."""
+    nodes = list(ast.walk(tree))
     groups = {
         ast.unparse(node.optional_vars)
-        for node in ast.walk(tree)
+        for node in nodes
         if isinstance(node, ast.withitem) and node.optional_vars is not None
         if ast.unparse(node.context_expr) == "asyncio.TaskGroup()"
     }
     groups |= {  # one that a constructor is given
         f"self._{node.arg}"
-        for node in ast.walk(tree)
+        for node in nodes
         if isinstance(node, ast.arg) and node.annotation is not None
         if ast.unparse(node.annotation) == "asyncio.TaskGroup"
     }
-    for node in ast.walk(tree):
+    for node in nodes:
         match node:
             case ast.Attribute(value=owner, attr=name) if name in WITHOUT_OWNER:
                 is_namesake = name == "gather" and ast.unparse(owner) != "asyncio"

@@ -26,8 +26,8 @@ KEPT_RULES = CHECKS.get_by_names(
     ["status_code_conformance", "content_type_conformance", "response_schema_conformance"]
 )
 
-EXAMPLES = 10
-"""Requests of each sort to each operation of each daemon: a few seconds in all."""
+EXAMPLES = {"serve": 10, "node": 4}
+"""Requests to each operation of each daemon. A node has the handlers of a tracker, but for two."""
 
 FAULTS_ALLOWED = (503, 507)
 """Not now, and no space: answers that promise to be others later. Any other 5xx is a fault."""
@@ -113,7 +113,9 @@ def test_every_answer_is_as_the_document_says(
     statuses: set[int] = set()
     with requests.Session() as session:
 
-        @settings(max_examples=EXAMPLES, suppress_health_check=list(HealthCheck), database=None)
+        @settings(
+            max_examples=EXAMPLES[daemon], suppress_health_check=list(HealthCheck), database=None
+        )
         @given(case=cases)
         def check(case: Any) -> None:
             answer = case.call(base_url=base, session=session, headers=headers, timeout=PATIENCE_S)

@@ -26,8 +26,8 @@ Events = list[dict[str, Any]]
 
 
 BYTECODE = Path(tempfile.gettempdir()) / "strew-bytecode"
-"""Compiled modules of the processes of tests. Without them each start compiles all of strew, which
-takes longer than most tests."""
+"""Bytecode of the processes of tests, if none may be written beside the source. Without it each
+start compiles all of strew, which takes longer than most tests."""
 
 
 def environment(home: Path, **more: str) -> dict[str, str]:
@@ -37,11 +37,9 @@ def environment(home: Path, **more: str) -> dict[str, str]:
         for name, value in os.environ.items()
         if not name.startswith(("STREW_", "XDG_", "COV_", "PYTHONDONTWRITEBYTECODE"))
     }
-    paths = {
-        "HOME": str(home),
-        "PYTHONPATH": os.pathsep.join(sys.path),
-        "PYTHONPYCACHEPREFIX": str(BYTECODE),
-    }
+    paths = {"HOME": str(home), "PYTHONPATH": os.pathsep.join(sys.path)}
+    if sys.dont_write_bytecode:
+        paths["PYTHONPYCACHEPREFIX"] = str(BYTECODE)
     return kept | paths | more
 
 

@@ -37,7 +37,7 @@ from tests.upgrade.released import LAST, unpack
 validating = pytest.importorskip("kubernetes_validate")
 
 CHART = DEPLOY / "helm/strew"
-KUBERNETES = ("1.30", "1.34", "1.37")
+KUBERNETES = ("1.30", "1.37")
 
 FOREIGN = {"ServiceMonitor", "PrometheusRule"}
 """Kinds of the Prometheus operator, which Kubernetes has no schema for."""

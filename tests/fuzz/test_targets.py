@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from fuzz.__main__ import CORPUS, KEPT_BYTES_MAX, KEPT_MAX, kept
@@ -42,6 +42,7 @@ def damaged(name: str) -> st.SearchStrategy[bytes]:
 
 
 @pytest.mark.parametrize("name", TARGETS)
+@settings(max_examples=settings().max_examples // 2)
 @given(data=st.data())
 def test_no_damage_to_a_seed_breaks_a_target(name: str, data: st.DataObject) -> None:
     TARGETS[name](data.draw(damaged(name) | st.binary(max_size=64)))

@@ -13,7 +13,8 @@ SCRIPT = Path(__file__).with_name("swaps.py")
 @pytest.mark.parametrize(
     ("killed", "completing"),
     [
-        *(("today", "today"), ("second", "today"), ("today", "second")),
+        *(("today", "today"), ("second", "today")),
+        pytest.param("today", "second", marks=pytest.mark.long),
         pytest.param("last", "today", marks=pytest.mark.long),
         pytest.param("today", "last", marks=pytest.mark.long),
     ],

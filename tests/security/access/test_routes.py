@@ -258,16 +258,20 @@ def refusal(row: Route, credential: Credential, *, signed_only: bool = False) ->
 
 
 @pytest.mark.parametrize(
-    ("profile", "settings"),
+    ("is_tracker", "profile", "settings"),
     [
-        ("lab", {}),
-        ("lab", {"publish_token": True}),
-        ("lab", {"signed_requests": True}),
-        ("strict", {}),
+        pytest.param(True, "lab", {}, id="serve-lab"),
+        pytest.param(True, "lab", {"publish_token": True}, id="serve-publish-token"),
+        pytest.param(True, "lab", {"signed_requests": True}, id="serve-signed-requests"),
+        pytest.param(True, "strict", {}, id="serve-strict"),
+        pytest.param(False, "lab", {}, id="node-lab"),
+        pytest.param(False, "strict", {}, id="node-strict"),
+        *(  # a node has the same gate
+            pytest.param(False, "lab", {key: True}, id=f"node-{key}", marks=pytest.mark.long)
+            for key in ("publish_token", "signed_requests")
+        ),
     ],
-    ids=["lab", "publish-token", "signed-requests", "strict"],
 )
-@pytest.mark.parametrize("is_tracker", [True, False], ids=["serve", "node"])
 async def test_every_route_admits_whom_its_row_names_and_nobody_else(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
