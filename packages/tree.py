@@ -107,6 +107,7 @@ def _build_wheels(
         folder = scratch / f"wheel-{name}"
         command = [*PIP, "--python", python, "wheel", "--no-deps", "-w", str(folder), str(ROOT)]
         env = os.environ | PINS | {"STREW_COMPILE": str(int(compiles))}
+        env["PIP_COMPILE"] = "0"  # no bytecode for the tools of one build
         subprocess.run(command, env=env, check=True)
         (wheel,) = folder.iterdir()
         return wheel
