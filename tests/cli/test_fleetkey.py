@@ -67,7 +67,7 @@ def test_a_folder_that_cannot_be_written_is_reported(tmp_path: Path) -> None:
 def home(empty_home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A home folder without anything in it, no systemd units, and a process that listens."""
     monkeypatch.setattr(units, "UNITS", {})
-    monkeypatch.setattr("strew.client.fleetkey._listens", lambda _: True)
+    monkeypatch.setattr("strew.client.fleetkey.listens", lambda _: True)
     return empty_home
 
 

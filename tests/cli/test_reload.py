@@ -23,7 +23,8 @@ def test_a_reload_says_what_it_has_applied_and_what_not(role: str, tmp_path: Pat
         return done.code, done.final if done.code else done.final["processes"][0]
 
     file.write_text('log-level = "error"\n')
-    process = Running(role, "--config", str(file), "--listen", "127.0.0.1:0", env=env, cwd=tmp_path)
+    flags = ("--config", str(file), "--listen", "127.0.0.1:0", "--site-rate", "50Mbit")
+    process = Running(role, *flags, env=env, cwd=tmp_path)
     try:
         process.event("listening")
         code, error = reload('keep = 2\nrate = "fast"\n')
@@ -38,6 +39,12 @@ def test_a_reload_says_what_it_has_applied_and_what_not(role: str, tmp_path: Pat
         )
         code, result = reload('keep = 2\nzone = "a"\n')
         assert (result["applied"], result["needs_restart"]) == ([], ["zone"])
+
+        assert reload('keep = 2\nsite-rate = "50Mbit"\n')[1]["overridden"] == []
+        code, result = reload('keep = 2\nsite-rate = "20Mbit"\n')
+        assert (code, result["applied"], result["overridden"]) == (0, [], ["site-rate"])
+        said = call("config", "reload", env=env, cwd=tmp_path).err
+        assert "site-rate in the settings file has no effect" in said
 
         code, error = reload("\n")
         assert code == 9 and "is empty" in error["message"] and "comment" in error["hint"]

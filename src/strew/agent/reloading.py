@@ -1,16 +1,11 @@
 """Reads the settings of a running process again: on SIGHUP, or when `strew config reload` asks.
 
-That command connects to a Unix socket, and gets the result as its answer. The socket has an
-abstract name (unix(7)), so it works with any file system and leaves nothing behind. The name is
-random, and is kept in the data folder. Only root and the user of the process get an answer.
+That command connects to a Unix socket (strew.agent.control), and gets the result as its answer.
 """
 
 import asyncio
-import contextlib
 import os
-import secrets
 import socket
-import struct
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -18,11 +13,11 @@ from typing import Never
 
 import msgspec
 
+from strew.agent import control
 from strew.errors import ConfigurationError, DeniedError, DiskError, StrewError, UnavailableError
 from strew.logs import Logger
 from strew.settings.changes import Changes, changes_between
 from strew.settings.settings import Settings
-from strew.store.system.posix import write_whole
 from strew.store.system.private import remedy_for
 from strew.tasks import Tasks, in_thread
 
@@ -30,14 +25,6 @@ SOCKET_NAME_FILE = "reload.name"
 
 ANSWER_WITHIN_S = 60.0
 """How long the command waits for the result. systemd waits 90 s for the command."""
-
-ANSWER_BYTES_MAX = 1 << 16
-
-ACCEPT_RETRY_S = 1.0
-"""The pause after a connection could not be accepted, as when no descriptor is free."""
-
-_PEER = struct.Struct("iII")
-"""struct ucred: process, user and group."""
 
 _log = Logger(__name__)
 
@@ -53,14 +40,19 @@ class _Answer(msgspec.Struct, frozen=True):
 class Reloader:
     """Reloads the settings of a process that was started with `settings`. `read` returns them as
     they are now, and `apply` gives them to the process. Both raise StrewError before they have
-    changed anything."""
+    changed anything. `overridden` returns what has no effect in the file that was read last."""
 
     def __init__(
-        self, settings: Settings, read: Callable[[], Settings], apply: Callable[[Settings], None]
+        self,
+        settings: Settings,
+        read: Callable[[], Settings],
+        apply: Callable[[Settings], None],
+        overridden: Callable[[], tuple[str, ...]] = tuple,
     ) -> None:
         self._first = self._last = settings
         self._read = read
         self._apply = apply
+        self._overridden = overridden
         self._turn = asyncio.Lock()
 
     async def reload(self) -> Changes:
@@ -74,11 +66,14 @@ class Reloader:
                 raise
             applied = changes_between(self._last, settings).applied
             needs_restart = changes_between(self._first, settings).needs_restart
+            overridden = self._overridden()
             self._last = settings
         _log.info("settings reloaded", changed=",".join(applied))
         if needs_restart:
             _log.warning("changed settings need a restart", settings=",".join(needs_restart))
-        return Changes(applied, needs_restart)
+        if overridden:
+            _log.warning("flags or variables override the file", settings=",".join(overridden))
+        return Changes(applied, needs_restart, overridden)
 
     @asynccontextmanager
     async def running(self, folder: Path, hangup: asyncio.Event) -> AsyncIterator[None]:
@@ -88,8 +83,9 @@ class Reloader:
             async with Tasks() as tasks:
                 tasks.start(self._reload_on(hangup), name="reload")
                 try:
-                    _listen(listener, folder)
-                    tasks.start(self._answer_commands(listener), name="reload socket")
+                    control.listen(listener, folder / SOCKET_NAME_FILE)
+                    answering = control.answer_commands(listener, self._answer)
+                    tasks.start(answering, name="reload socket")
                 except OSError as error:
                     _log.warning("only SIGHUP can reload the settings", reason=error.strerror)
                 yield
@@ -100,17 +96,8 @@ class Reloader:
             hangup.clear()
             await self._result()
 
-    async def _answer_commands(self, listener: socket.socket) -> Never:
-        loop = asyncio.get_running_loop()
-        while True:
-            try:
-                connection, _ = await loop.sock_accept(listener)
-            except OSError:
-                await asyncio.sleep(ACCEPT_RETRY_S)
-                continue
-            with connection, contextlib.suppress(OSError):  # the command has ended
-                if _user_at(connection) in (0, os.geteuid()):
-                    await loop.sock_sendall(connection, msgspec.json.encode(await self._result()))
+    async def _answer(self, _: socket.socket) -> bytes:
+        return msgspec.json.encode(await self._result())
 
     async def _result(self) -> _Answer:
         try:
@@ -120,21 +107,6 @@ class Reloader:
         except Exception as error:  # later reloads must still work
             _log.exception("reload failed")
             return _Answer(problem=f"internal error: {error!r}", hint="restart the process")
-
-
-def _listen(listener: socket.socket, folder: Path) -> None:
-    """Listen at a new name, and save that in the data folder. Raises OSError if either fails."""
-    name = f"strew-{secrets.token_hex(16)}".encode()
-    listener.bind(b"\0" + name)
-    listener.listen()
-    listener.setblocking(False)
-    write_whole(folder / SOCKET_NAME_FILE, name, durable=False)
-
-
-def _user_at(connection: socket.socket) -> int:
-    """The user at the other end of a connection."""
-    peer = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size)
-    return int(_PEER.unpack(peer)[1])
 
 
 def request_reload(folder: Path) -> Changes:
@@ -154,10 +126,10 @@ def request_reload(folder: Path) -> Changes:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(ANSWER_WITHIN_S)
             connection.connect(b"\0" + name)
-            if os.geteuid() not in (0, _user_at(connection)):
+            if os.geteuid() not in (0, control.user_at(connection)):
                 raise DeniedError("another user runs that process", hint=remedy_for(folder))
             with connection.makefile("rb") as stream:
-                answer = msgspec.json.decode(stream.read(ANSWER_BYTES_MAX), type=_Answer)
+                answer = msgspec.json.decode(stream.read(control.ANSWER_BYTES_MAX), type=_Answer)
     except (OSError, msgspec.DecodeError):
         raise _no_answer(folder) from None
     if answer.changes is None:

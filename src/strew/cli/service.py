@@ -128,7 +128,7 @@ class SettingsSource:
             record_settings(folder, self.first, applied)
 
         record_settings(folder, self.first, applied)
-        reloader = Reloader(self.first.settings, read, apply)
+        reloader = Reloader(self.first.settings, read, apply, lambda: applied.overridden)
         return reloader.running(folder, self._hangup)
 
 

@@ -10,7 +10,7 @@ A process takes the first of these keys, and a command that talks to it the same
    prefer it to the data folder
 
 A command does not see the settings of a process, except for those of the systemd units, which are
-in `/etc/strew`.
+in `/etc/strew`, and those that a running node tells it (strew.cli.inputs.own_node).
 """
 
 import os
@@ -62,7 +62,7 @@ def fleet_key(settings: Settings, *towards: Address) -> FleetKey:
         if key is not None:
             return key
     named = ", ".join(map(str, towards))
-    if towards and all(map(is_loopback, towards)) and not any(map(_listens, towards)):
+    if towards and all(map(is_loopback, towards)) and not any(map(listens, towards)):
         raise ConfigurationError(
             f"nothing runs at {named}",
             hint=sudo_hint()
@@ -109,7 +109,7 @@ def _is_newer(one: Path, other: Path) -> bool:
         return False
 
 
-def _listens(address: Address) -> bool:
+def listens(address: Address) -> bool:
     """Whether a process listens at an address of this machine."""
     try:
         socket.create_connection(address, CONNECT_WITHIN_S).close()

@@ -11,10 +11,12 @@ from strew.settings.settings import Settings
 
 
 class Changes(NamedTuple):
-    """The keys of the settings that have changed, by whether they can be reloaded."""
+    """The keys of the settings that have changed, by whether they can be reloaded. `overridden`
+    are those whose value in the file has no effect, because a flag or a variable has another."""
 
     applied: tuple[str, ...]
     needs_restart: tuple[str, ...]
+    overridden: tuple[str, ...] = ()
 
 
 def changes_between(before: Settings, after: Settings) -> Changes:

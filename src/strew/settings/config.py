@@ -89,6 +89,8 @@ class Configuration:
     """Whether --config or STREW_CONFIG has named that file."""
     file_text: str = field(default="", repr=False)
     """What the file contained when it was read. It may have secrets."""
+    overridden: tuple[str, ...] = ()
+    """The keys for which the file has another value than a flag or a variable, which wins."""
 
 
 class _Given(msgspec.Struct, frozen=True):
@@ -114,11 +116,11 @@ def load(
     file = _find_file(config_path, environ)
     text = _read_text(file) if file else ""
     written = _from_file(file, text) if file else {}
+    of_file = [written.pop(role, {}), written.pop("", {})]
     layers = [
         _from_flags(flags or {}),
         _from_environment(environ),
-        written.pop(role, {}),
-        written.pop("", {}),
+        *of_file,
         _from_defaults(environ, role),
     ]
     for layer in layers:
@@ -131,6 +133,7 @@ def load(
                 _parse(KEYS[key], given, section)
     values: dict[str, Any] = {}
     origins: dict[str, Origin] = {}
+    overridden = []
     for name, setting in SETTINGS.items():
         chosen = _choose(setting, layers)
         if chosen is None:
@@ -139,8 +142,11 @@ def load(
         else:
             values[name] = _parse(setting, chosen, role)
             origins[name] = chosen.origin
+            in_file = _choose(setting, of_file) or chosen
+            if in_file is not chosen and _parse(setting, in_file, role) != values[name]:
+                overridden.append(setting.key)
     is_file_named = bool(config_path or environ.get("STREW_CONFIG"))
-    return Configuration(Settings(**values), origins, file, is_file_named, text)
+    return Configuration(Settings(**values), origins, file, is_file_named, text, tuple(overridden))
 
 
 def config_folder(environ: Mapping[str, str]) -> Path | None:

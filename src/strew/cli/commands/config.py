@@ -131,6 +131,11 @@ def reload(
         out.line(f"{folder}: applied {', '.join(changes.applied) or 'no change'}")
         if changes.needs_restart:
             out.warn(f"{folder}: restart it to apply {', '.join(changes.needs_restart)}")
+        for key in changes.overridden:
+            out.warn(
+                f"{folder}: {key} in the settings file has no effect, because the process was "
+                "started with a flag or a variable for it (start it without that)"
+            )
         processes.append({"data": str(folder), **changes._asdict()})
     for problem in errors if processes else errors[:-1]:
         out.warn(str(problem))

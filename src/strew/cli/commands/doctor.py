@@ -23,10 +23,10 @@ from strew.cli.inputs.flags import (
     MirrorFlags,
     StoreFlags,
     Text,
-    configuration,
     read_flag,
 )
 from strew.cli.inputs.local_node import node_configuration
+from strew.cli.inputs.own_node import configuration_beside_node
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.text import Style
 from strew.content.image import parse_image
@@ -35,7 +35,8 @@ from strew.errors import ConfigurationError
 app = command_app(
     "doctor",
     "Check the settings and connectivity of this machine. The processes named by --join "
-    "test connections to it. If a node runs here, check that it uploads and downloads. "
+    "test connections to it. If a node runs here, take its settings, and check that it uploads "
+    "and downloads. "
     "Container runtimes that have it as their mirror pull a tiny image through it.",
 )
 
@@ -70,7 +71,7 @@ def doctor(
 ) -> int:
     """Run all checks. Exit code 1 if one failed."""
     groups = (client, join, fleet, follow, store, agent, mirrors)
-    found = configuration("node", file, *groups)
+    found = configuration_beside_node("node", file, *groups)
     settings = found.settings
     named = read_flag("--image", image, parse_image, None)
     with suppress(ConfigurationError):  # the unit's file is checked only if it is named

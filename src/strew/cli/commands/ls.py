@@ -6,7 +6,8 @@ from typing import Any
 
 from strew.api.values import ArtifactReport
 from strew.cli.call import command_app
-from strew.cli.inputs.flags import ClientFlags, ConfigFlags, configuration
+from strew.cli.inputs.flags import ClientFlags, ConfigFlags
+from strew.cli.inputs.own_node import configuration_beside_node
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.client.connection import connected
@@ -25,7 +26,7 @@ async def ls(
     out: Output = Output(),
 ) -> None:
     """List names in alphabetical order, then artifacts without a name."""
-    settings = configuration("client", file, client).settings
+    settings = configuration_beside_node("client", file, client).settings
     async with connected(settings) as tracker:
         publications = await tracker.names()
         artifacts = await tracker.artifacts()

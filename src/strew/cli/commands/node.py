@@ -34,6 +34,7 @@ from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import STRICT, dashboard_address, join_command, push_command
 from strew.client.datafolders import is_loopback, record_address
 from strew.client.fleetkey import serving_key
+from strew.client.running_node import telling_settings
 from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
 from strew.errors import DiskError
@@ -109,6 +110,7 @@ async def _run(source: SettingsSource, out: Output) -> int:
                 ) as agent,
                 served.running(agent),
                 source.reloading(agent, partial(_prepare_folder, disk, out)),
+                telling_settings(lambda: agent.settings, key, Address(*agent.address)),
             ):
                 address = Address(*agent.address)
                 with stop_signal() as stopped:  # before anything is printed that others react to

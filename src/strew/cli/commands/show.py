@@ -14,9 +14,9 @@ from strew.cli.inputs.flags import (
     ConfigFlags,
     ReferenceArgument,
     Text,
-    configuration,
     flag,
 )
+from strew.cli.inputs.own_node import configuration_beside_node
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.cli.views.report import report_lines
@@ -74,7 +74,7 @@ async def show(
     out: Output = Output(),
 ) -> None:
     """Show the artifact, its files' URLs, or the report of its transfer."""
-    settings = configuration("client", file, client).settings
+    settings = configuration_beside_node("client", file, client, reference=reference).settings
     wanted = await reference_in(reference, settings)
     if report or recording is not None:
         await _show_report(settings, wanted, recording, out)

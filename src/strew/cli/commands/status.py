@@ -13,9 +13,9 @@ from strew.cli.inputs.flags import (
     ClientFlags,
     ConfigFlags,
     ReferenceArgument,
-    configuration,
     flag,
 )
+from strew.cli.inputs.own_node import configuration_beside_node
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.screen import Screen
@@ -83,7 +83,7 @@ async def status(
     out: Output = Output(),
 ) -> None:
     """Show the swarm of an artifact, or all nodes."""
-    settings = configuration("client", file, client).settings
+    settings = configuration_beside_node("client", file, client, reference=reference).settings
     wanted = await reference_in(reference, settings) if reference is not None else None
     async with interruptible(), connected(settings, wanted) as tracker:
         if watch and wanted is not None and not out.json:

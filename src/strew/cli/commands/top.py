@@ -1,7 +1,8 @@
 """`strew top`: a full-screen view of the fleet."""
 
 from strew.cli.call import command_app
-from strew.cli.inputs.flags import ClientFlags, ConfigFlags, ReferenceArgument, configuration
+from strew.cli.inputs.flags import ClientFlags, ConfigFlags, ReferenceArgument
+from strew.cli.inputs.own_node import configuration_beside_node
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.connection import connected, resolve
@@ -42,7 +43,7 @@ async def top(
             "'strew top' needs textual, which is not installed",
             hint="pip install 'strew[top]', or use 'strew status REF --watch'",
         ) from None
-    settings = configuration("client", file, client).settings
+    settings = configuration_beside_node("client", file, client, reference=reference).settings
     wanted = parse_reference(reference) if reference is not None else None
     async with interruptible(), connected(settings, wanted) as tracker:
         if wanted is None:

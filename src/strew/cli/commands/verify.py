@@ -1,6 +1,7 @@
 """`strew verify`: compares installed files with the manifest, and repairs them."""
 
 import os
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
@@ -14,10 +15,10 @@ from strew.cli.inputs.flags import (
     DataFlags,
     RateFlags,
     Text,
-    configuration,
     deadline_in,
     flag,
 )
+from strew.cli.inputs.own_node import configuration_beside_node
 from strew.cli.inputs.stores import kept_signatures, placed, placed_at
 from strew.cli.signals import interruptible
 from strew.cli.terminal.logs import configure_logs
@@ -38,15 +39,16 @@ from strew.client.connection import (
     resolve,
     trackers_of,
 )
+from strew.client.datafolders import is_loopback
 from strew.client.download import Job, download
-from strew.client.fleetkey import fleet_key
+from strew.client.fleetkey import fleet_key, listens
 from strew.client.listener import run_with_progress
 from strew.client.text import counted
 from strew.content.manifest import Manifest
-from strew.content.reference import Reference, parse_reference
+from strew.content.reference import Address, Link, Reference, parse_reference
 from strew.errors import ConfigurationError, IntegrityError, NotFoundError, UsageError
 from strew.protocol.publication import Publication, Signature
-from strew.settings.config import Configuration
+from strew.settings.config import Configuration, Precedence
 from strew.settings.quantity import format_size
 from strew.store.inspection import Damage, inspect
 
@@ -92,7 +94,9 @@ async def verify(
     out: Output = Output(),
 ) -> int:
     """Check a path, or the local copy of a reference."""
-    found = configuration("client", file, client, rates, store, transfers=True)
+    found = configuration_beside_node(
+        "client", file, client, rates, store, transfers=True, reference=expected or what
+    )
     configure_logs(found, quiet=True)
     async with interruptible(), deadline(deadline_in(within)):
         subject = await _subject(found, what, expected, out)
@@ -109,7 +113,8 @@ async def verify(
         signers = _signers(found, subject)
         facts = {**_facts(subject, damage), "manifest_signers": facts_of(signers)}
         _print_damage(subject, damage, out)
-        out.note(f"its manifest is signed by {shown(signers)}")
+        if signers:
+            out.note(f"its manifest is signed by {shown(signers)}")
         if damage and repair:
             facts |= await _repair(found, subject, out)
     out.result(**facts)
@@ -117,7 +122,7 @@ async def verify(
         out.error(
             IntegrityError.code,
             f"{str(subject.path)!r} differs from the published version",
-            "'strew verify --repair' repairs it",
+            "run the same command with --repair",
         )
         return IntegrityError.exit_code
     return 0
@@ -219,6 +224,8 @@ async def _repair(found: Configuration, subject: _Subject, out: Output) -> dict[
     """Download damaged parts and repair the files."""
     settings = found.settings
     trackers = trackers_of(settings, subject.reference)
+    if found.origins["at"].source is Precedence.DEFAULT and not isinstance(subject.reference, Link):
+        _require_process(trackers)
     job = Job(
         settings=settings,
         key=fleet_key(settings, *trackers),
@@ -232,6 +239,16 @@ async def _repair(found: Configuration, subject: _Subject, out: Output) -> dict[
     sent = format_size(outcome.fetched_bytes - outcome.saved_bytes)
     out.line(f"repaired: {sent} downloaded")
     return {"repaired": True, "fetched_bytes": outcome.fetched_bytes}
+
+
+def _require_process(trackers: Sequence[Address]) -> None:
+    """Raises ConfigurationError if these are addresses of this machine at which nothing listens. A
+    download would wait for them until its timeout."""
+    if all(map(is_loopback, trackers)) and not any(map(listens, trackers)):
+        raise ConfigurationError(
+            f"nothing runs at {', '.join(map(str, trackers))}",
+            hint="give the address of the tracker with --at",
+        )
 
 
 def _facts(subject: _Subject, damage: Damage) -> dict[str, Any]:

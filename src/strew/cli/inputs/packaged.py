@@ -17,6 +17,7 @@ or the key of another fleet. Neither does one of a user whose own node or `serve
 
 import os
 import secrets
+from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -68,7 +69,14 @@ def with_unit(
     keys = {setting.key for setting in SETTINGS.values()}
     if role == "client":
         keys = set(CLIENT_KEYS if transfers else CLIENT_KEYS | CERTIFICATE_KEYS)
-        service = replace(service, settings=_for_clients(service, unit))
+        service = replace(service, settings=for_clients(service, unit))
+    return completed(own, service, keys, f"strew-{unit}.service")
+
+
+def completed(
+    own: Configuration, service: Configuration, keys: Collection[str], name: str
+) -> Configuration:
+    """Take those of the `keys` from the process `name` that a command's settings leave open."""
     values: dict[str, Any] = {}
     origins = dict(own.origins)
     for field, setting in SETTINGS.items():
@@ -78,7 +86,7 @@ def with_unit(
             values[field] = value
             origins[field] = service.origins[field]
             if origins[field].source is Precedence.DEFAULT:
-                origins[field] = Origin(Precedence.DEFAULT, f"strew-{unit}.service")
+                origins[field] = Origin(Precedence.DEFAULT, name)
     return Configuration(
         structs.replace(own.settings, **values),
         origins,
@@ -169,17 +177,17 @@ def _has_other_key(settings: Settings, unit: Role) -> bool:
     return key is None or key.text != settings.fleet_key
 
 
-def _for_clients(service: Configuration, unit: Role) -> Settings:
+def for_clients(service: Configuration, unit: Role) -> Settings:
     """The service's settings, with the address of its tracker and all keys that it trusts."""
     settings = service.settings
     at = settings.at
     if not _is_given(service, "at"):
         joins = unit == "node" and settings.join
         at = settings.join if joins else (from_this_machine(settings.listen),)
-    return structs.replace(settings, at=at, trust=_trusted_by(settings))
+    return structs.replace(settings, at=at, trust=trusted_by(settings))
 
 
-def _trusted_by(settings: Settings) -> tuple[Anchor, ...]:
+def trusted_by(settings: Settings) -> tuple[Anchor, ...]:
     """The keys that a process trusts by its settings and its data folder."""
     from strew.security.key_files import own_public_key  # takes long to import
 

@@ -1,0 +1,80 @@
+"""Gives a command the settings of the node that its user has started by hand on this machine.
+
+As with a service (strew.cli.inputs.packaged), they fill in what flags, variables and the file leave
+open. A command that names another fleet takes nothing. Neither does one that changes a fleet: the
+user must say which one is meant.
+"""
+
+from dataclasses import replace
+
+from strew.cli.inputs.flags import FlagGroup, own_configuration
+from strew.cli.inputs.packaged import (
+    CERTIFICATE_KEYS,
+    CLIENT_KEYS,
+    completed,
+    for_clients,
+    with_unit,
+)
+from strew.client import units
+from strew.client.datafolders import listening_processes
+from strew.client.fleetkey import listens
+from strew.settings.config import Configuration, Origin, Precedence, Role
+from strew.settings.keys import KEYS
+
+_NAME = "the running node"
+
+
+def configuration_beside_node(
+    role: Role, *groups: FlagGroup, reference: str | None = None, transfers: bool = False
+) -> Configuration:
+    """Like strew.cli.inputs.flags.configuration, but without a service it takes the settings of a
+    running node. A client talks to that node's trackers, unless its `reference` is a link, or a
+    process listens at the default address."""
+    own, is_client = own_configuration(role, *groups), role == "client"
+    found = with_unit(own, role, transfers=transfers)
+    if found is not own or own.is_file_named or "://" in (reference or "").removeprefix("oci://"):
+        return found
+    nodes = _running_nodes(own, is_client=is_client)
+    if len({node.settings.fleet_key for node in nodes}) != 1:
+        return own  # none, or nodes of several fleets
+    node = nodes[0]
+    if not is_client:
+        return completed(own, node, KEYS, _NAME)
+    if not _is_given(own, "at") and any(map(listens, own.settings.at)):
+        return own
+    keys = CLIENT_KEYS | {"fleet-key"} | (frozenset() if transfers else CERTIFICATE_KEYS)
+    if _is_given(own, "at"):  # this worked without the node's trusted keys, and still does
+        keys -= {"trust"}
+    return completed(own, replace(node, settings=for_clients(node, "node")), keys, _NAME)
+
+
+def _running_nodes(own: Configuration, *, is_client: bool) -> list[Configuration]:
+    """The nodes that fit the settings which the command was given; the latest start first."""
+    if not is_client and _is_given(own, "data"):
+        folders = [own.settings.data_folder]
+    else:
+        folders = [folder for folder, _ in listening_processes()]
+    folders = [folder for folder in folders if units.unit_of(folder) is None]
+    if not folders:
+        return []
+    from strew.client.running_node import running_node  # most machines have no such node
+
+    default = dict.fromkeys(own.origins, Origin(Precedence.DEFAULT, _NAME))
+    nodes = filter(None, map(running_node, folders))
+    return [replace(node, origins=default) for node in nodes if _fits(own, node, is_client)]
+
+
+def _fits(own: Configuration, node: Configuration, is_client: bool) -> bool:
+    """Whether a command names no other fleet key, tracker or port than that of a node."""
+    mine, its = own.settings, node.settings
+    if mine.fleet_key not in (None, its.fleet_key):
+        return False
+    if is_client:
+        return not _is_given(own, "at") or set(mine.at) <= set(its.join)
+    if _is_given(own, "listen") and mine.listen.port != its.listen.port:
+        return False
+    return not mine.join or not set(mine.join).isdisjoint(its.join)
+
+
+def _is_given(found: Configuration, field: str) -> bool:
+    return found.origins[field].source is not Precedence.DEFAULT
