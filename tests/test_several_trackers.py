@@ -176,3 +176,41 @@ def test_a_push_waits_for_the_database_and_says_so(tmp_path: Path) -> None:
         database.start()
         published = push.event("published", within_s=WITHIN_S)
         node.has(newer, published["artifact"], within_s=WITHIN_S)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("shares_key", [True, False])
+def test_nodes_that_would_refuse_the_second_tracker_are_reported(
+    shares_key: bool, tmp_path: Path
+) -> None:
+    with Members(tmp_path) as fleet:
+        one = fleet.tracker("one")
+        signing = ("--sign-with", str(one.data / "publisher.key")) if shares_key else ()
+        two = fleet.tracker("two", "--join", one.at, *signing)
+        first_key = one.running.event("listening")["publisher"]
+        node = fleet.member("node", "--trust", first_key, by=[one.at, two.at], follow="app:*")
+
+        def levels() -> list[str]:
+            findings = fleet.call("doctor", "--data", str(node.data)).final["findings"]
+            return [finding["level"] for finding in findings if finding["check"] == "trust"]
+
+        assert levels() == ["ok", "ok" if shares_key else "failed"]
+        warnings = [event["message"] for event in two.running.events if event["type"] == "warning"]
+        assert any("signs with another key" in text for text in warnings) is not shares_key
+
+        one.kill()
+        until(
+            lambda: any(n["port"] == node.port and n["machine"] for n in two.api.json("nodes")),
+            "the node to announce to the second tracker",
+            WITHIN_S,
+        )
+        file = make_file(tmp_path / "1/app", 1000)
+        pushed = fleet.call("push", str(file), "app:1", "--at", f"{one.at},{two.at}")
+        assert pushed.code == 0
+        assert ("is not trusted on 1 machine" in pushed.out) is not shares_key
+        if not shares_key:
+            assert not node.shows(file)
+            second_key = two.running.event("listening")["publisher"]
+            assert fleet.call("key", "trust", second_key, "--data", str(node.data)).code == 0
+            assert levels() == ["ok"]
+        until(lambda: node.shows(file), "the node to install the version", WITHIN_S)

@@ -153,7 +153,7 @@ class Process:
         self.identity = Identity(peer or PeerId(secrets.token_hex(16)), settings.zone)
         self.clients = Clients(key, self.security, signed_only=settings.signed_requests)
         self.metrics = AgentMetrics()
-        self._machine = ThisMachine(settings, self.metrics.image_pulls)
+        self._machine = ThisMachine(settings, self.metrics.image_pulls, trusting.trust)
         trusting.on_refusal = self.metrics.name_refused
         self.tracing = tracing_of(settings, self.identity.node)
         self.driver = Driver(loop)

@@ -48,6 +48,9 @@ class LocalNode(Protocol):
         """Whether a push will be accepted, as far as its key and the disk go. Raises DeniedError or
         DiskError."""
 
+    def signing_keys(self) -> tuple[str | None, tuple[str, ...]]:
+        """The id of this process's own signing key, if it has one, and those of all it trusts."""
+
     async def gossip(self, body: bytes, transport: asyncio.BaseTransport | None) -> bytes:
         """Answer one message of a gossip exchange."""
 
@@ -112,7 +115,9 @@ class NodeHandlers:
 
     async def _probe(self, request: web.Request) -> web.Response:
         probe = decode_probe(await body_of(request, REQUEST_BYTES_MAX))
-        return json_response(await self._prober.answer(probe, source_of(request)))
+        report = await self._prober.answer(probe, source_of(request))
+        signer, trusts = self._node.signing_keys()
+        return json_response(msgspec.structs.replace(report, signer=signer, trusts=trusts))
 
 
 _check_decoder = msgspec.json.Decoder(CheckRequest)

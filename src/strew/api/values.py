@@ -210,6 +210,8 @@ class CheckReport(msgspec.Struct, frozen=True, kw_only=True):
     may_activate: bool = True
     """Whether some of these nodes may keep versions side by side, so that one must be activated.
     Saves asking for the list of all nodes."""
+    distrusting: int = 0
+    """How many of these nodes are known to trust none of the keys that will sign it."""
 
 
 class PublicationEvent(msgspec.Struct, frozen=True):
@@ -464,7 +466,9 @@ class ProbeRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class ProbeReport(msgspec.Struct, frozen=True, kw_only=True):
     """`at_s` is the unix time here, `host` the source address of the request. `tcp` and `udp` say
-    whether its port answered, None if none was given; `reason` why TCP did not."""
+    whether its port answered, None if none was given; `reason` why TCP did not. `signer` is
+    the id of this process's own signing key, if it has one, and `trusts` are the ids of all keys
+    whose versions it accepts."""
 
     version: str
     at_s: float
@@ -473,6 +477,8 @@ class ProbeReport(msgspec.Struct, frozen=True, kw_only=True):
     udp: bool | None = None
     reason: str = ""
     padding: str = ""
+    signer: KeyIdText | None = None
+    trusts: tuple[KeyIdText, ...] = ()
 
 
 # --- tokens and evictions ------------------------------------------------------------------------

@@ -13,6 +13,7 @@ from strew.client.listener import Listener
 from strew.client.naming import PublishedName, keep_published, publish
 from strew.client.notice import UploadNotice
 from strew.client.rollout import Activation, activate_pushed
+from strew.client.text import counted
 from strew.client.upload import check
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
@@ -92,6 +93,14 @@ class Pushing:
     def _warn(self, moved: MovedError) -> None:
         self.out.warn(f"{moved.message}: continuing at {self.tracker.address}")
 
+    def _warn_of_distrust(self, machines: int, tracker: Address) -> None:
+        signer = "the key of --sign-with" if self.signatory else f"the signing key of {tracker}"
+        self.out.warn(
+            f"{signer} is not trusted on {counted(machines, 'machine')} that should get "
+            f"{self.name} (push again with --sign-with and a key that is trusted there, or run "
+            f"'strew key trust KEY' there; 'strew status {self.name}' names the machines)"
+        )
+
     async def _run_at(self, tracker: NodeClient) -> PublishedName:
         priority = PriorityRequest(self.background, self.settings.pack)
         notice = UploadNotice(tracker, self.name, self.signatory, priority)
@@ -117,9 +126,11 @@ class Pushing:
             )
             self.published, self.new_bytes, self.saved_bytes = published, new_bytes, saved_bytes
         await notice.give_priority(artifact)  # it may have been pushed in the background before
+        # asked again: a machine that came during the upload would activate no version by itself
+        checked = await check(tracker, self.name, Path(self.name.name), 0, self.signatory)
+        if checked.distrusting and not self.waits:  # waiting reports each machine that refuses
+            self._warn_of_distrust(checked.distrusting, tracker.address)
         if self.activates:
-            # asked again: a machine that came during the upload would activate no version by itself
-            checked = await check(tracker, self.name, Path(self.name.name), 0, self.signatory)
             if checked.may_activate:
                 self.activation = await activate_pushed(
                     tracker, self.settings, self.name, artifact, self.out

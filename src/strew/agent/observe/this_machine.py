@@ -12,7 +12,8 @@ import msgspec
 
 from strew import __version__
 from strew.agent.observe.image_pulls import ImagePulls
-from strew.discovery.announce.protocol import NAME_CHARS_MAX, MachineFacts
+from strew.discovery.announce.protocol import NAME_CHARS_MAX, TRUSTED_KEYS_MAX, MachineFacts
+from strew.security.trust.policy import Trust
 from strew.settings.settings import Settings
 from strew.tasks import in_detached_thread
 
@@ -23,7 +24,8 @@ class ThisMachine:
     """Describes this machine. `facts` never waits for a disk: it has the disks read again in a
     thread, for the next call."""
 
-    def __init__(self, settings: Settings, image_pulls: ImagePulls) -> None:
+    def __init__(self, settings: Settings, image_pulls: ImagePulls, trust: Trust) -> None:
+        self._trust = trust
         self._image_pulls = image_pulls if "oci" in settings.mirror else None
         self.apply(settings)
         self._facts = MachineFacts(
@@ -38,11 +40,13 @@ class ThisMachine:
         self._folders = (settings.data, settings.into if settings.follow else None)
 
     def facts(self) -> MachineFacts:
-        """Host name, version, the fullest of the disks in use, and the state of its mirror."""
+        """Host name, version, the fullest disk in use, state of the mirror, and trusted keys."""
         if self._reading is None or self._reading.done():
             self._reading = in_detached_thread(self._read_disks)
         images = self._image_pulls.state() if self._image_pulls is not None else ""
-        return msgspec.structs.replace(self._facts, images=images)
+        keys = self._trust.key_ids
+        is_listed = not self._trust.trusts_members and len(keys) <= TRUSTED_KEYS_MAX
+        return msgspec.structs.replace(self._facts, images=images, trusts=keys if is_listed else ())
 
     def _read_disks(self) -> None:
         free_bytes, disk_bytes = 0, 0

@@ -120,15 +120,25 @@ class NodeRequests:
         current = f"{name_of(reference)}:{CURRENT}"
         may_activate = self._gossip.joined_index().get(current) is not None
         manifest_format: int = NEWEST_FORMAT
+        distrusting = 0
         pace = LoopTurns()
         for node in self._nodes():
             await pace.step()
             if is_follower(node.follows):
                 manifest_format = min(manifest_format, node.manifest_format)
                 may_activate |= node.deployment is None or node.deployment.layout == "releases"
+                if node.machine is not None and node.machine.trusts:
+                    distrusting += not any(key in node.machine.trusts for key in keys)
         return CheckReport(
-            free_bytes=free_bytes, manifest_format=manifest_format, may_activate=may_activate
+            free_bytes=free_bytes,
+            manifest_format=manifest_format,
+            may_activate=may_activate,
+            distrusting=distrusting,
         )
+
+    def signing_keys(self) -> tuple[str | None, tuple[str, ...]]:
+        trust = self._trusting.trust
+        return next((key.id for key in trust.own), None), trust.key_ids
 
     async def gossip(self, body: bytes, transport: asyncio.BaseTransport | None) -> bytes:
         if self._gossiping is None:

@@ -1,4 +1,5 @@
-"""Checks of `strew doctor` that need another machine: is this one reachable from it?
+"""Checks of `strew doctor` that need another machine: is this one reachable from it, and does
+it trust what that one signs?
 
 Each process given by --join is asked to connect back to this machine. If no node uses the port,
 doctor listens there for that time.
@@ -7,10 +8,12 @@ doctor listens there for that time.
 from __future__ import annotations
 
 import asyncio
+import os
 import secrets
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager
+from pathlib import Path
 from typing import Any, Final
 
 from strew import __version__
@@ -18,6 +21,7 @@ from strew.api.client import NodeClient
 from strew.api.dialback import probe_datagram
 from strew.api.values import PADDING_CHARS_MAX, ProbeReport, ProbeRequest
 from strew.cli.checks.machine import CLOCK_SKEW_MAX_S, Finding
+from strew.cli.inputs.packaged import trusted_by
 from strew.client.connection import connected_to
 from strew.client.fleetkey import fleet_key
 from strew.content.reference import Address
@@ -36,16 +40,64 @@ answer for a minute."""
 
 def check_network(settings: Settings) -> Iterator[Finding]:
     """Run the checks with up to PROCESSES_MAX processes given by --join."""
+    reports: dict[Address, ProbeReport] = {}
     for address in settings.join[:PROCESSES_MAX]:
         try:
-            key = fleet_key(settings, address)
+            key = fleet_key(settings, address, *settings.join)
         except ConfigurationError:
-            return  # reported by the check of the fleet key
-        yield from asyncio.run(_findings(settings, address, key))
+            detail = "not checked whether others reach this machine: this command has no fleet key"
+            yield Finding("reached", "warning", detail, "give --fleet-key, or STREW_FLEET_KEY")
+            return
+        findings, report = asyncio.run(_findings(settings, address, key))
+        yield from findings
+        if report is not None and report.signer:
+            reports[address] = report
+    yield from _trust(settings, reports)
 
 
-async def _findings(settings: Settings, address: Address, key: FleetKey) -> list[Finding]:
-    """All findings of one process; none if it cannot be reached, which is reported elsewhere."""
+def _trust(settings: Settings, trackers: Mapping[Address, ProbeReport]) -> Iterator[Finding]:
+    """Whether the node accepts what is pushed to each tracker. A node may trust no tracker on
+    purpose, if publishers sign with keys of their own."""
+    folder = settings.data
+    if not trackers or folder is None or _is_hidden(folder):
+        return  # the data folder may have more trusted keys
+    try:
+        trusted = {anchor.key.id for anchor in trusted_by(settings)}
+    except StrewError as error:
+        yield Finding("trust", "failed", error.message, error.hint or "restore the file")
+        return
+    if not trusted:
+        return  # every member may sign
+    trusts_one = any(report.signer in trusted for report in trackers.values())
+    remedy = "run 'strew key trust KEY' here, with the key that this tracker prints at its start"
+    for address, report in trackers.items():
+        detail = f"this machine does not trust the signing key of {address}"
+        if report.signer in trusted:
+            yield Finding("trust", "ok", f"this machine trusts the signing key of {address}")
+        elif trusts_one:
+            detail += ", and refuses its versions once the other trackers are down"
+            shared = "start all trackers with one key in --sign-with"
+            yield Finding("trust", "failed", detail, f"{shared}, or {remedy}")
+        elif trusted.isdisjoint(report.trusts):
+            yield Finding("trust", "warning", f"{detail}, and refuses what it signs", remedy)
+        else:
+            yield Finding("trust", "ok", f"this machine and {address} trust the same publisher")
+
+
+def _is_hidden(folder: Path) -> bool:
+    """Whether a folder may have files that this user cannot see."""
+    try:
+        os.scandir(folder).close()
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError)
+    return False
+
+
+async def _findings(
+    settings: Settings, address: Address, key: FleetKey
+) -> tuple[list[Finding], ProbeReport | None]:
+    """The findings and the report of one process. There are none if it cannot be reached, which is
+    reported elsewhere."""
     try:
         async with connected_to(settings, address, key, large=True) as client:
             async with _listening(settings.listen) as listener:
@@ -58,15 +110,16 @@ async def _findings(settings: Settings, address: Address, key: FleetKey) -> list
                 _skew(address, report, started_s, ended_s),
                 *_reached(address, report, listener),
                 await _path(address, client),
-            ]
+            ], report
     except NotFoundError:
         remedy = "update it, so that it can test connections to this machine"
         detail = f"{address} is an older version and cannot test connections to this machine"
-        return [Finding("reached", "warning", detail, remedy)]
+        return [Finding("reached", "warning", detail, remedy)], None
     except DeniedError as error:
-        return [Finding("fleet key", "failed", error.message, error.hint or "use the fleet's key")]
+        remedy = error.hint or "use the fleet's key"
+        return [Finding("fleet key", "failed", error.message, remedy)], None
     except (StrewError, OSError):
-        return []
+        return [], None
 
 
 class _Listener(asyncio.DatagramProtocol):

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import shlex
 import signal
 import socket
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -19,6 +20,7 @@ from strew.agent.process import open_process
 from strew.agent.supervision import is_restarting, supervised
 from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import Trusting, open_trusting
+from strew.api.values import ProbeRequest
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ConfigFlags,
@@ -47,10 +49,12 @@ from strew.cli.views.join_commands import (
     push_command,
     token_command,
 )
+from strew.client.connection import connected_to
 from strew.client.datafolders import is_local, is_loopback, record_address
 from strew.client.fleetkey import KEY_FILE, serving_key
 from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
+from strew.errors import StrewError
 from strew.fleet import FleetKey
 from strew.mirrors.service import Mirrors
 from strew.security.access.links import LINK_S, link_token, session_token
@@ -68,6 +72,9 @@ app = command_app(
     "Listens on loopback only, unless --listen gives another address, such as 0.0.0.0:7300. The "
     "first start generates the fleet key and stores it in the data folder.",
 )
+
+ASK_WITHIN_S = 2.0
+"""How long the start waits for the other trackers to say which keys they trust."""
 
 
 @app.default
@@ -161,6 +168,7 @@ async def _run(
         address = Address(*agent.address)
         if database is not None and not tracker.state.last_version():
             _warn_of_names_left(settings, out)
+        await _warn_of_other_signers(settings, key, trusting, out)
         if settings.join or database is not None:
             tracker.takes_over = True
             copies = TrackerCopies(agent.names, disk, agent.artifacts, agent.retention)
@@ -216,6 +224,28 @@ def _warn_of_names_left(settings: Settings, out: Output) -> None:
             "the database has no names, but the data folder may: stop this process, then "
             f"'strew state copy {shlex.quote(str(settings.data_folder))} URL'"
         )
+
+
+async def _warn_of_other_signers(
+    settings: Settings, key: FleetKey, trusting: Trusting, out: Output
+) -> None:
+    """Warn if a tracker of --join does not trust this one's signing key. Its nodes have their
+    trusted keys from it, and so would refuse this tracker's versions once it is down."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(ASK_WITHIN_S):
+            for address in settings.join:
+                try:
+                    async with connected_to(settings, address, key) as client:
+                        report = await client.probe(ProbeRequest())
+                except StrewError:
+                    continue
+                if report.signer and trusting.trust.own[0].id not in report.trusts:
+                    out.warn(
+                        f"tracker {address} signs with another key: nodes that trust only that "
+                        f"key refuse what is pushed here (copy {PUBLISHER_FILE} from its data "
+                        "folder, and start this tracker with --sign-with FILE)"
+                    )
+                    return
 
 
 def _shared_key(settings: Settings, database: Database | None) -> FleetKey:

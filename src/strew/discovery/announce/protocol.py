@@ -15,6 +15,7 @@ from strew.protocol.publication import (
     Count,
     HoldingState,
     HostText,
+    KeyIdText,
     PatternText,
     PeerText,
     Port,
@@ -30,6 +31,9 @@ from strew.telemetry.traffic import Traffic
 
 CONTROL_BODY_BYTES_MAX = 1 << 20
 """Maximum size of a request, and of a response that is not a list."""
+
+TRUSTED_KEYS_MAX = 8
+"""Maximum number of trusted keys that a node reports."""
 
 HANDOUT_BYTES_MAX = 8 << 20
 """Maximum size of the response to an announce. The 10,000 peers that an origin gets take 1 MB."""
@@ -118,6 +122,9 @@ class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     images: MachineText = ""
     """The state of its mirror of images, if it has one: `shared`, `unused`, `private` or
     `failed`."""
+    trusts: Annotated[tuple[KeyIdText, ...], msgspec.Meta(max_length=TRUSTED_KEYS_MAX)] = ()
+    """The keys that it trusts for any name, so that a push can warn. Empty if every member may
+    sign, or if they are too many to list."""
 
 
 class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):

@@ -144,6 +144,11 @@ class Trust:
         """Whether every holder of the fleet key may sign names."""
         return self._member is not None and not self.anchors
 
+    @property
+    def key_ids(self) -> tuple[KeyId, ...]:
+        """The keys that are trusted for at least one name."""
+        return tuple(map(KeyId, self._by_id))
+
     def expiry(self, publication: Publication, now_s: float) -> Refusal | None:
         """Why the name starts no downloads at that unix time; None if it does."""
         if not publication.expires_s or now_s < publication.expires_s:
