@@ -59,6 +59,7 @@ def test_in_lab_the_fleet_gets_a_new_key_and_the_others_join_again(tmp_path: Pat
         for words, message in (
             ("127.0.0.9", "no connected machine"),
             (leaves.at, "this replaces the fleet key"),
+            (socket.gethostname(), "this replaces the fleet key"),
         ):
             refusal = fleet.run("evict", words)
             assert refusal.code and message in refusal.err
@@ -104,6 +105,8 @@ def test_in_strict_a_certificate_ends_on_all_members(tmp_path: Path) -> None:
         admin = Path(fleet.env["HOME"]) / ".local/share/strew/serve" / ADMIN_FILE
         shown = ("--token", str(admin))
         assert fleet.run("evict", "gonne", *shown).code == 3
+        by_host_name = fleet.run("evict", socket.gethostname(), *shown)
+        assert by_host_name.code == 3 and "give its address" in by_host_name.err
         done = fleet.result("evict", "gone", *shown)
         assert (done["profile"], done["peer"]) == ("strict", peer)
         for running in (fleet.serve, one.running, two.running):

@@ -81,8 +81,8 @@ def test_a_push_fails_where_the_command_fails(fleet: Fleet, tmp_path: Path) -> N
         node["port"]: node["reason"] for node in status["nodes"] if node["state"] == "failed"
     }
     assert reasons == {
-        fleet.machines["bad"].port: "its command exited with code 3: no such unit",
-        fleet.machines["slow"].port: "its command took longer than 1 s",
+        fleet.machines["bad"].port: "its hook exited with code 3: no such unit",
+        fleet.machines["slow"].port: "its hook took longer than 1 s",
     }
     assert (fleet.machines["bad"].into / "app.txt").read_text() == "1", "the file stays"
     assert fleet.machines["bad"].api.metric("strew_commands_failed") == 1
@@ -284,6 +284,7 @@ def test_a_released_node_installs_what_is_active(fleet: Fleet, tmp_path: Path) -
     path = write(tmp_path / "1.0", "1.0")
     code, error = wait_for(fleet, "push", str(path), "app:1.0", "--stage")
     assert code == 9 and f"127.0.0.1:{old.port} (an older strew)" in error["message"], error
+    assert error["hint"].startswith("upgrade")
     for tag in ("1.0", "1.1"):
         path = write(tmp_path / tag, tag)
         code, result = wait_for(fleet, "push", str(path), f"app:{tag}", "--wait")

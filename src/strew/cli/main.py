@@ -244,6 +244,7 @@ def _os_error(error: OSError, out: "Output") -> int:
 
 def _interrupted(tokens: Sequence[str]) -> int:
     """Report Ctrl-C. It may have interrupted the imports that an `Output` needs."""
+    only_watches = "--watch" in tokens or "top" in tokens[:1]
     if _wants_json(tokens):
         stream = sys.stdout
         text = (
@@ -252,7 +253,8 @@ def _interrupted(tokens: Sequence[str]) -> int:
         )
     else:
         stream = sys.stderr
-        text = "strew: interrupted (run the same command again to resume)\n"
+        hint = "" if only_watches else " (run the same command again to resume)"
+        text = f"strew: interrupted{hint}\n"
     try:
         stream.write(text)
         stream.flush()

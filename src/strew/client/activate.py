@@ -273,7 +273,7 @@ class _Waves:
         if progress.overtaken:
             out.result(**facts)
             return error
-        message, hint = error.message, "repair them and run the same command again"
+        message, hint = error.message, "correct the version or the machines, and activate again"
         if wave.tag != CURRENT:
             message = f"stopped at wave {wave.rule.text}: {message}"
             if (others := total - progress.total) > 0:

@@ -16,6 +16,9 @@ from strew.telemetry.view import MachineRow
 
 Node = TypeVar("Node", NodeReport, SwarmNode)
 
+ID_CHARS_MIN = 8
+"""The shortest beginning of a peer id that names a machine; `strew status` shows 12 digits."""
+
 
 def name_of(machine: NodeReport | SwarmNode | MachineRow) -> str:
     """The host name; empty if it is not known."""
@@ -33,6 +36,13 @@ def label_of(machine: NodeReport | SwarmNode | MachineRow) -> str:
     """The host name, if it is known, and the address."""
     name, address = one_line(name_of(machine)), one_line(address_of(machine))
     return f"{name} ({address})" if name else address
+
+
+def is_called(node: NodeReport, text: str) -> bool:
+    """Whether a text is a machine's host name, address or peer id, as `strew status` shows them."""
+    text = text.lower()
+    is_id = len(text) >= ID_CHARS_MIN and node.id.startswith(text)
+    return is_id or text in filter(None, (name_of(node).lower(), node.host, address_of(node)))
 
 
 def with_addresses(

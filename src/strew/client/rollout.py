@@ -253,13 +253,17 @@ async def activate_pushed(
 async def require_staging(client: NodeClient, name: Name) -> None:
     """Raises ConfigurationError if a machine would install a version as soon as it is published."""
     at_once = [
-        label_of(node) + ("" if node.deployment else " (an older strew)")
+        node
         for node in await client.nodes(deployments=True)
         if follows(node.follows, str(name)) and not keeps_versions(node)
     ]
-    if at_once:
-        machines = first_few(at_once, waiting.NAMED_MAX)
-        raise ConfigurationError(
-            f"these machines would install {name} at once: {machines}",
-            hint="start them with --layout releases, or push without --stage",
-        )
+    if not at_once:
+        return
+    labels = [label_of(node) + ("" if node.deployment else " (an older strew)") for node in at_once]
+    remedy = "start them with --layout releases"
+    if not all(node.deployment for node in at_once):
+        remedy = f"upgrade the older ones and {remedy}"
+    raise ConfigurationError(
+        f"these machines would install {name} at once: {first_few(labels, waiting.NAMED_MAX)}",
+        hint=f"{remedy}, or push without --stage",
+    )

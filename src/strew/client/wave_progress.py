@@ -111,7 +111,7 @@ class WaveProgress:
                 why = f": {node.trouble}" if node.trouble else ""
                 machine.problem = f"it has not activated the version{why}"
         elif machine.release.state == "failed":
-            machine.problem = machine.release.line or "its command failed"
+            machine.problem = machine.release.line or "its hook failed"
 
     def _activated(self, node: NodeReport) -> Release | None:
         """What a machine reports of this activation."""

@@ -51,8 +51,11 @@ _POINTER = re.compile(rf"(?:{CURRENT}(?:\.([a-z0-9_-]+))?|{PREVIOUS})", re.ASCII
 ReleaseState = Literal["running", "done", "failed"]
 """State of the command that runs after an activation; `done` if there is none."""
 
-COMMAND_FAILED = "its command "
-"""How the reason of a failed node begins if it has the files, and its command has failed."""
+HOOK_FAILED = "its hook "
+"""How the reason of a failed node begins if it has the files, and its hook has failed."""
+
+HOOK_REASONS = (HOOK_FAILED, "its command ")
+"""The same, with the words of older nodes."""
 
 LabelText = Annotated[str, msgspec.Meta(pattern=LABEL_PATTERN, max_length=64)]
 

@@ -820,16 +820,16 @@ def _as_folder_errors(folder: Path) -> Iterator[None]:
     try:
         yield
     except PermissionError as error:
-        message = f"cannot use store folder {str(folder)!r}: {error.strerror}"
+        message = f"cannot use data folder {str(folder)!r}: {error.strerror}"
         raise DiskError(message, hint=remedy_for(folder)) from None
     except OSError as error:
-        raise disk_error(error, "use store folder", folder) from None
+        raise disk_error(error, "use data folder", folder) from None
 
 
 def in_use(folder: Path) -> InUseError:
     """The error for a second process that opens a store."""
     return InUseError(
-        f"store folder {str(folder)!r} is in use by another strew",
+        f"data folder {str(folder)!r} is in use by another strew",
         hint="stop that one, or choose another --data folder",
     )
 
@@ -845,7 +845,7 @@ def _lock_folder(folder: Path) -> int:
     except OSError as error:
         os.close(fd)
         raise DiskError(
-            f"cannot lock store folder {str(folder)!r}: {error.strerror}",
+            f"cannot lock data folder {str(folder)!r}: {error.strerror}",
             hint="set --data or STREW_DATA to a folder on a local disk",
         ) from None
     keep_private(fd, folder)

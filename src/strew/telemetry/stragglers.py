@@ -14,6 +14,7 @@ from typing import Final, Literal
 
 import msgspec
 
+from strew.protocol.releases import HOOK_REASONS
 from strew.telemetry.protocol import Downlink, SwarmTelemetry, Uplink, link_share
 from strew.telemetry.view import Cause, MachineState
 
@@ -77,9 +78,6 @@ INSTALLING: Final = "installing the files"
 
 SITE_LINK: Final = "it waits for the link of its site"
 """Also instead of a cause: the machine keeps up with what enters its site."""
-
-COMMAND_RESULT: Final = "its command "
-"""How the message about a failed command begins. What the command printed follows."""
 
 DOCTOR: Final = "run 'strew doctor' there: it tests ports, packet sizes and the disk"
 
@@ -188,7 +186,7 @@ def parted(reason: str) -> tuple[str, str]:
     """Split a machine's message into cause and remedy, which is in parentheses at the end. The
     output of a command is left as it is."""
     text = reason.strip()
-    if text.startswith(COMMAND_RESULT):
+    if text.startswith(HOOK_REASONS):
         return text, ""
     depth = 0
     for place in range(len(text) - 1, 0, -1):

@@ -156,7 +156,7 @@ class Space:
         releases = [key for key, other in self._artifacts.running.items() if other.plan.listed]
 
         def count() -> int:
-            with as_disk_errors("use store folder", self._folder):
+            with as_disk_errors("use data folder", self._folder):
                 if not is_folder_in_memory(self._folder):
                     return 0
             return sum(
@@ -355,7 +355,7 @@ def _written_bytes(stored: StoredArtifact) -> int:
 
 
 def _free_bytes(folder: str) -> int:
-    with as_disk_errors("use store folder", folder):
+    with as_disk_errors("use data folder", folder):
         return free_bytes_at(folder)
 
 

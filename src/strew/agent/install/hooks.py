@@ -44,7 +44,7 @@ from strew.node.participation import REASON_CHARS_MAX
 from strew.protocol.messages import StateChanged
 from strew.protocol.publication import ArtifactText, Publication
 from strew.protocol.releases import (
-    COMMAND_FAILED,
+    HOOK_FAILED,
     RELEASES_MAX,
     Deleted,
     Deployment,
@@ -227,7 +227,7 @@ class Hooks:
             self._driver.tell(StateChanged(ended.artifact, "seeding"))  # it is not here any more
         self._due[place] = installed
         self._report(place, installed, "running")
-        self._tell(record, "fetching", "its command runs")
+        self._tell(record, "fetching", "its hook runs")
         if place not in self._running:
             self._running.add(place)
             self._driver.spawn(self._run(place))
@@ -447,7 +447,7 @@ def _failure_text(ended: Ended) -> str:
     """The result of a command in one line."""
     if not ended.problem:
         return ended.line
-    return COMMAND_FAILED + ended.problem + (f": {ended.line}" if ended.line else "")
+    return HOOK_FAILED + ended.problem + (f": {ended.line}" if ended.line else "")
 
 
 def _gist(lines: list[str], *, has_failed: bool) -> str:

@@ -141,7 +141,7 @@ def _libraries(_: Settings) -> Iterator[Finding]:
             importlib.import_module(name)
             versions.append(f"{name} {importlib.metadata.version(name)}")
         except (ImportError, importlib.metadata.PackageNotFoundError) as error:
-            remedy = "install strew again: pip install --force-reinstall strew"
+            remedy = "install strew again, in its checkout: pip install --force-reinstall ."
             yield Finding("libraries", "failed", f"{name}: {error}", remedy)
     if len(versions) == len(LIBRARIES):
         yield Finding("libraries", "ok", ", ".join(versions))

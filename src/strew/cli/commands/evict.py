@@ -18,6 +18,7 @@ from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
+from strew.client.addresses import is_called, label_of
 from strew.client.connection import at_one, connected_by_token
 from strew.client.datafolders import is_local
 from strew.client.fleetkey import fleet_key
@@ -67,8 +68,8 @@ async def evict(
         str,
         Parameter(
             name="NODE",
-            help="Its address or peer id, as 'strew top' shows them, or, in profile strict, the "
-            "name in its certificate.",
+            help="Its address or peer id. In profile shared-key also its host name, and in profile "
+            "strict the name in its certificate.",
         ),
     ],
     /,
@@ -104,9 +105,15 @@ async def evict(
             hint="run this command there",
         )
     async with connected_by_token(settings, address, admin) as client:
-        nodes = await client.nodes()
+        nodes = await client.nodes(deployments=True)  # with host names
         target = _target_of(settings, node, nodes, is_user=user)
         if not (target.ids or off or user):
+            if named := [report for report in nodes if is_called(report, node)]:
+                raise NotFoundError(
+                    f"no connected machine has a certificate for {quoted(node)}",
+                    hint=f"if you mean {label_of(named[0])}, give its address: a machine can "
+                    "claim any host name",
+                )
             raise NotFoundError(
                 f"no connected machine matches {quoted(node)}",
                 hint="'strew status' lists them; use --off for one that is offline",
@@ -164,6 +171,8 @@ def _target_of(
         if node in (report.host, str(Address(report.host, report.port)), report.id)
     ]
     if settings.profile != "strict":
+        # a machine chooses its host name, but here that only decides who gets no join token
+        ids = ids or [report.id for report in nodes if is_called(report, node)]
         return _Target(node, tuple(ids), "")
     if len(ids) > 1:
         raise UsageError(

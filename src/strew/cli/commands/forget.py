@@ -16,7 +16,7 @@ from strew.cli.inputs.flags import (
 )
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
-from strew.client.addresses import address_of, label_of, name_of, with_addresses
+from strew.client.addresses import is_called, label_of, with_addresses
 from strew.client.away import away_facts
 from strew.client.connection import connected
 from strew.client.naming import own_signatory, withdraw
@@ -30,9 +30,6 @@ app = command_app(
     "They are no longer listed as away, and do not fail --fail-if-away. No key changes: a machine "
     "that is started again counts again. To shut one out, use 'strew evict'.",
 )
-
-ID_CHARS_MIN = 8
-"""The shortest beginning of a peer id that names a machine; `strew status` shows 12 digits."""
 
 
 @app.default
@@ -73,7 +70,7 @@ async def forget(
 def _retired(host: str, nodes: Iterable[NodeReport]) -> list[NodeReport]:
     """The machines that are away and have this name, address or id. Raises UsageError if only
     connected machines match, and NotFoundError if none does."""
-    found = {node.id: node for node in nodes if _matches(host.lower(), node)}.values()
+    found = {node.id: node for node in nodes if is_called(node, host)}.values()
     if away := [node for node in found if node.away_s]:
         return away
     if found:
@@ -84,8 +81,3 @@ def _retired(host: str, nodes: Iterable[NodeReport]) -> list[NodeReport]:
     raise NotFoundError(
         f"no machine that is away matches {quoted(host)}", hint="'strew status' lists them"
     )
-
-
-def _matches(host: str, node: NodeReport) -> bool:
-    is_id = len(host) >= ID_CHARS_MIN and node.id.startswith(host)
-    return is_id or host in filter(None, (name_of(node).lower(), node.host, address_of(node)))

@@ -137,7 +137,7 @@ class Allowed:
             return
         raise DeniedError(
             f"{host[:100]!a} is at {text}, which is not on the internet",
-            hint=f"if that is right, start this node with --mirror-upstream {text}",
+            hint=f"if that is right, start the tracker and each node with --mirror-upstream {text}",
         )
 
     def _lists(self, address: IPAddress) -> bool:

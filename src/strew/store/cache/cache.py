@@ -108,7 +108,7 @@ class Cache:
         catalogue = self._catalogue
         surplus_bytes = 0 if limit_bytes is None else self.usage().size_bytes - limit_bytes
         if free_bytes:
-            with as_disk_errors("use store folder", catalogue.own_folder):
+            with as_disk_errors("use data folder", catalogue.own_folder):
                 short_bytes = free_bytes - free_bytes_at(str(catalogue.own_folder))
             surplus_bytes = max(surplus_bytes, short_bytes)
         deleted: list[StoredArtifact] = []

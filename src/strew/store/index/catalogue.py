@@ -127,7 +127,7 @@ class Catalogue:
         """Open or resume a `.part`; it is not recorded yet. Chunks claimed by an earlier run are
         verified first, those of files that are shared were."""
         if kind == "held":
-            with as_disk_errors("use store folder", root):
+            with as_disk_errors("use data folder", root):
                 collection.make_own_folder(root)
                 if (earlier := Loans.load(root, manifest)) is not None:
                     earlier.delete_table()

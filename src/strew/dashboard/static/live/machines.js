@@ -58,7 +58,7 @@ function plan(leastMs = 0) {
 // A node with the facts about its machine, and its first error.
 function described(node) {
   const failed = node.deployment?.releases?.find((release) => release.state === "failed");
-  const trouble = node.trouble || (failed ? `${failed.name}:${failed.tag}: ${failed.line || "its command failed"}` : "");
+  const trouble = node.trouble || (failed ? `${failed.name}:${failed.tag}: ${failed.line || "its hook failed"}` : "");
   return { ...node, ...node.machine, trouble };
 }
 
