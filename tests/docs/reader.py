@@ -76,8 +76,8 @@ def run_in_own_network(typed: str, tmp_path: Path) -> str:
     apart += ["--user", "--map-root-user"] if os.geteuid() else []
     if not shutil.which("unshare") or subprocess.run([*apart, "true"]).returncode:
         pytest.skip("no program may have a network of its own here")
-    (tmp_path / "home").mkdir()
-    (tmp_path / "bin").mkdir()
+    (tmp_path / "home").mkdir(exist_ok=True)
+    (tmp_path / "bin").mkdir(exist_ok=True)
     for name, words in (("strew", f"{sys.executable} -m strew"), ("sudo", "env")):
         (tmp_path / "bin" / name).write_text(f'#!/bin/sh\nexec {words} "$@"\n')
         (tmp_path / "bin" / name).chmod(0o755)
@@ -108,6 +108,8 @@ def follow(text: str, tmp_path: Path, before: str = "", others: Sequence[str] = 
     """Type all commands of a text, and compare what they print with what it shows. A command must
     fail if, and only if, the text shows an error. `before` is a script that prepares the machines,
     and `others` are machines that no prompt names."""
+    for log in tmp_path.glob("out.*"):
+        log.unlink()  # of an earlier text, whose keys must not be copied
     steps = steps_in(text)
     names = {"1": "web1"} | {name[-1]: name for name in others}
     names |= {name[-1]: name for step in steps for name in step.machines}

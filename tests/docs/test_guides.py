@@ -5,6 +5,7 @@ tests/deploy/test_fleet_role.py follows docs/fleet.md, and tests/library runs do
 
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -12,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.outside import ADDRESS, HUB_PORT
-from tests.docs.pages import PAGES, ROOT, steps_in
+from tests.docs.pages import PAGES, ROOT, section_of, steps_in
 from tests.docs.reader import follow
 from tests.programs import program
 
@@ -40,7 +41,11 @@ outside() {{ run_on outside.log {sys.executable} -m tests.docs.outside $1; }}
 """
 
 
-def test_releases(tmp_path: Path) -> None:
+def test_releases_after_the_readme_and_a_new_start(tmp_path: Path) -> None:
+    follow(section_of("README.md", "Run a fleet"), tmp_path)
+    follow(section_of("docs/troubleshooting.md", "Start over"), tmp_path)
+    for folder in ("srv", "build"):
+        shutil.rmtree(tmp_path / "machine-1" / folder)
     follow(PAGES["docs/releases.md"], tmp_path)
     for machine in ("machine-2", "machine-3"):
         assert (tmp_path / machine / "srv/app/current/index.html").read_text() == "one\n"
@@ -56,9 +61,38 @@ def test_fewer_bytes(tmp_path: Path) -> None:
     assert (installed / "table.csv").read_bytes() == (sent / "table.csv").read_bytes()
 
 
+@as_root
 def test_operating(tmp_path: Path) -> None:
-    follow(PAGES["docs/run.md"], tmp_path)
-    assert (tmp_path / "machine-1/srv/app.txt").read_text() == "one\n"
+    """The reader stops the tracker before the section on several trackers."""
+    program("sshd")
+    several = section_of("docs/run.md", "Run several trackers")
+    follow(PAGES["docs/run.md"].replace(several, ""), tmp_path)
+    assert (tmp_path / "machine-1/srv/app.txt").read_text() == "two\n"
+    node = next(step.command for step in steps_in(PAGES["docs/run.md"]) if " node " in step.command)
+    runs_on = f"run_on node.log on 1 {shlex.quote(node)}"
+    follow(several, tmp_path, OWN_SYSTEM + SSHD + runs_on, others=("web4",))
+
+
+@as_root
+def test_prometheus(tmp_path: Path) -> None:
+    program("promtool")
+    before = f"""
+    ln -s {ROOT}/deploy machine-1/deploy
+    mount -t tmpfs none /etc/prometheus
+    run_on serve.log on 1 'strew serve'
+    """
+    follow(section_of("docs/monitoring.md", "Prometheus"), tmp_path, before)
+
+
+def test_doctor_with_sudo_finds_the_node_of_the_user(tmp_path: Path) -> None:
+    before = f"""
+    export STREW_FLEET_KEY={"ab" * 32}
+    run_on serve.log strew serve --listen 0.0.0.0
+    run_on node.log on 1 'strew node --join 10.0.0.1 --listen 0.0.0.0'
+    unset STREW_FLEET_KEY
+    """
+    follow(section_of("docs/troubleshooting.md", "sudo does not find strew"), tmp_path, before)
+    assert "10.0.0.1:7300 connects to" in (tmp_path / "out.00").read_text()
 
 
 def test_access(tmp_path: Path) -> None:
@@ -127,6 +161,7 @@ HostKey $PWD/ssh.key
 AuthorizedKeysFile $PWD/ssh.key.pub
 StrictModes no
 PidFile none
+Subsystem sftp /usr/lib/openssh/sftp-server
 SetEnv HOME=$PWD/machine-$number PATH=$PATH PYTHONPATH=$PYTHONPATH
 ForceCommand cd && eval "\\$SSH_ORIGINAL_COMMAND"
 END
