@@ -51,9 +51,9 @@ THREAD_TESTS ?= tests/transfer/test_payload_loops.py tests/transfer/test_peer.py
 COMPILED_TESTS ?= tests/in_compiled_form.py tests/swarm tests/node tests/transfer \
 	tests/content/test_bitfield.py tests/agent/test_arrivals.py tests/agent/test_on_threads.py \
 	$(SIMULATIONS)
-# CI runs these only in compiled form, where they are quicker.
-SIMULATIONS := tests/experiments/sim tests/laws/test_scenario_laws.py \
-	tests/laws/test_site_laws.py tests/laws/test_trackerless_laws.py
+# CI runs these only in compiled form, where they are quicker. test_sites.py patches the simulator.
+SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/test_*.py)) \
+	tests/laws/test_scenario_laws.py tests/laws/test_site_laws.py tests/laws/test_trackerless_laws.py
 # What make compiles besides compiled-modules.txt.
 SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
 FUZZ_SECONDS ?= 60

@@ -27,7 +27,8 @@ from typing import Any
 ROOT = Path(__file__).absolute().parent
 
 GROUP = "strew._compiled"
-"""mypyc appends `__mypyc` to name the library."""
+"""mypyc appends `__mypyc` to name the library. It derives each module's `__file__` as if the
+library were outside the package, so that path has `strew` twice and must not be used."""
 
 SUFFIX: str = sysconfig.get_config_var("EXT_SUFFIX")
 """Names the version of Python and the architecture, as in `.cpython-311-x86_64-linux-gnu.so`."""

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+import strew
 from strew.swarm import states
 
 TABLES = {
@@ -23,7 +24,7 @@ TABLES = {
 def defined() -> set[str]:
     """The classes of the scheduling code, alone and as `Class.attribute`."""
     found = set()
-    top = Path(states.__file__).parents[1]
+    top = Path(strew.__file__).parent
     for path in (*top.glob("swarm/*.py"), *top.glob("node/*.py"), top / "protocol/messages.py"):
         for kind in ast.parse(path.read_text()).body:
             if isinstance(kind, ast.ClassDef):
