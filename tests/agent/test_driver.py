@@ -26,6 +26,7 @@ from strew.protocol.messages import (
     Offer,
     Opened,
     PeerId,
+    Role,
     Send,
     Tick,
     swarm_key_of,
@@ -181,4 +182,20 @@ async def test_a_chunk_that_is_here_is_not_wanted() -> None:
     assert not recorder.driver.wants(ChunkArriving(peer, key, 0, 0))
     assert recorder.driver.wants(ChunkArriving(peer, key, 1, 0))
     assert Discard not in map(type, recorder.done)
+    recorder.driver.stop()
+
+
+@pytest.mark.parametrize(("role", "decisions"), [(Role.COPIED, 0), (Role.SERVED, 1)])
+async def test_only_a_requested_chunk_needs_a_decision_when_it_begins(
+    role: Role, decisions: int
+) -> None:
+    recorder, node = Recorder(), RecordingNode()
+    recorder.drive(node)
+    recorder.driver.tell(opened(1))
+    recorder.connect("1")
+    await asyncio.sleep(0)
+    before = node.decisions
+    assert recorder.driver.wants(ChunkArriving(PeerId("1" * 32), swarm_key_of(FILE), 1, role))
+    await asyncio.sleep(0)
+    assert node.decisions - before == decisions
     recorder.driver.stop()
