@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.cluster import IDLE_IMAGE, IPV4, REGISTRY, Cluster, eventually
+from tests.cluster.guide import follow_guide
 from tests.cluster.hosts import Host
 from tests.cluster.release import APPLICATIONS, SERVE, SERVICE, TIMEOUT, Release, installed
 from tests.members import make_file
@@ -26,6 +27,17 @@ EVERYWHERE = "--expect=2"
 
 def all_have(cluster: Cluster, name: str, content: bytes) -> bool:
     return all(installed(machine, name) == content for machine in cluster.machines)
+
+
+def test_the_guide_works_as_typed(cluster: Cluster, release: Release, tmp_path: Path) -> None:
+    follow_guide(cluster, tmp_path)
+
+    # The nodes still have the version before, so its pods do not wait for other machines.
+    release.wait_until_ready()
+    release.give_token("model:*")
+    release.start_example("earlier", cluster.machines[1], "model:v7")
+    assert release.pod_has("earlier", "/models/model/weights", b"seven\n")
+    assert "no node sent" not in release.fetch_log("earlier")
 
 
 def test_a_push_reaches_all_machines(cluster: Cluster, release: Release, tmp_path: Path) -> None:
