@@ -7,9 +7,11 @@ on several releases.
 
 import gzip
 import os
+import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
@@ -139,8 +141,9 @@ def _install_wheels(
         target = scratch / version
         python = [f"--python-version={version}", "--implementation=cp", "--only-binary=:all:"]
         command: list[str | Path] = [*PIP, "install", "--no-compile", "--target", target]
-        command += [*python, *platforms, f"{wheels[version]}[{EXTRAS}]"]
-        subprocess.run(command, env=os.environ | PINS, check=True)
+        for wanted in (["--no-deps", str(wheels[version])], libraries(version)):
+            arguments = [*python, *platforms, *wanted]
+            subprocess.run([*command, *arguments], env=os.environ | PINS, check=True)
         for shared in (MANUAL, "share/strew"):
             shutil.copytree(target / shared, tree / "usr" / shared, dirs_exist_ok=True)
         for needless in (target / "bin", target / "share"):
@@ -150,6 +153,23 @@ def _install_wheels(
         shutil.copytree(target, packages, dirs_exist_ok=True)
         shutil.rmtree(target)
         _link(library / f"lib/python{version}", "python3")
+
+
+def libraries(version: str) -> list[str]:
+    """What strew and its EXTRAS need on a version of Python.
+
+    pip would evaluate the markers for the Python that runs it, whatever --python-version says.
+    """
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    extras = [project["optional-dependencies"][extra] for extra in EXTRAS.split(",")]
+    needed = []
+    for line in (line for lines in (project["dependencies"], *extras) for line in lines):
+        requirement, _, marker = line.partition("; ")
+        below = re.fullmatch(r"python_version < '3\.(\d+)'", marker)
+        assert below or not marker, f"packages cannot evaluate the marker of {line}"
+        if not below or int(version.removeprefix("3.")) < int(below[1]):
+            needed.append(requirement)
+    return needed
 
 
 def _shorten(dist_info: Path) -> None:

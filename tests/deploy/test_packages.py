@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from packages import deb, manpage, rpm
-from packages.tree import EXTRAS, ROOT
+from packages.tree import EXTRAS, ROOT, libraries
 from strew.cli.commands.completion import candidates
 from strew.cli.main import COMMANDS
 from strew.errors import MANUAL
@@ -186,6 +186,10 @@ def test_the_manual_page_is_valid_and_has_every_flag_of_every_command(tmp_path: 
         section = plain.partition(f"\n   strew {command}\n")[2].partition("\n   strew ")[0]
         flags = set(candidates(f"strew {command} --")) - COMMON_FLAGS
         assert flags <= set(re.findall(r"^       (--[\w-]+)", section, re.MULTILINE)), command
+
+
+def test_a_version_of_python_gets_no_backport_of_what_it_has() -> None:
+    assert set(libraries("3.13")) - set(libraries("3.14")) == {"backports.zstd>=1.0"}
 
 
 def test_packages_and_image_have_every_extra_that_an_error_asks_for() -> None:
