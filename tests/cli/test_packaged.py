@@ -209,5 +209,5 @@ async def test_a_wrong_file_does_not_keep_the_other_service_from_reloading(
     warning, result = (json.loads(line) for line in done.out.splitlines() if line.startswith("{"))
     assert done.code == 9 and str(broken.settings) in warning["message"]
     assert result["processes"] == [
-        {"data": str(good.data), "applied": ["keep"], "needs_restart": []}
+        {"data": str(good.data), "applied": ["keep"], "needs_restart": [], "overridden": []}
     ]
