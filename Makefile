@@ -49,8 +49,8 @@ THREAD_TESTS ?= tests/transfer/test_payload_loops.py tests/transfer/test_peer.py
 	tests/conformance/test_chunk_store.py
 # Compiled modules check types at run time, and cannot be patched.
 COMPILED_TESTS ?= tests/in_compiled_form.py tests/swarm tests/node tests/transfer \
-	tests/content/test_bitfield.py tests/agent/test_arrivals.py tests/agent/test_on_threads.py \
-	$(SIMULATIONS)
+	tests/content/test_bitfield.py tests/agent/test_on_threads.py \
+	tests/conformance/test_chunk_store.py $(SIMULATIONS)
 # CI runs these only in compiled form, where they are quicker. test_sites.py patches the simulator.
 SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/test_*.py)) \
 	tests/laws/test_scenario_laws.py tests/laws/test_site_laws.py tests/laws/test_trackerless_laws.py
@@ -237,8 +237,8 @@ test-free-threaded: build/pythons/.stamp
 
 # The folder takes the place of src, for the processes that tests start too.
 test-compiled: build/unoptimized/.stamp $(VENV)/.tools-stamp
-	$(PYTEST) -n $(WORKERS) --dist worksteal -m 'not long' -o pythonpath='build/unoptimized .' \
-		$(COMPILED_TESTS) $(TEST_ARGS)
+	$(PYTEST) -n $(WORKERS) --dist worksteal -m 'not long and not patches' \
+		-o pythonpath='build/unoptimized .' $(COMPILED_TESTS) $(TEST_ARGS)
 
 # Of each promise it prints what was measured beside it, last of all.
 test-faults: $(VENV)/.dev-stamp test-tools fleet-tools lab-tools

@@ -10,6 +10,7 @@ on one core, and with the flags and library paths of whoever built Python.
 """
 
 import argparse
+import ast
 import contextlib
 import gc
 import os
@@ -75,6 +76,14 @@ def listed(patterns: Iterable[str], source: Path) -> list[Path]:
                 raise CompileError(f"{pattern} matches no module below {source}")
             (excluded if pattern.startswith("!") else included).update(found)
     return sorted(path for path in included - excluded if path.name != "__init__.py")
+
+
+def check_classes(path: Path) -> None:
+    """Raises CompileError if a class of a module has keywords, as a msgspec struct has. mypyc drops
+    them without a word, which would change how a message is encoded."""
+    for node in ast.walk(ast.parse(path.read_bytes())):
+        if isinstance(node, ast.ClassDef) and node.keywords:
+            raise CompileError(f"{path} cannot be compiled: the class {node.name} has keywords")
 
 
 def check_tools() -> None:
@@ -176,6 +185,8 @@ def main() -> None:
         parser.error(f"{args.into} exists already")
     patterns = (ROOT / "compiled-modules.txt").read_text().splitlines()
     modules = listed([*patterns, *args.also], ROOT / "src")
+    for module in modules:
+        check_classes(ROOT / "src" / module)
     shutil.copytree(ROOT / "src", args.into, ignore=shutil.ignore_patterns("__pycache__"))
     compile_into(args.into.absolute(), modules)
     print(f"compiled {len(modules)} modules into {args.into}")

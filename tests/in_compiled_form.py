@@ -18,20 +18,24 @@ def test_every_listed_module_is_an_extension_module() -> None:
     assert files and not {name: file for name, file in files.items() if not file.endswith(SUFFIX)}
 
 
-def test_compiled_processes_spread_a_file(tmp_path: Path) -> None:
+def test_compiled_processes_share_a_fleet_with_one_that_runs_the_source(tmp_path: Path) -> None:
     file = tmp_path / "source/app.bin"
     make_file(file, 20_000_000)
     with Members(tmp_path) as members:
         serve = members.tracker("serve")
         nodes = [members.member(name, by=[serve.at], follow="app:*") for name in ("one", "two")]
+        source = members.member(
+            "source", by=[serve.at], follow="app:*", wrapped=("env", f"PYTHONPATH={ROOT / 'src'}")
+        )
         members.env["STREW_AT"] = serve.at
-        words = ("push", str(file), "app:1", "--wait", "--expect", "2")
+        words = ("push", str(file), "app:1", "--wait", "--expect", "3")
         done = run(*words, env=members.env, cwd=tmp_path)
         assert done.code == 0, done.out + done.err
-        assert all(same_bytes(file, node.into / file.name) for node in nodes)
-        for machine in (serve, *nodes):
+        assert all(same_bytes(file, node.into / file.name) for node in (*nodes, source))
+        for machine in (serve, *nodes, source):
             mapped = Path(f"/proc/{machine.running.process.pid}/maps").read_text()
-            assert COMPILED_LIBRARY.replace(".", "/") + SUFFIX in mapped
+            is_compiled = COMPILED_LIBRARY.replace(".", "/") + SUFFIX in mapped
+            assert is_compiled == (machine is not source)
 
 
 def test_doctor_says_so() -> None:

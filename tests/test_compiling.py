@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from compile_modules import ROOT, SUFFIX, CompileError, listed
+from compile_modules import ROOT, SUFFIX, CompileError, check_classes, listed
 from packages import compiled
 from packages.tree import PINS, PIP, PYTHONS
 from strew.cli.checks.machine import COMPILED_LIBRARY
@@ -32,6 +32,12 @@ def test_patterns_select_and_exclude_modules(tmp_path: Path) -> None:
     for moved in ("d.py", "!d.py"):
         with pytest.raises(CompileError, match=f"^{moved} matches no module"):
             listed(["b.py", moved], tmp_path)
+
+
+def test_a_module_with_messages_is_refused() -> None:
+    with pytest.raises(CompileError, match="the class Hello has keywords"):
+        check_classes(ROOT / "src/strew/protocol/codec.py")
+    check_classes(ROOT / "src/strew/swarm/swarm.py")
 
 
 def test_source_package_and_image_have_what_compiles() -> None:

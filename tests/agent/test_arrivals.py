@@ -24,6 +24,8 @@ from strew.telemetry.protocol import ChunkSource
 from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, write_file
 
+pytestmark = pytest.mark.patches
+
 PEER = PeerId("1" * 32)
 OTHER = PeerId("2" * 32)
 

@@ -6,6 +6,8 @@ from strew.agent.packs.speed import MEASURED_FOR_S, LinkSpeeds
 from strew.packing.packer import QUICK
 from strew.transfer.limits import ByteRate
 
+pytestmark = pytest.mark.patches
+
 
 class Link:
     is_far = False
