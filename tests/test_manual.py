@@ -43,11 +43,12 @@ key_of_serve=$(grep -oP 'ed25519:\\S+' log.serve)
 other_key=$(strew key new other.key | grep -oP 'ed25519:\\S+' | head -n 1)
 printf 'join = "10.0.0.1"\\nfollow = "app:*"\\ndata = "data"\\n' > node.toml
 run_on log.6 on 6 "strew node --config ../node.toml --listen 0.0.0.0"
-run_on log.7 on 7 "strew node --config ../node.toml --trust $other_key"
+{ cat node.toml; echo "trust = '$other_key'"; } > node-7.toml
+run_on log.7 on 7 "strew node --config ../node-7.toml"
 until [ "$(strew status | grep -c ' app:')" = 2 ]; do sleep 0.1; done
 echo content > app.bin
 strew push app.bin app:1.0 --wait && exit 1
-sudo() { (on 7 "STREW_CONFIG=../node.toml $*"); }
+sudo() { (on 7 "STREW_CONFIG=../node-7.toml $*"); }
 journalctl() { cat log.7; }
 """
 """The node of machine 7 trusts another key than that of `serve`, and listens on loopback."""
