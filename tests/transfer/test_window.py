@@ -161,16 +161,6 @@ async def test_waiting_for_a_whole_slice_does_not_widen_the_window() -> None:
         assert [two.getsockopt(*option) for option in options] == before
 
 
-async def test_a_small_chunk_may_wait_whole_behind_a_narrow_window() -> None:
-    one, two = socket_pair(segment_bytes=8000)
-    with one, two:
-        fits_buffers(two)
-        window = Window(two, Buckets.limited(None, None, lambda: 0.0), BufferPool())
-        window.fit()
-        window.expect(100_000)  # a quarter of the buffer that the default of rmem_max allows
-        assert two.getsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT) == 100_000
-
-
 def fits_buffers(sock: socket.socket) -> None:
     """Leave a socket's buffers to the kernel, where they can be held at all."""
     try:

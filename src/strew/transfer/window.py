@@ -47,10 +47,6 @@ FIT_EVERY_BYTES = 128 << 10
 WIDE_BYTES = 128 << 10
 """Windows of this size and above are left to the kernel."""
 
-LOCKED_BUFFER_BYTES = 1 << 20
-"""A small receive buffer is given this size when it is locked, as far as `net.core.rmem_max`
-allows. A quarter of it may wait unread. Lower: a small chunk takes several wake-ups."""
-
 RATE_MIN_BYTES_PER_S = 100e6 / 8
 """Rate assumed for a node at least. Lower: distant senders start slowly, as the first windows
 depend on the rate before."""
@@ -215,9 +211,8 @@ class Window:
         except OSError:  # older kernels could not unlock it again
             return
         self._is_buffer_locked = lock
-        size_bytes = self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF)
-        if lock and size_bytes < 2 * WIDE_BYTES:  # the kernel doubles what it is given
-            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, LOCKED_BUFFER_BYTES // 2)
+        if lock and self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) < 2 * WIDE_BYTES:
+            self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, WIDE_BYTES)
 
 
 class SourceWindows:
