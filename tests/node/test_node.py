@@ -345,6 +345,20 @@ def test_only_sources_are_asked_if_the_user_said_so() -> None:
     assert sent and all(a.announce.wants == () for a in sent)
 
 
+@pytest.mark.parametrize("is_early", [False, True])
+def test_a_peer_that_was_ignored_joins_again_once_others_may_take_part(is_early: bool) -> None:
+    """A peer sends one Join on a link, and another only after a Leave."""
+    play = Play()
+    play.links(HIGHER)
+    if is_early:
+        play.joins(HIGHER, CHUNKS, origin=True)
+    play.opens(sources=(("10.9.9.9", 1),), only_sources=True)
+    if not is_early:
+        play.joins(HIGHER, CHUNKS, origin=True)
+    sent = [type(send.message) for send in of_type(Send, play.opens()) if send.peer == HIGHER]
+    assert sent == [Leave, Join]
+
+
 # --- publications ---------------------------------------------------------------------------------
 
 

@@ -459,7 +459,7 @@ class Node:
             return
         for peer in list(part.swarm.neighbours):
             self._to_swarm(key, NeighbourLeft(peer, "closed"), now)
-        for peer in part.joined:
+        for peer in [*part.joined, *sorted(part.ignored)]:
             self._out.append(Send(peer, Leave(key, is_void)))
         del self.participations[key]
         self._undecided.pop(key, None)
@@ -512,6 +512,7 @@ class Node:
         self._from_discovery(self._discovery.on_link_lost(event.peer, now), now)
         for key, part in self.participations.items():
             part.joined.pop(event.peer, None)
+            part.ignored.discard(event.peer)
             if event.peer in part.swarm.neighbours:
                 self._to_swarm(key, NeighbourLeft(event.peer, event.reason), now)
             if not part.swarm.have.complete:
@@ -553,6 +554,7 @@ class Node:
         if part is None:
             return
         part.joined.pop(peer, None)
+        part.ignored.discard(peer)
         self._to_swarm(key, event, now)
         if not part.swarm.have.complete or (part.origin and part.invites):
             self._from_discovery(self._discovery.look_for_peers(key, now), now)
@@ -563,6 +565,9 @@ class Node:
         part = self.participations[key]
         if peer in part.joined or not self._is_allowed(key, peer):
             return
+        if peer in part.ignored:
+            part.ignored.remove(peer)
+            self._out.append(Send(peer, Leave(key)))
         part.joined[peer] = part.swarm.have.bits
         self._out.append(Send(peer, part.join_message(self.zone, self._address_of(peer))))
 
@@ -577,6 +582,7 @@ class Node:
         """A linked peer joined a swarm and becomes a neighbour."""
         part = self.participations[key]
         if not self._is_allowed(key, peer):
+            part.ignored.add(peer)
             return
         if join.artifact != part.artifact or join.chunk_count != part.chunk_count:
             return

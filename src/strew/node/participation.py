@@ -47,6 +47,9 @@ class Participation:
         self.reason = ""
         self.joined: dict[PeerId, int] = {}
         """The peers that this node sent a Join, and the chunks it had then, as a bit set."""
+        self.ignored: set[PeerId] = set()
+        """The peers whose Join was dropped, because only sources may take part. They send no other
+        until they get a Leave."""
         self._asks_until_s = now + ORIGIN_ASKS_S
         self._had = swarm.have.count
         self._had_s = now
