@@ -29,7 +29,7 @@ def configuration_beside_node(
 ) -> Configuration:
     """Like strew.cli.inputs.flags.configuration, but without a service it takes the settings of a
     running node. A client talks to that node's trackers, unless its `reference` is a link, or a
-    process listens at the default address."""
+    process listens at the default address. One that names a tracker takes only the fleet key."""
     own, is_client = own_configuration(role, *groups), role == "client"
     found = with_unit(own, role, transfers=transfers)
     if found is not own or own.is_file_named or "://" in (reference or "").removeprefix("oci://"):
@@ -42,9 +42,11 @@ def configuration_beside_node(
         return completed(own, node, KEYS, _NAME)
     if not _is_given(own, "at") and any(map(listens, own.settings.at)):
         return own
-    keys = CLIENT_KEYS | {"fleet-key"} | (frozenset() if transfers else CERTIFICATE_KEYS)
-    if _is_given(own, "at"):  # this worked without the node's trusted keys, and still does
-        keys -= {"trust"}
+    keys = {"fleet-key"}
+    if not _is_given(own, "at"):
+        keys |= CLIENT_KEYS
+        if not (transfers or own.settings.tls_cert or own.settings.tls_key):
+            keys |= CERTIFICATE_KEYS
     return completed(own, replace(node, settings=for_clients(node, "node")), keys, _NAME)
 
 
