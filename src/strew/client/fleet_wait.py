@@ -29,7 +29,7 @@ from strew.errors import NotFoundError, PartialError, ProtocolError, Unavailable
 from strew.limits.backoff import Backoff
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
-from strew.protocol.releases import HOOK_REASONS
+from strew.protocol.releases import HOOK_FAILED
 from strew.settings.quantity import format_duration
 from strew.tasks import Tasks
 
@@ -223,7 +223,7 @@ class FleetWait:
 
     def _has_files(self, node: SwarmNode) -> bool:
         """Whether a node that is not done has the files, and only its command or link failed."""
-        is_failed_command = node.state == "failed" and node.reason.startswith(HOOK_REASONS)
+        is_failed_command = node.state == "failed" and node.reason.startswith(HOOK_FAILED)
         return is_failed_command or node.id in self._not_activated
 
     def _remedy(self, missing: list[MachineFailure[SwarmNode]]) -> str:

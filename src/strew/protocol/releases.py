@@ -51,11 +51,9 @@ _POINTER = re.compile(rf"(?:{CURRENT}(?:\.([a-z0-9_-]+))?|{PREVIOUS})", re.ASCII
 ReleaseState = Literal["running", "done", "failed"]
 """State of the command that runs after an activation; `done` if there is none."""
 
-HOOK_FAILED = "its hook "
-"""How the reason of a failed node begins if it has the files, and its hook has failed."""
-
-HOOK_REASONS = (HOOK_FAILED, "its command ")
-"""The same, with the words of older nodes."""
+HOOK_FAILED = "its command "
+"""How the reason of a failed node begins if it has the files, and its hook has failed. Released
+trackers recognise such a reason by these words."""
 
 LabelText = Annotated[str, msgspec.Meta(pattern=LABEL_PATTERN, max_length=64)]
 

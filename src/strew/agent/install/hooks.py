@@ -227,7 +227,7 @@ class Hooks:
             self._driver.tell(StateChanged(ended.artifact, "seeding"))  # it is not here any more
         self._due[place] = installed
         self._report(place, installed, "running")
-        self._tell(record, "fetching", "its hook runs")
+        self._tell(record, "fetching", "its command runs")
         if place not in self._running:
             self._running.add(place)
             self._driver.spawn(self._run(place))
