@@ -130,7 +130,7 @@ def _form(_: Settings) -> Iterator[Finding]:
     elif sysconfig.get_config_var("Py_GIL_DISABLED"):
         detail = "Python source; strew is not compiled for a free-threaded Python"
     else:
-        detail = "Python source; 'STREW_COMPILE=1 pip install .' saves processor time"
+        detail = "Python source; 'STREW_COMPILE=1 pip install .' compiles them"
     yield Finding("modules", "ok", detail)
 
 

@@ -197,8 +197,8 @@ class Placement:
         position, parents = 0, _Parents(self)
         try:
             for span in manifest.spans_of(offset_bytes, len(data)):
-                piece = data[position : position + span[2]]
-                position += span[2]
+                piece = data[position : position + span.length_bytes]
+                position += span.length_bytes
                 self._write_span(manifest, span, piece, parents, keeps_times)
         finally:
             parents.close()

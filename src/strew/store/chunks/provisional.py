@@ -32,7 +32,7 @@ class ProvisionalCopy(LocalCopy):
         load_manifest: Callable[[ArtifactId], Manifest],
         on_loss: Callable[[LocalCopy], None],
     ) -> None:
-        super().__init__(
+        super().__init__(  # spelled out: mypyc passes **keywords on wrongly
             manifest,
             placement,
             root=root,
