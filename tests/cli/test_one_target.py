@@ -101,7 +101,7 @@ def test_a_repair_beside_a_download_of_the_same_file(fleet: Members) -> None:
             fleet.start("get", "app:1", *at, "--output", str(target)),
             fleet.start("verify", str(target), "--as", "app:1", "--repair", *at),
         ]
-        assert [ends(each) for each in commands] == [0, 0, 0], [each.errors for each in commands]
+        assert [ends(each) for each in commands] == [0, 0, 0], [each.events for each in commands]
         assert target.read_bytes() == first.read_bytes()
         assert left_in(fleet.folder) == [] == fetches(fleet)
 
@@ -112,7 +112,7 @@ def test_two_pushes_of_one_file(fleet: Members) -> None:
         path = make_file(fleet.folder / "app", SIZE_BYTES)
         words = ("push", str(path), "app:1", "--at", tracker.at)
         commands = [fleet.start(*words) for _ in range(2)]
-        assert [ends(each) for each in commands] == [0, 0], [each.errors for each in commands]
+        assert [ends(each) for each in commands] == [0, 0], [each.events for each in commands]
         got = fleet.call("get", "app:1", "--at", tracker.at, "--output", str(fleet.folder / "got"))
         assert got.code == 0 and (fleet.folder / "got").read_bytes() == path.read_bytes()
 

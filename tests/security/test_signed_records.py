@@ -1,6 +1,7 @@
 """What is remembered of signed names: floors, and signatures over manifests."""
 
 import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -116,3 +117,20 @@ def test_a_folder_that_cannot_be_is_an_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(DiskError):
         SignedRecords(tmp_path / "file")
+
+
+def test_a_new_file_is_opened_after_another_command_has_written_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    connect = sqlite3.connect
+
+    def connect_beside_other(*args, **kwargs) -> sqlite3.Connection:
+        """The other command lets go as soon as this one waits for it."""
+        database = connect(*args, **kwargs)
+        database.set_trace_callback(lambda sql: sql.startswith("BEGIN") and other.rollback())
+        return database
+
+    with closing(connect(tmp_path / SIGNED_FILE)) as other:
+        other.execute("BEGIN IMMEDIATE")
+        monkeypatch.setattr(sqlite3, "connect", connect_beside_other)
+        assert again(tmp_path) == set()

@@ -11,6 +11,7 @@ Several processes may open it: a running node, and commands that read.
 
 import sqlite3
 import threading
+import time
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
@@ -160,7 +161,7 @@ class SignedRecords:
 
     def _prepare(self) -> None:
         run = self._db.execute
-        run("PRAGMA journal_mode=WAL")
+        self._switch_to_wal()
         run("PRAGMA synchronous=FULL")
         run("PRAGMA trusted_schema=OFF")
         run("BEGIN IMMEDIATE")
@@ -177,6 +178,19 @@ class SignedRecords:
             )
         run(_FORGET, (FLOORS_MAX,))
         run("COMMIT")
+
+    def _switch_to_wal(self) -> None:
+        """If several processes switch a new file at once, SQLite refuses all but one without
+        waiting. The others wait for the write lock, and then find the file switched."""
+        deadline_s = time.monotonic() + LOCK_WAIT_S
+        while True:
+            try:
+                self._db.execute("PRAGMA journal_mode=WAL")
+                return
+            except sqlite3.OperationalError as error:
+                if error.sqlite_errorcode != sqlite3.SQLITE_BUSY or time.monotonic() > deadline_s:
+                    raise
+            self._db.executescript("BEGIN IMMEDIATE; ROLLBACK")
 
     def _run(self, statement: str, *values: object) -> list[tuple[Any, ...]]:
         with self._lock:
