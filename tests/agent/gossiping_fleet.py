@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import glob
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -120,3 +121,9 @@ def content(path: Path) -> bytes:
         return path.read_bytes()
     except FileNotFoundError:
         return b""
+
+
+def matching(folder: Path, pattern: str) -> list[Path]:
+    """The paths that a node has now. `Path.glob` fails if a folder is deleted while it looks."""
+    names = glob.glob(pattern, root_dir=folder, recursive=True, include_hidden=True)
+    return [folder / name for name in names]

@@ -16,7 +16,7 @@ from strew.agent.install import following
 from strew.agent.process import Process
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_active_name, is_pointer, is_previous
-from tests.agent.gossiping_fleet import content, member, publish, until, write
+from tests.agent.gossiping_fleet import content, matching, member, publish, until, write
 
 STEPS = 24
 FILES, TAGS = ("app", "tool"), ("1", "2", "latest", "current", "previous")
@@ -53,7 +53,7 @@ def side_by_side(origin: Process) -> tuple[list[bytes], bytes]:
 def in_folder(into: Path, origin: Process) -> dict[str, bytes]:
     """The files in a folder. One stays if its last name was given to another file."""
     names, found = origin.names.index(), {}
-    for path in into.glob("[!.]*"):
+    for path in matching(into, "[!.]*"):
         artifact = next((a for a, data in contents.items() if data == content(path).strip()), "")
         if names.of_file(path.name) or names.was_withdrawn(artifact):
             found[path.name] = content(path).strip()
@@ -61,8 +61,8 @@ def in_folder(into: Path, origin: Process) -> dict[str, bytes]:
 
 
 def in_releases(into: Path) -> tuple[list[bytes], bytes]:
-    found = sorted(content(path).strip() for path in into.glob("app/releases/*/[!.]*"))
-    active = [content(path).strip() for path in into.glob("app/current/*")]
+    found = sorted(content(path).strip() for path in matching(into, "app/releases/*/[!.]*"))
+    active = [content(path).strip() for path in matching(into, "app/current/*")]
     return found, active[0] if active else b""
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from strew.content.image import MANIFEST_BYTES_MAX
+from tests.agent.gossiping_fleet import matching
 from tests.cli.processes import until
 from tests.faults.disks import SmallDisk, fill
 from tests.members import Process
@@ -321,7 +322,7 @@ def test_another_node_takes_over_from_a_dead_reader(own: Site, tmp_path: Path) -
         pool.submit(request, reader, app.paths[-1])
         until(lambda: own.front.sent[app.layer.digest] >= HALF_BYTES, "half of the layer")
         pulling = pool.submit(pull, Skopeo(tmp_path / "skopeo"), other, app)
-        until(lambda: list(other.data.rglob("*.part")), "the other node to begin")
+        until(lambda: matching(other.data, "**/*.part"), "the other node to begin")
         reader.kill()
         resumed.set()
         pulling.result()

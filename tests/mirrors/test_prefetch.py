@@ -18,6 +18,7 @@ from strew.client.remote_sources import Import
 from strew.content.reference import parse_name
 from strew.errors import DeniedError
 from strew.library.options import settings_of
+from tests.agent.gossiping_fleet import matching
 from tests.cli.processes import until
 from tests.members import Members, Process
 from tests.mirrors.pulls import request
@@ -390,7 +391,7 @@ def test_a_prefetch_outlasts_a_killed_process(empty: Site, victim: str) -> None:
     empty.push("app:1")
     until(lambda: empty.front.sent[digest] >= 2_000_000, "half of the layer")
     other = empty.mirror("other")
-    until(lambda: list(other.data.rglob("*.part")), "the other node to begin")
+    until(lambda: matching(other.data, "**/*.part"), "the other node to begin")
     process = reader if victim == "reader" else tracker
     process.kill()
     process.start()

@@ -17,6 +17,7 @@ import pytest
 
 import strew
 from strew.errors import InputChangedError
+from tests.agent.gossiping_fleet import matching
 from tests.cli.processes import Running, call, until
 from tests.members import Members, Process
 from tests.mirrors.sources import Source
@@ -240,7 +241,7 @@ def test_a_failed_reading_leaves_nothing(origin: Origin, fault: str) -> None:
     assert error["code"] == InputChangedError.code
     assert fault in error["message"]
     for folder in (origin.node.into, origin.at.data):
-        until(lambda: not list(folder.rglob("*bad.bin*")), "deletion")  # noqa: B023
+        until(lambda: not matching(folder, "**/*bad.bin*"), "deletion")  # noqa: B023
 
 
 def test_a_model_is_downloaded_while_it_is_read(origin: Origin, tmp_path: Path) -> None:
