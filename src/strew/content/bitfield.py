@@ -184,6 +184,11 @@ def _inflate(body: bytes, length_bytes: int) -> bytes:
     return raw
 
 
+def bits_of_run(run: range) -> int:
+    """The bit set of consecutive indexes."""
+    return ((1 << len(run)) - 1) << run.start
+
+
 def indexes_of(bits: int) -> Iterator[int]:
     """Set bits in ascending order; a search in the binary text runs at the speed of memrchr."""
     if not bits:

@@ -5,7 +5,9 @@ messages are msgpack arrays, so later versions can append fields. Unknown types 
 are sent on the data connection in slices, each with a fixed header:
 
     length u32 · type u8 = 0x40 · swarm u64 · index u32 · offset u32 · total u32 · role u8 ·
-    plan u8 · form u8 · 4 bytes of zeros, reserved        then (length - 28) bytes of payload
+    plan u8 · form u8 · further u8 · 3 bytes of zeros, reserved
+
+(length - 28) bytes of payload follow.
 
 docs/protocol.md describes the protocol for other implementations.
 """
@@ -61,7 +63,10 @@ INTERLEAVED_MAX = 8
 one."""
 
 CHUNK_BYTES_MAX = 8 << 20
-"""Largest chunk allowed in a manifest: twice the largest average."""
+"""Largest chunk allowed in a manifest: twice the largest average. No run is longer either."""
+
+RUN_CHUNKS_MAX = 32
+"""Consecutive chunks that may be sent as one *run*."""
 
 TYPE_HELLO = 0x01
 TYPE_PROOF = 0x02
@@ -103,7 +108,7 @@ _NUMBERS = {kind: number for number, kind in _TYPES.items()}
 _DECODERS = {number: msgspec.msgpack.Decoder(kind) for number, kind in _TYPES.items()}
 _ENCODER = msgspec.msgpack.Encoder()
 _FRAME = struct.Struct("!IB")
-_CHUNK = struct.Struct("!IBQIIIBBB4x")
+_CHUNK = struct.Struct("!IBQIIIBBBB3x")
 CHUNK_HEADER_BYTES = _CHUNK.size
 _CHUNK_BODY_BYTES = CHUNK_HEADER_BYTES - 4
 
@@ -111,7 +116,8 @@ _CHUNK_BODY_BYTES = CHUNK_HEADER_BYTES - 4
 class ChunkHeader(NamedTuple):
     """Header of a slice. `total` is the length of the chunk or its record in bytes. `plan` is sent
     as 0 and ignored; earlier versions name a plan there. `form` has the bits of
-    strew.protocol.packing.Form."""
+    strew.protocol.packing.Form. In a run, so many `further` chunks follow the first, and `offset`
+    and `total` count the bytes of all."""
 
     kind: int
     swarm: int
@@ -122,6 +128,12 @@ class ChunkHeader(NamedTuple):
     plan: int
     slice_bytes: int
     form: int = 0
+    further: int = 0
+
+    @property
+    def indexes(self) -> range:
+        """The chunk, or those of the run."""
+        return range(self.chunk, self.chunk + 1 + self.further)
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
@@ -129,7 +141,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
     `session` pairs the control and the data connection of one dial; `epoch` is new at each start of
     the process; `port` is where the sender listens, 0 if nowhere. `signed_http`: whether its HTTP
-    API accepts signed requests, as all releases after 0.1.0 do.
+    API accepts signed requests, as all releases after 0.1.0 do. `takes_runs`: whether it reads
+    `ChunkHeader.further`.
     """
 
     version: int
@@ -141,6 +154,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     zone: ZoneText
     nonce: bytes
     signed_http: bool = False
+    takes_runs: bool = False
 
 
 _HELLO = msgspec.msgpack.Decoder(Hello)
@@ -206,12 +220,13 @@ def pack_chunk_header(header: ChunkHeader) -> bytes:
         header.role,
         header.plan,
         header.form,
+        header.further,
     )
 
 
 def unpack_chunk_header(data: bytes | bytearray | memoryview) -> ChunkHeader:
     """Decode a slice header. Raises ProtocolError if its lengths are too large or inconsistent."""
-    length, kind, swarm, index, offset, total, role, plan, form = _CHUNK.unpack(data)
+    length, kind, swarm, index, offset, total, role, plan, form, further = _CHUNK.unpack(data)
     slice_bytes = length - _CHUNK_BODY_BYTES
     if kind not in (TYPE_CHUNK, TYPE_BREAK):
         raise ProtocolError(
@@ -221,7 +236,9 @@ def unpack_chunk_header(data: bytes | bytearray | memoryview) -> ChunkHeader:
         raise ProtocolError(f"slice of {slice_bytes} bytes of a chunk of {total}: too large")
     if offset + slice_bytes > total or (kind == TYPE_CHUNK) != (slice_bytes > 0):
         raise ProtocolError(f"slice of {slice_bytes} bytes at {offset} in a chunk of {total}")
-    return ChunkHeader(kind, swarm, index, offset, total, role, plan, slice_bytes, form)
+    if further >= RUN_CHUNKS_MAX:
+        raise ProtocolError(f"run of {further + 1} chunks; the maximum is {RUN_CHUNKS_MAX}")
+    return ChunkHeader(kind, swarm, index, offset, total, role, plan, slice_bytes, form, further)
 
 
 class FrameReader:

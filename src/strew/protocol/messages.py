@@ -275,23 +275,25 @@ class MessageReceived(Event, frozen=True, gc=False):
 
 
 class ChunkArriving(Event, frozen=True, gc=False):
-    """The header of a chunk was received. The answer in the same call is `Discard` if the chunk is
-    not wanted."""
+    """The header of a chunk was received, or that of a run of `count` chunks. The answer in the
+    same call is `Discard` if none of them is wanted."""
 
     peer: PeerId
     swarm: int
     index: int
     role: int
+    count: int = 1
 
 
 class ChunkStored(Event, frozen=True, gc=False):
-    """A chunk was verified and stored. From now on this node *has* it. If it was packed, it
-    took `saved_bytes` fewer on the link than it has."""
+    """A chunk was verified and stored, or a run of `count` chunks. From now on this node *has* it.
+    If it was packed, it took `saved_bytes` fewer on the link than it has."""
 
     peer: PeerId
     swarm: int
     index: int
     saved_bytes: int = 0
+    count: int = 1
 
 
 class ChunkCorrupt(Event, frozen=True, gc=False):
@@ -338,13 +340,15 @@ class ChunkRotten(Event, frozen=True, gc=False):
 
 
 class ChunkSent(Event, frozen=True, gc=False):
-    """Nearly all of a chunk has left this machine: the next one may start. For `saved_bytes`
-    see `ChunkStored`."""
+    """Nearly all of a `SendChunk` has left this machine: the next one may start. For `saved_bytes`
+    see `ChunkStored`. `run_rate` is the link's rate in bytes/s if runs may be sent on it, else
+    0."""
 
     peer: PeerId
     swarm: int
     index: int
     saved_bytes: int = 0
+    run_rate: float = 0.0
 
 
 class ChunkNotSent(Event, frozen=True, gc=False):
@@ -393,12 +397,14 @@ class Send(Action, frozen=True, gc=False):
 
 
 class SendChunk(Action, frozen=True, gc=False):
-    """Send a chunk on the peer's data connection, after those already queued."""
+    """Send a chunk on the peer's data connection, after those already queued; or a run of `count`
+    chunks. `CancelSend`, `ChunkSent` and `ChunkNotSent` name a run by its first chunk."""
 
     peer: PeerId
     swarm: int
     index: int
     role: int
+    count: int = 1
 
 
 class CancelSend(Action, frozen=True, gc=False):
@@ -410,7 +416,7 @@ class CancelSend(Action, frozen=True, gc=False):
 
 
 class Discard(Action, frozen=True, gc=False):
-    """Read the chunk from the connection and drop it."""
+    """Read the chunk or run from the connection and drop it."""
 
     peer: PeerId
     swarm: int

@@ -8,7 +8,8 @@ receivers. Owners without credit, slow ones and full connections are skipped.
 The states of a chunk here are in `strew.swarm.states.ASSIGNMENT_STATES`: a chunk that an owner did
 not pass on in time, or lost by leaving, is assigned again.
 
-A filling origin assigns the chunks that it has, and the others as they come.
+A filling origin assigns the chunks that it has, and the others as they come. In a star with fast
+links it assigns `runs`, each of which takes the credit of one chunk.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from strew.protocol.messages import PeerId, Role
 from strew.swarm.haves import TO_SEED_S
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.routes import Routes
+from strew.swarm.runs import assigned_length, can_grow
 from strew.swarm.slots import PIPELINE_MAX
 from strew.swarm.state import SwarmState
 from strew.swarm.timing import MEMORY, PASS_ON
@@ -110,6 +112,8 @@ class Assignment:
         """Not assigned under the present plan, because enough neighbours have them."""
         self._assigned: dict[int, tuple[PeerId, float]] = {}
         """Owner, and when it was assigned."""
+        self._creditless: set[int] = set()
+        """Assigned chunks that are not the last of their run."""
         self._reported: deque[tuple[int, PeerId, float]] = deque()
         """Chunk, owner, and when that reported it as passed on. Not seen elsewhere yet."""
         self._reassign: deque[int] = deque()
@@ -232,13 +236,16 @@ class Assignment:
         first_round = self._turns < self._routes.current.stripes
         if first_round and self._state.push_count >= self._first_owners:
             return False
+        is_star = self._routes.newest.is_star
         # while chunks come one by one most queues are empty: each goes to its own stripe if it can
         for any_stripe in (True,) if self._state.have.complete else (False, True):
             for depth in range(PIPELINE_MAX if self.unassigned else 0):
                 for stripe, owner in self._free_owners(depth, now):
-                    index = self._next_chunk(owner, stripe, any_stripe)
+                    length = assigned_length(self._state, self.unassigned) if is_star else 1
+                    taken_from = self._farthest_behind() if length > 1 else stripe
+                    index = self._next_chunk(owner, taken_from, any_stripe)
                     if index is not None:
-                        self._assign(owner, stripe, index, now)
+                        self._assign(owner, stripe, self._take_run(owner, index, length), now)
                         return True
         self._none_free = True
         return False
@@ -292,13 +299,30 @@ class Assignment:
             self._handled[index] = True
             if self._is_held(index):
                 self._skipped.append(index)
-            elif (
-                index not in self._assigned
-                and index not in owner.sending
-                and not (owner.have.bits | owner.sent_chunks) >> index & 1
-            ):
+            elif self._is_new_to(owner, index):
                 return index
         return None
+
+    def _is_new_to(self, owner: Neighbour, index: int) -> bool:
+        return (
+            index not in self._assigned
+            and index not in owner.sending
+            and not (owner.have.bits | owner.sent_chunks) >> index & 1
+        )
+
+    def _take_run(self, owner: Neighbour, first: int, length_max: int) -> range:
+        """A chunk that was taken for an owner, and those behind it that are next in their
+        stripes."""
+        run = range(first, first + 1)
+        while can_grow(self._state, run, length_max):
+            index = run.stop
+            queue = self._queue_for(index)
+            is_next = bool(queue) and queue[0] == index
+            if not is_next or self._is_held(index) or not self._is_new_to(owner, index):
+                break
+            self._handled[queue.popleft()] = True
+            run = range(first, index + 1)
+        return run
 
     def _is_held(self, index: int) -> bool:
         """Whether enough neighbours have a chunk to spread it. Those that are not fit, such as a
@@ -317,19 +341,21 @@ class Assignment:
             range(len(queues)), key=lambda s: queues[s][0] if queues[s] else len(self._handled)
         )
 
-    def _assign(self, owner: Neighbour, stripe: int, index: int, now: float) -> None:
-        self._assigned[index] = (owner.id, now)
+    def _assign(self, owner: Neighbour, stripe: int, run: range, now: float) -> None:
+        for index in run:
+            self._assigned[index] = (owner.id, now)
+        self._creditless.update(run[:-1])
         if self._timing_since_s is None:
             self._timing_since_s = now
         self._holds[owner.id] = self._holds.get(owner.id, 0) + 1
         self._turns += 1
         self._last_turn[owner.id] = self._turns
-        self._carried[stripe] += self._state.lengths[index] / self._shares[stripe]
-        least = max(self._carried) - BEHIND_MAX * self._state.average_bytes
+        self._carried[stripe] += self._state.bytes_of(run) / self._shares[stripe]
+        least = max(self._carried) - BEHIND_MAX * len(run) * self._state.average_bytes
         self._carried = [max(least, so_far) for so_far in self._carried]
         self._assigned_s = now
         self.withhold(now)
-        self._state.send_chunk(owner, index, now, Role.OWNED)
+        self._state.send_chunk(owner, run.start, now, Role.OWNED, len(run))
 
     def withhold(self, now: float) -> None:
         """Serve no requests while chunks are assigned: a served chunk takes the place of one that
@@ -370,13 +396,20 @@ class Assignment:
             assigned = self._assigned.get(index)
             if assigned is None or assigned[0] != owner:
                 continue
-            del self._assigned[index]
-            self._holds[owner] = max(0, self._holds.get(owner, 0) - 1)
+            self._end(index, owner)
             self._reported.append((index, owner, now))
             seconds = now - assigned[1]
             usual_s = self._pass_times_s.setdefault(owner, seconds)
             self._pass_times_s[owner] = usual_s + MEMORY * (seconds - usual_s)
             self._passes[owner] += 1
+
+    def _end(self, index: int, owner: PeerId) -> None:
+        """An owner no longer holds a chunk."""
+        del self._assigned[index]
+        if index in self._creditless:
+            self._creditless.remove(index)
+        else:
+            self._holds[owner] = max(0, self._holds.get(owner, 0) - 1)
 
     def _reclaim(self, now: float) -> None:
         """Take chunks back from owners that are late, and find unfit ones. A single neighbour is
@@ -482,8 +515,7 @@ class Assignment:
 
     def _take_back(self, index: int, owner: PeerId) -> None:
         self.look_again()
-        del self._assigned[index]
-        self._holds[owner] = max(0, self._holds.get(owner, 0) - 1)
+        self._end(index, owner)
         if self._elsewhere(index, owner) == 0:
             self._reassign.append(index)
 

@@ -21,12 +21,13 @@ slow links must not delay the origin."""
 
 
 class Passing:
-    """One chunk that is being passed on, and the receivers that still wait for it."""
+    """A chunk or run that is being passed on, and the receivers that still wait for it."""
 
-    __slots__ = ("few", "index", "is_rest", "targets", "upstream")
+    __slots__ = ("few", "index", "is_rest", "run", "targets", "upstream")
 
-    def __init__(self, index: int, targets: dict[PeerId, Role], upstream: PeerId) -> None:
-        self.index = index
+    def __init__(self, run: range, targets: dict[PeerId, Role], upstream: PeerId) -> None:
+        self.run = run
+        self.index = run.start
         self.targets = targets
         self.upstream = upstream
         """The peer that gets credit back; empty for none."""
@@ -38,11 +39,11 @@ class Passing:
 class Backlog:
     """Chunks to be passed on, in order; behind them those for which only a few receivers wait.
 
-    `on_passed` is called with a chunk's upstream and index once only a few receivers wait for it.
+    `on_passed` is called with a chunk's upstream and indexes once only a few receivers wait for it.
     Most events free no receiver, and then nothing is searched.
     """
 
-    def __init__(self, state: SwarmState, on_passed: Callable[[PeerId, int], None]) -> None:
+    def __init__(self, state: SwarmState, on_passed: Callable[[PeerId, range], None]) -> None:
         self._state = state
         self._on_passed = on_passed
         self._waiting: deque[Passing] = deque()
@@ -59,9 +60,9 @@ class Backlog:
         """No receiver waits for any chunk."""
         return not (self._waiting or self._rests)
 
-    def add(self, index: int, targets: dict[PeerId, Role], upstream: PeerId) -> None:
-        """A chunk is to be sent to these neighbours."""
-        passing = Passing(index, targets, upstream)
+    def add(self, run: range, targets: dict[PeerId, Role], upstream: PeerId) -> None:
+        """A chunk or a run is to be sent to these neighbours."""
+        passing = Passing(run, targets, upstream)
         self._waiting.append(passing)
         self._include(passing)
 
@@ -70,8 +71,8 @@ class Backlog:
         waiting, rests = self._waiting, self._rests
         self._waiting, self._rests = deque(), deque()
         for passing in waiting:
-            self._on_passed(passing.upstream, passing.index)
-        return {passing.index for passing in (*waiting, *rests)}
+            self._on_passed(passing.upstream, passing.run)
+        return {index for passing in (*waiting, *rests) for index in passing.run}
 
     def _include(self, passing: Passing) -> None:
         """The chunk is searched for free receivers from now on: some may be free already."""
@@ -111,7 +112,7 @@ class Backlog:
                 del passing.targets[peer]
             elif len(neighbour.sending) <= depth_max:
                 role = passing.targets.pop(peer)
-                self._state.send_chunk(neighbour, passing.index, now, role)
+                self._state.send_chunk(neighbour, passing.index, now, role, len(passing.run))
                 if free is not None and len(neighbour.sending) >= PIPELINE_MAX:
                     del free[peer]
                 return True
@@ -136,7 +137,7 @@ class Backlog:
             passing.is_rest = True
             self._waiting.remove(passing)
             self._rests.append(passing)
-            self._on_passed(passing.upstream, passing.index)
+            self._on_passed(passing.upstream, passing.run)
             if len(self._waiting) >= LOOKAHEAD_MAX:
                 self._include(self._waiting[LOOKAHEAD_MAX - 1])
         if passing.is_rest and not passing.targets:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from strew.protocol.messages import PeerId, Request
 from strew.swarm.neighbour import Neighbour
+from strew.swarm.runs import run_length
 from strew.swarm.slots import SOURCE_PIPELINE_MAX
 from strew.swarm.state import SwarmState
 
@@ -43,14 +44,19 @@ class Filling:
                 state.send(source, Request(state.key, index))
 
     def _room(self, source: Neighbour) -> int:
-        """The number of requests that a source may get now."""
+        """The number of requests that a source may get now. A fast one gets several together,
+        which it answers with a run."""
         incoming = self._state.incoming
         if source.id in self._busy:
             return 0
         if source.stalls:
             return 1 - len(incoming.from_sender(source))
-        open_max = 1 if source.id in self._shallow else SOURCE_PIPELINE_MAX - 1
-        return open_max - len(incoming.requests(source))
+        open_count = len(incoming.requests(source))
+        if source.id in self._shallow:
+            return 1 - open_count
+        room = SOURCE_PIPELINE_MAX - 1 - open_count
+        together = min(run_length(self._state, source.received_rate), SOURCE_PIPELINE_MAX // 2)
+        return room - room % together
 
     def on_offer(self, source: Neighbour) -> None:
         """The source has a free slot."""

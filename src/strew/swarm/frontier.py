@@ -2,8 +2,8 @@
 
 The origin sends chunks in about the order of the file, so pushed chunks show how far each stripe
 has come. A chunk that most stripes have left far behind will not come: its stripe is broken above
-this node, or it was passed over. Distances are counted in chunks, not seconds, so they suit any
-rate.
+this node, or it was passed over. Distances are counted in chunks or runs, not seconds, so they
+suit any rate.
 """
 
 from __future__ import annotations
@@ -43,6 +43,8 @@ class Frontier:
         """What may still come by push, as a bit set."""
         self._others = 0
         self._here = 0
+        self._run_length = 1
+        """That of the longest run so far, which is the unit of `_lag`."""
         self._left_out = False
         self.on_plan((), 1, STAR_MAX, 0)
 
@@ -65,18 +67,23 @@ class Frontier:
         self._left_out = True
         self._update()
 
-    def on_push(self, index: int) -> None:
-        """This chunk comes by push."""
-        stripe = self._stripe_of[index] if self._stripe_of else 0
-        if index > self._at[stripe]:
-            self._at[stripe] = index
+    def on_push(self, run: range) -> None:
+        """These chunks come by push."""
+        has_moved = len(run) > self._run_length
+        self._run_length = max(self._run_length, len(run))
+        for index in run:
+            stripe = self._stripe_of[index] if self._stripe_of else 0
+            if index > self._at[stripe]:
+                self._at[stripe] = index
+                has_moved = True
+        if has_moved:
             self._update()
 
     def on_late_push(self, index: int) -> None:
         """This chunk was requested elsewhere and now comes by push: until the next plan, wait for
         chunks that are as late. TCP learns in the same way how far segments are reordered (RFC
         4653)."""
-        needed = self._here - index
+        needed = (self._here - index) // self._run_length
         if self._inner_of >> index & 1:
             needed = int(needed / INNER_RATIO)
         needed = min(needed + LAG_SPARE, self._lag_max)
@@ -92,7 +99,7 @@ class Frontier:
     def on_median_count(self, count: int) -> None:
         """The median neighbour has this many chunks, so push has come at least as far. Once it has
         all, nothing can be on its way any more."""
-        here = count if count < self._chunks else count + self._lag
+        here = count if count < self._chunks else count + self._lag * self._run_length
         if here > self._others:
             self._others = here
             self._update()
@@ -102,7 +109,8 @@ class Frontier:
         if self._left_out:
             self.expected = 0
             return
-        since = max(0, here - self._lag)
-        inner_since = max(0, here - int(INNER_RATIO * self._lag))
+        lag = self._lag * self._run_length
+        since = max(0, here - lag)
+        inner_since = max(0, here - int(INNER_RATIO * lag))
         soon = self._all >> inner_since << inner_since
         self.expected = soon | (self._all >> since << since) & (self._all ^ self._inner_of)

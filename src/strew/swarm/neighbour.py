@@ -58,13 +58,15 @@ class Neighbour:
 
     # what this node sends to it
     sending: dict[int, float] = field(default_factory=dict)
-    """Chunks that are being sent, with the time each began."""
+    """Chunks that are being sent, with the time each began. A run has its first chunk here."""
+    run_rate: float = 0.0
+    """See `ChunkSent.run_rate`; 0 before the first chunk was sent."""
     slot: Slot = Slot.NONE
     offered: bool = False
     """It has an open offer of this node."""
     no_offer_until_s: float = 0.0
     """It was refused a chunk a moment ago."""
-    run: int = 0
+    streak: int = 0
     """Chunks that it requested one after the other, without a new offer."""
     haves_sent: int = 0
     """The number of chunks stored here that were announced to it (`haves`)."""

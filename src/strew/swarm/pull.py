@@ -320,21 +320,24 @@ class Pull:
         else:
             self.renew(sender, now)
 
-    def on_stored(self, sender: Neighbour | None, index: int, now: float) -> None:
-        """The chunk is verified and stored."""
+    def on_stored(self, sender: Neighbour | None, run: range, now: float) -> None:
+        """The chunks are verified and stored. Each took as long as the whole run."""
         state, at_once = self._state, self._incoming.arrival_count
-        started_s = self._incoming.complete(sender, index)
-        self._cancel_requests(index)
+        started_s: float | None = None
+        for index in run:
+            since_s = self._incoming.complete(sender, index)
+            started_s = started_s if since_s is None else since_s
+            self._cancel_requests(index)
         if sender is None:
             return
         self._stored_s = sender.stored_s = now
         if started_s is not None:
             seconds = max(now - started_s, 1e-6)
-            length_bytes = state.lengths[index]
+            length_bytes = state.bytes_of(run)
             sender.count_received(length_bytes, seconds)
             if sender.unreliable:
                 state.set_unreliable((sender,), False)
-            state.arrival_pace.add_sample(length_bytes, seconds, at_once)
+            state.arrival_pace.add_sample(length_bytes // len(run), seconds, at_once)
 
     def on_failed(self, sender: Neighbour, index: int) -> None:
         """What was arriving is not kept."""
@@ -365,7 +368,8 @@ class Pull:
             for arrival in arrivals:
                 if now - arrival.since_s > self._arrival_timeout_s(arrival.index):
                     since_s = max(arrival.since_s, now - self._stall_max_s)
-                    incoming.mark_late(arrival, now)
+                    for of_run in [each for each in arrivals if each.since_s == arrival.since_s]:
+                        incoming.mark_late(of_run, now)
                     if self._count_stall(sender, arrival.index, since_s) and not arrival.requested:
                         late_pushers.append(sender)
                     break

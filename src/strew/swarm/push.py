@@ -18,6 +18,7 @@ from strew.swarm.assignment import CREDIT_IN_ALL
 from strew.swarm.backlog import Backlog
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.routes import Routes
+from strew.swarm.runs import all_take
 from strew.swarm.state import SwarmState
 
 EARLY_SENDERS_MAX = 8
@@ -50,32 +51,37 @@ class Forwarding:
         all others what they already have."""
         return not self._state.origin and (sender.origin or not self._routes.newest.is_star)
 
-    def on_received(self, upstream: PeerId, index: int) -> None:
-        """A chunk that is here is to be passed on."""
+    def on_received(self, upstream: PeerId, run: range) -> None:
+        """Chunks that are here are to be passed on: as one run, if that is possible."""
         self.upstream = upstream
-        self._pass_on(upstream, index)
+        if len(run) == 1 or (self._routes.newest.is_star and all_take(self._state, run)):
+            self._pass_on(upstream, run)
+        else:
+            for index in run:
+                self._pass_on(upstream, range(index, index + 1))
 
     def on_received_again(self, upstream: PeerId, index: int) -> None:
         """A chunk that was here already is to be passed on. An inner node of its stripe has done
         that."""
+        chunk = range(index, index + 1)
         if self._routes.newest.is_inner(index):
-            self._on_passed(upstream, index)
+            self._on_passed(upstream, chunk)
         else:
-            self.on_received(upstream, index)
+            self.on_received(upstream, chunk)
 
     def on_fetched(self, index: int) -> None:
         """A chunk came by request. An inner node of its stripe passes it on. In a star no
         machine is behind this node, and others request it themselves."""
         route = self._routes.newest
         if route.is_inner(index) and not (route.is_star or self._routes.left_out):
-            self._pass_on(PeerId(""), index)
+            self._pass_on(PeerId(""), range(index, index + 1))
 
-    def _pass_on(self, upstream: PeerId, index: int) -> None:
-        targets = self._targets(upstream, index)
+    def _pass_on(self, upstream: PeerId, run: range) -> None:
+        targets = self._targets(upstream, run.start)
         if targets:
-            self.backlog.add(index, targets, upstream)
+            self.backlog.add(run, targets, upstream)
         else:
-            self._on_passed(upstream, index)
+            self._on_passed(upstream, run)
 
     def _targets(self, upstream: PeerId, index: int) -> dict[PeerId, Role]:
         neighbours, route = self._state.neighbours, self._routes.newest
@@ -103,12 +109,12 @@ class Forwarding:
 
     # --- credit ----------------------------------------------------------------------------------
 
-    def _on_passed(self, upstream: PeerId, index: int) -> None:
+    def _on_passed(self, upstream: PeerId, run: range) -> None:
         """The chunk was sent to enough of its receivers, or had none: its sender gets credit
         back."""
         if not upstream:
             return
-        self._credit_due.setdefault(upstream, []).append(index)
+        self._credit_due.setdefault(upstream, []).extend(run)
         self._return_credit()
 
     def _return_credit(self) -> None:

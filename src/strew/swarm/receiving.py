@@ -1,4 +1,4 @@
-"""What follows from a chunk that begins to arrive, is stored, or fails."""
+"""What follows from a chunk or a run that begins to arrive, is stored, or fails."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from strew.protocol.messages import (
 )
 from strew.swarm.filling import Filling
 from strew.swarm.haves import Haves
+from strew.swarm.incoming import Incoming
 from strew.swarm.misbehaviour import DUPLICATES_CORRECTED, Misbehaviour
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.planning import Planning
@@ -65,64 +66,75 @@ class Receiving:
             self._state.received_origin_bytes += early_bytes
 
     def on_arriving(self, event: ChunkArriving, now: float) -> None:
-        state, index = self._state, event.index
+        state, run = self._state, range(event.index, event.index + event.count)
         sender = state.neighbours.get(event.peer)
-        if not 0 <= index < len(state.lengths):
-            self._discard(event.peer, index)
-            return
-        if event.peer in state.far:
-            self._on_far(state.far[event.peer], index, now)
-            return
-        if sender is None:
-            self._on_early(event, now)
-            return
-        pushed = event.role != Role.SERVED
-        to_pass_on = event.role == Role.OWNED and self._push.obeys(sender)
-        chunk = state.state_of(index, now)
-        if chunk is ChunkState.STORED or (
-            chunk is ChunkState.ARRIVING and not state.incoming.find(sender, index, arriving=False)
-        ):
-            self._on_duplicate(sender, event, pushed, to_pass_on)
-            return
+        wanted: list[int]
+        if run.start < 0 or run.stop > len(state.lengths):
+            wanted = []
+        elif event.peer in state.far:
+            wanted = [index for index in run if self._on_far(state.far[event.peer], index, now)]
+        elif sender is None:
+            wanted = [index for index in run if self._on_early(event, index, now)]
+        else:
+            wanted = self._on_near(sender, run, event.role, now)
+        if not wanted:
+            state.actions.append(Discard(event.peer, state.key, event.index))
+
+    def _on_near(self, sender: Neighbour, run: range, role: int, now: float) -> list[int]:
+        """Returns the chunks that are wanted."""
+        state, pushed = self._state, role != Role.SERVED
+        upstream = sender.id if role == Role.OWNED and self._push.obeys(sender) else None
+        wanted = [index for index in run if self._is_wanted(state.incoming, sender, index, now)]
+        if len(wanted) < len(run):
+            for index in run:
+                if not wanted:
+                    self._on_discarded(sender, index, pushed)
+                if upstream is not None and index not in wanted:
+                    self._pass_on_duplicate(upstream, index)
+        if not wanted:
+            return wanted
         if pushed:
-            state.on_push(index, now)
-            if self._routes.current.stripes:
-                self._pushers[self._routes.current.stripe_of[index]] = sender.id
-            self._pushed[index] = sender.id if to_pass_on else None
+            state.on_push(run, now)
+            if self._routes.current.stripes and len(run) == 1:
+                self._pushers[self._routes.current.stripe_of[run.start]] = sender.id
         elif sender.id in state.sources:
             self._filling.on_arriving(sender, now)
         elif sender.origin and sender.have.complete:
             state.served_until_s = now + PUSHING_MAX_S
-        self._pull.on_arriving(sender, index, now, pushed)
+        for index in wanted:
+            if pushed:
+                self._pushed[index] = upstream
+            self._pull.on_arriving(sender, index, now, pushed)
+        return wanted
 
-    def _on_far(self, sender: Neighbour, index: int, now: float) -> None:
-        """A chunk from another site is kept, and assigned by a gateway, whatever its role."""
-        state = self._state
-        chunk = state.state_of(index, now)
-        if chunk is ChunkState.STORED or (
-            chunk is ChunkState.ARRIVING and not state.imports.find(sender, index, arriving=False)
-        ):
-            self._discard(sender.id, index)
-            self._misbehaviour.on_duplicate(sender, index)
-            self._importing.cancel(sender, index)
-        else:
+    def _is_wanted(self, incoming: Incoming, sender: Neighbour, index: int, now: float) -> bool:
+        """A chunk that is arriving already is taken from a neighbour that was asked for it."""
+        chunk = self._state.state_of(index, now)
+        if chunk is ChunkState.ARRIVING:
+            return incoming.find(sender, index, arriving=False) is not None
+        return chunk is not ChunkState.STORED
+
+    def _on_far(self, sender: Neighbour, index: int, now: float) -> bool:
+        """A chunk from another site is kept, and assigned by a gateway, whatever its role. Returns
+        whether it is wanted."""
+        if self._is_wanted(self._state.imports, sender, index, now):
             self._importing.on_arriving(sender, index, now)
+            return True
+        self._misbehaviour.on_duplicate(sender, index)
+        self._importing.cancel(sender, index)
+        return False
 
-    def _on_early(self, event: ChunkArriving, now: float) -> None:
-        """A chunk arrives before its sender's Join, which travels on the other connection."""
-        chunk = self._state.state_of(event.index, now)
-        if chunk in (ChunkState.STORED, ChunkState.ARRIVING):
-            self._discard(event.peer, event.index)
-        elif event.role != Role.SERVED:
-            self._pushed[event.index] = event.peer if event.role == Role.OWNED else None
+    def _on_early(self, event: ChunkArriving, index: int, now: float) -> bool:
+        """A chunk arrives before its sender's Join, which travels on the other connection. Returns
+        whether it is wanted."""
+        if self._state.state_of(index, now) in (ChunkState.STORED, ChunkState.ARRIVING):
+            return False
+        if event.role != Role.SERVED:
+            self._pushed[index] = event.peer if event.role == Role.OWNED else None
+        return True
 
-    def _on_duplicate(
-        self, sender: Neighbour, event: ChunkArriving, pushed: bool, to_pass_on: bool
-    ) -> None:
-        """A chunk that is here, or arriving from another neighbour. It may have to be passed on all
-        the same."""
-        index = event.index
-        self._discard(sender.id, index)
+    def _on_discarded(self, sender: Neighbour, index: int, pushed: bool) -> None:
+        """A chunk is here, or arriving from another neighbour."""
         self._misbehaviour.on_duplicate(sender, index)
         if sender.duplicates == DUPLICATES_CORRECTED:
             self._haves.catch_up(sender)
@@ -130,47 +142,56 @@ class Receiving:
             self._pull.on_refusal(sender, index)
         elif pushed:
             self._state.frontier.on_late_push(index)
-        if to_pass_on and index in self._state.have:
-            self._push.on_received_again(sender.id, index)
-        elif to_pass_on:
-            self._pushed[index] = sender.id
 
-    def _discard(self, peer: PeerId, index: int) -> None:
-        self._state.actions.append(Discard(peer, self._state.key, index))
+    def _pass_on_duplicate(self, upstream: PeerId, index: int) -> None:
+        if index in self._state.have:
+            self._push.on_received_again(upstream, index)
+        else:
+            self._pushed[index] = upstream
 
     def on_stored(self, event: ChunkStored, now: float) -> None:
-        state = self._state
+        state, run = self._state, range(event.index, event.index + event.count)
         sender = state.neighbours.get(event.peer)
-        index = event.index
-        length_bytes = state.lengths[index]
-        self._pull.on_stored(sender, index, now)
+        self._pull.on_stored(sender, run, now)
         from_swarm = event.peer not in state.sources
         if state.far:
             far = state.far.get(event.peer)
-            self._importing.on_stored(far, index, now)
+            for index in run:
+                self._importing.on_stored(far, index, now)
             self._planning.election.on_stored(now, from_far=far is not None)
             sender, from_swarm = sender or far, from_swarm and far is None
-        if not state.have.add(index):
-            state.duplicate_bytes += length_bytes
+        new = [index for index in run if state.have.add(index)]
+        new_bytes = sum([state.lengths[index] for index in new])
+        state.duplicate_bytes += state.bytes_of(run) - new_bytes
+        if not new:
             return
-        state.received_bytes += length_bytes
+        state.received_bytes += new_bytes
         state.received_saved_bytes += event.saved_bytes
         if sender is not None:
             sender.duplicates = 0
             if sender.publishes:
-                state.received_origin_bytes += length_bytes
+                state.received_origin_bytes += new_bytes
         else:
-            early_bytes = self._early_bytes.get(event.peer, 0)
-            self._early_bytes[event.peer] = early_bytes + length_bytes
-        self._on_new_chunk(index, now, from_swarm=from_swarm)
-        self._correct_pusher(index, event.peer)
-        if index not in self._pushed:
-            self._push.on_fetched(index)
-            return
-        self._push.last_pusher = event.peer
-        upstream = self._pushed.pop(index)
-        if upstream is not None:
-            self._push.on_received(upstream, index)
+            self._early_bytes[event.peer] = self._early_bytes.get(event.peer, 0) + new_bytes
+        for index in new:
+            self._on_new_chunk(index, now, from_swarm=from_swarm)
+        if len(run) == 1:
+            self._correct_pusher(event.index, event.peer)
+        self._pass_on(event.peer, run, new)
+
+    def _pass_on(self, sender: PeerId, run: range, new: list[int]) -> None:
+        """Tell `Forwarding` of the new chunks of a run, at once if all came to be passed on."""
+        is_whole = len(new) == len(run) and all(self._pushed.get(i) == sender for i in run)
+        for index in new:
+            if index not in self._pushed:
+                self._push.on_fetched(index)
+                continue
+            self._push.last_pusher = sender
+            upstream = self._pushed.pop(index)
+            if upstream is not None and not is_whole:
+                self._push.on_received(upstream, range(index, index + 1))
+        if is_whole:
+            self._push.on_received(sender, run)
 
     def _on_new_chunk(self, index: int, now: float, *, from_swarm: bool) -> None:
         self._haves.add(index, now)
@@ -212,6 +233,6 @@ class Receiving:
     def on_found(self, event: ChunksFound, now: float) -> None:
         for index in event.indexes:
             if self._state.have.add(index):
-                self._pull.on_stored(None, index, now)
+                self._pull.on_stored(None, range(index, index + 1), now)
                 self._importing.on_stored(None, index, now)
                 self._on_new_chunk(index, now, from_swarm=False)

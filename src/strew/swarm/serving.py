@@ -8,11 +8,12 @@ from __future__ import annotations
 from strew.protocol.messages import Close, Nack, Offer, PeerId, Role
 from strew.swarm.haves import Haves
 from strew.swarm.neighbour import Neighbour, by_joining
+from strew.swarm.runs import can_grow, run_length
 from strew.swarm.slots import FAR_PIPELINE_MAX, PIPELINE_MAX, SOURCE_PIPELINE_MAX, Slot
 from strew.swarm.state import SwarmState
 from strew.telemetry.protocol import Uplink
 
-RUN_MAX = 64
+STREAK_MAX = 64
 """Chunks in a row for one neighbour while others wait."""
 
 NO_OFFER_S = 0.05
@@ -39,6 +40,8 @@ class Serving:
         self._open: dict[PeerId, Neighbour] = {}
         """Neighbours with an offer of this node."""
         self._offerable_before = 0
+        self._collected: dict[Neighbour, list[range]] = {}
+        """The requests of filling origins since the last decision, as runs."""
 
     def offer(self, now: float) -> None:
         """While a slot is free, make an offer to each neighbour that lacks something offerable."""
@@ -103,18 +106,41 @@ class Serving:
             return
         if index in requester.sending:
             return
-        running = bool(requester.sending)
-        requester.run = requester.run + 1 if renew else 0
+        requester.streak = requester.streak + 1 if renew else 0
+        if requester.publishes and requester.run_rate:
+            self._collect(requester, index)
+        else:
+            self._serve(requester, range(index, index + 1), now, is_urgent=is_urgent)
+
+    def _collect(self, requester: Neighbour, index: int) -> None:
+        runs = self._collected.setdefault(requester, [])
+        length_max = run_length(self._state, requester.run_rate)
+        if runs and runs[-1].stop == index and can_grow(self._state, runs[-1], length_max):
+            runs[-1] = range(runs[-1].start, index + 1)
+        else:
+            runs.append(range(index, index + 1))
+
+    def serve_collected(self, now: float) -> None:
+        """All requests that came together are known: send the consecutive chunks as runs."""
+        while self._collected:
+            requester, runs = self._collected.popitem()
+            for run in runs:
+                if run.start not in requester.sending:
+                    self._serve(requester, run, now, is_urgent=False)
+
+    def _serve(self, requester: Neighbour, run: range, now: float, *, is_urgent: bool) -> None:
+        state, running = self._state, bool(requester.sending)
         if (
             running
             and len(requester.sending) < queue_max(requester, is_urgent=is_urgent)
-            and (requester.run < RUN_MAX or not self._others_wait(requester, now))
+            and (requester.streak < STREAK_MAX or not self._others_wait(requester, now))
         ) or (not running and state.slots.free > 0):
             self._haves.catch_up(requester)
-            state.send_chunk(requester, index, now, Role.SERVED)
+            state.send_chunk(requester, run.start, now, Role.SERVED, len(run))
         else:
-            requester.run = 0
-            self._refuse(requester, index, now)
+            requester.streak = 0
+            for index in run:
+                self._refuse(requester, index, now)
 
     def _refuse(self, requester: Neighbour, index: int, now: float) -> None:
         requester.no_offer_until_s = now + NO_OFFER_S
@@ -131,3 +157,4 @@ class Serving:
     def on_left(self, neighbour: Neighbour) -> None:
         """A neighbour is gone, and its offer with it."""
         self._open.pop(neighbour.id, None)
+        self._collected.pop(neighbour, None)

@@ -14,7 +14,7 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Sequence
 
 from strew.content.availability import Availability
-from strew.content.bitfield import Bitfield
+from strew.content.bitfield import Bitfield, bits_of_run
 from strew.protocol.messages import Action, CancelSend, PeerId, Role, Send, SendChunk, Wire
 from strew.swarm.frontier import Frontier
 from strew.swarm.incoming import Incoming
@@ -95,6 +95,8 @@ class SwarmState:
         """Neighbours that may need an offer: something about them changed since the last look."""
         self._receivers: dict[PeerId, Neighbour] = {}
         """Neighbours that were sent a chunk: no others can be slow receivers."""
+        self._runs: dict[tuple[PeerId, int], range] = {}
+        """The runs that are being sent, by receiver and first chunk."""
         self._counts: list[int] = []
         """How many chunks each neighbour has, in rising order, origins excepted."""
         self.availability = Availability()
@@ -154,6 +156,10 @@ class SwarmState:
                 if neighbour.origin or neighbour.id in self.sources:
                     bits |= 0 if neighbour.stalls else neighbour.have.bits
         return self.all ^ bits
+
+    def bytes_of(self, run: range) -> int:
+        """The length of consecutive chunks."""
+        return sum(self.lengths[run.start : run.stop])
 
     def state_of(self, index: int, now: float) -> ChunkState:
         """The state of a chunk on this node."""
@@ -282,12 +288,12 @@ class SwarmState:
 
     # --- what comes by push ----------------------------------------------------------------------
 
-    def on_push(self, index: int, now: float) -> None:
-        """A chunk begins to arrive by push."""
+    def on_push(self, run: range, now: float) -> None:
+        """A chunk or a run begins to arrive by push."""
         gap_s = min(now - self._pushed_s, self._pushing_max_s)
         self._pushed_s = now
         self._push_gap_s += MEMORY * (gap_s - self._push_gap_s)
-        self.frontier.on_push(index)
+        self.frontier.on_push(run)
         gaps, least_s = (PUSH_GAPS, PUSHING_MIN_S)
         if self.frontier.ends:
             gaps, least_s = END_GAPS, END_MIN_S
@@ -323,7 +329,10 @@ class SwarmState:
 
     # --- sending ---------------------------------------------------------------------------------
 
-    def send_chunk(self, receiver: Neighbour, index: int, now: float, role: int) -> None:
+    def send_chunk(
+        self, receiver: Neighbour, index: int, now: float, role: int, count: int = 1
+    ) -> None:
+        """Send a chunk, or a run of `count` that begins with it."""
         if receiver.slot is Slot.NONE:
             receiver.slot = Slot.SERVING if role == Role.SERVED else Slot.PUSHING
             self.slots.take(receiver.slot)
@@ -331,19 +340,26 @@ class SwarmState:
         self.uplink.at_once = max(self.uplink.at_once, self.slots.pushing)
         receiver.sending[index] = now
         self._receivers[receiver.id] = receiver
-        self.actions.append(SendChunk(receiver.id, self.key, index, role))
+        if count > 1:
+            self._runs[receiver.id, index] = range(index, index + count)
+        self.actions.append(SendChunk(receiver.id, self.key, index, role, count))
+
+    def sent_with(self, receiver: Neighbour, index: int) -> range:
+        """All chunks of the send that begins with this one."""
+        return self._runs.get((receiver.id, index)) or range(index, index + 1)
 
     def end_send(self, receiver: Neighbour, index: int, now: float, done: bool) -> None:
         started_s = receiver.sending.pop(index, None)
         if started_s is None:
             return
+        run = self._runs.pop((receiver.id, index), None) or range(index, index + 1)
         if done:
-            length_bytes = self.lengths[index]
+            length_bytes = self.bytes_of(run)
             seconds = max(now - started_s, 1e-6)
             receiver.count_sent(length_bytes, seconds, pushed=receiver.slot is not Slot.SERVING)
             self.sent_bytes += length_bytes
             if self.origin:
-                receiver.sent_chunks |= 1 << index
+                receiver.sent_chunks |= bits_of_run(run)
             self.uplink.count_send()
             if receiver.slot is not Slot.DETACHED or not self.send_pace.known:
                 self.send_pace.add_sample(length_bytes, seconds, max(1, self.slots.pushing))
@@ -360,6 +376,7 @@ class SwarmState:
         """Send nothing more to this neighbour."""
         for index in receiver.sending:
             self.actions.append(CancelSend(receiver.id, self.key, index))
+            self._runs.pop((receiver.id, index), None)
         receiver.sending.clear()
         self._release_slot(receiver)
 
@@ -393,7 +410,8 @@ class SwarmState:
             slow = neighbour.push_pace > slow_pace
             if neighbour.slot in (Slot.PUSHING, Slot.SERVING):
                 index, started_s = next(iter(neighbour.sending.items()))
-                full = now - started_s > self.send_timeout_s(self.lengths[index])
+                length_bytes = self.bytes_of(self.sent_with(neighbour, index))
+                full = now - started_s > self.send_timeout_s(length_bytes)
                 if slow or full:
                     if neighbour.no_push_until_s <= now:
                         neighbour.pause_pushes(now)

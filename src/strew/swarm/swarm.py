@@ -10,6 +10,7 @@ generator.
 | `assignment`, `planner` | at the origin: send out new chunks, and make the plans |
 | `planning` | who makes the plans of a site: the origin, or its gateway |
 | `sites` | elect that gateway, and exchange chunks with other sites |
+| `runs` | how many chunks are assigned and passed on as one |
 | `receiving` | tell all of these about incoming chunks |
 | `layout` | the trees, by arithmetic that is the same everywhere |
 | `pull`, `zone_share`, `serving` | request chunks, and serve requests |
@@ -203,6 +204,7 @@ class Swarm:
     def decide(self, now: float) -> list[Action]:
         """What to send and to request, after all events so far."""
         state = self._state
+        self._serving.serve_collected(now)
         if self._handover.begun:
             self._handover.step(now)
         else:
@@ -557,11 +559,14 @@ class Swarm:
         self._planning.assignment.on_passed(neighbour.id, message.indexes, now)
 
     def _on_cancel(self, neighbour: Neighbour, message: Cancel, now: float) -> None:
-        self._state.actions.append(CancelSend(neighbour.id, self.key, message.index))
+        """The other chunks of a run are still wanted."""
+        if len(self._state.sent_with(neighbour, message.index)) == 1:
+            self._state.actions.append(CancelSend(neighbour.id, self.key, message.index))
 
     def _on_sent(self, event: ChunkSent, now: float) -> None:
         neighbour, counted_bytes = self._state.neighbours.get(event.peer), self._state.sent_bytes
         if neighbour is not None:
+            neighbour.run_rate = event.run_rate
             self._state.end_send(neighbour, event.index, now, done=True)
             self._push.backlog.on_sent(event.peer)
             self._planning.assignment.look_again()
@@ -574,9 +579,10 @@ class Swarm:
     def _on_not_sent(self, event: ChunkNotSent, now: float) -> None:
         neighbour = self._state.neighbours.get(event.peer)
         if neighbour is not None:
+            for index in self._state.sent_with(neighbour, event.index):
+                self._planning.assignment.on_not_sent(event.peer, index)
             self._state.end_send(neighbour, event.index, now, done=False)
             self._push.backlog.look_again()
-            self._planning.assignment.on_not_sent(event.peer, event.index)
             self._handover.on_not_sent(event.index)
         elif (far := self._state.far.get(event.peer)) is not None:
             self._border.exporting.on_sent(far, event.index, now, done=False)

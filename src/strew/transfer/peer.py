@@ -36,7 +36,7 @@ from strew.transfer.paths import (
 from strew.transfer.payload_loops import DataLoop, PayloadLoops
 from strew.transfer.receiving import SliceBuffer
 from strew.transfer.sending import RateLimits
-from strew.transfer.turns import Outgoing, ReadableChunk
+from strew.transfer.turns import Outgoing, Piece, ReadableChunk
 
 CONTROL_BACKLOG_BYTES_MAX = 4 << 20
 """Messages that may wait for a peer. One that does not read them is disconnected above this."""
@@ -146,6 +146,7 @@ class PeerLink:
         self.peer = PeerId(hello.node)
         self.epoch = hello.epoch
         self.zone = hello.zone
+        self.takes_runs = hello.takes_runs
         self.host = host
         self.port = hello.port
         self.dialled = dialled
@@ -263,8 +264,11 @@ class PeerLink:
             self._control.send(self._encoder.encode(message))
 
     def send_chunk(self, header: ChunkHeader, opener: Callable[[], ReadableChunk]) -> None:
+        self.send_pieces(header, [Piece(header.total, opener)])
+
+    def send_pieces(self, header: ChunkHeader, pieces: list[Piece]) -> None:
         if self._data is not None and not self.closed:
-            self._data.send(Outgoing(header, opener))
+            self._data.send(Outgoing(header, pieces))
 
     def cancel_chunk(self, swarm: int, index: int) -> None:
         if self._data is not None and not self.closed:

@@ -247,6 +247,7 @@ class Port:
             me.zone,
             nonce,
             signed_http=True,
+            takes_runs=True,
         )
 
     def _answer(self, theirs: Hello) -> Hello:

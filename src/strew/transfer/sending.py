@@ -168,7 +168,7 @@ class ChunkSender:
         self.leave_loop()
         self.socket.close()
         while self._begun:
-            _close_reader(self._begun.popitem()[1])
+            self._begun.popitem()[1].close()
 
     # --- sending ---------------------------------------------------------------------------------
 
@@ -249,19 +249,23 @@ class ChunkSender:
         is_full = len(self._begun) >= (1 if slicing is None else INTERLEAVED_MAX)
         while self._queue:
             outgoing = self._queue.first(self._begun if is_full else None)
-            if outgoing.reader is not None or self._open(outgoing):
+            if outgoing.done_bytes < outgoing.opened_bytes or self._open(outgoing):
                 self._begin_slice(outgoing)
                 return True
+            if outgoing.done_bytes:
+                self._current = outgoing
+                self._break_off(outgoing.header)
+                return True
+            self._queue.remove(outgoing)
+            self._loop.call_soon(self._sent, outgoing.header, False)
         if slicing is not None:
             slicing.pause()
         return False
 
     def _open(self, outgoing: Outgoing) -> bool:
         try:
-            outgoing.reader = outgoing.open()
+            outgoing.open_next()
         except Exception:  # whatever the reason: this chunk cannot be sent
-            self._queue.remove(outgoing)
-            self._loop.call_soon(self._sent, outgoing.header, False)
             return False
         self._begun[outgoing.header.swarm] = outgoing
         return True
@@ -270,7 +274,7 @@ class ChunkSender:
         header, done_bytes = outgoing.header, outgoing.done_bytes
         short_bytes = self._slicing.slice_bytes(header.total) if self._slicing else None
         self._current, self._short_slice_bytes = outgoing, short_bytes
-        self._slice_left = min(header.total - done_bytes, short_bytes or SLICE_BYTES_MAX)
+        self._slice_left = min(outgoing.opened_bytes - done_bytes, short_bytes or SLICE_BYTES_MAX)
         self._queue.charge(header.swarm, self._slice_left)
         self._pending = pack_chunk_header(
             header._replace(kind=TYPE_CHUNK, offset=done_bytes, slice_bytes=self._slice_left)
@@ -279,9 +283,10 @@ class ChunkSender:
     def _send_some(self) -> int:
         """Make one or two system calls; returns the number of payload bytes sent."""
         current = self._current
-        assert current is not None and current.reader is not None
+        assert current is not None
         if self._broken:
             return self._send_broken(current)
+        assert current.reader is not None
         if current.span >= len(current.reader.spans):
             self._break_off(current.header)  # the file is shorter than the manifest says
             return 0
@@ -329,7 +334,7 @@ class ChunkSender:
         """Send the rest of a chunk that was broken off; returns payload bytes, which is 0."""
         self._pending = self._pending[self._send_bytes(self._pending) :]
         if not self._pending:
-            self._broken = False
+            self._broken, self._slice_left = False, 0
             self._end(outgoing)
             self._loop.call_soon(self._sent, outgoing.header, False)
         return 0
@@ -340,7 +345,7 @@ class ChunkSender:
     def _end(self, outgoing: Outgoing) -> None:
         self._current = None
         self._queue.remove(outgoing)
-        _close_reader(self._begun.pop(outgoing.header.swarm))
+        self._begun.pop(outgoing.header.swarm).close()
 
     def _finish(self, outgoing: Outgoing) -> None:
         self._end(outgoing)
@@ -361,9 +366,3 @@ class ChunkSender:
         if self._current.done_bytes + self._slice_left < header.total:
             self._pending += pack_chunk_header(header._replace(kind=TYPE_BREAK, slice_bytes=0))
         self._broken = True
-
-
-def _close_reader(outgoing: Outgoing) -> None:
-    if outgoing.reader is not None:
-        outgoing.reader.close()
-        outgoing.reader = None

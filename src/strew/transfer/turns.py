@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable, Sequence
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from strew.limits.bounded import BoundedMap
 from strew.protocol.codec import SLICE_BYTES_MAX, ChunkHeader
@@ -53,17 +53,49 @@ class ReadableChunk(Protocol):
         """Must be called once, after the last read."""
 
 
+class Piece(NamedTuple):
+    """A chunk, or some chunks of a run. `open` is called when its first turn comes."""
+
+    length_bytes: int
+    open: Callable[[], ReadableChunk]
+
+
 class Outgoing:
-    """A queued chunk. `open` opens it for reading when its first turn comes."""
+    """A queued chunk or run. No slice goes beyond the end of a piece, so a run can be broken off
+    cleanly before a chunk that cannot be opened."""
 
-    __slots__ = ("done_bytes", "header", "open", "reader", "span", "span_done_bytes")
+    __slots__ = (
+        "_pieces",
+        "done_bytes",
+        "header",
+        "opened_bytes",
+        "reader",
+        "span",
+        "span_done_bytes",
+    )
 
-    def __init__(self, header: ChunkHeader, opener: Callable[[], ReadableChunk]) -> None:
+    def __init__(self, header: ChunkHeader, pieces: Iterable[Piece]) -> None:
         self.header = header
-        self.open = opener
+        self._pieces = iter(pieces)
         self.reader: ReadableChunk | None = None
-        """Set while it is being sent."""
+        """That of the piece that is being sent."""
+        self.opened_bytes = 0
+        """Where that piece ends."""
         self.done_bytes = self.span = self.span_done_bytes = 0
+
+    def open_next(self) -> None:
+        """Go on to the next piece. Raises what opening it raises."""
+        self.close()
+        piece = next(self._pieces)
+        self.reader = piece.open()
+        self.opened_bytes += piece.length_bytes
+        self.span = self.span_done_bytes = 0
+
+    def close(self) -> None:
+        """Close the files of the present piece."""
+        if self.reader is not None:
+            self.reader.close()
+            self.reader = None
 
 
 class Slicing:
@@ -162,7 +194,7 @@ class SendQueue:
         if lane is None or index not in lane.by_index:
             return None
         outgoing = lane.by_index[index][-1]
-        if outgoing.reader is not None:
+        if outgoing.opened_bytes:
             return None
         self.remove(outgoing)
         return outgoing

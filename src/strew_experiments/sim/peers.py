@@ -23,6 +23,7 @@ from strew.protocol.messages import (
     Action,
     Banned,
     CancelSend,
+    ChunkAborted,
     ChunkArriving,
     ChunkCorrupt,
     ChunkNotSent,
@@ -84,6 +85,9 @@ FRAME_BYTES_MAX = 16 << 10
 
 # kinds of trace records
 STORED, SENT, LINKED, LOST, DONE = 1, 2, 3, 4, 5
+
+PACKED_BYTES_PER_S = 150e6
+"""A node with four cores packs chunks up to this rate, and sends no runs (strew.agent.packs)."""
 
 
 class Link:
@@ -304,7 +308,7 @@ class SimPeer:
         """The first chunk in the kernel begins to flow; its header arrives first."""
         action = link.kernel[0]
         self._begins(link, action)
-        length_bytes = self._lengths[action.index]
+        length_bytes = self._bytes_of(action)
         rate_max = math.inf
         if self._is_charged:
             rate_max = charge_flow(self.processor, link.far.processor, self.world.now, length_bytes)
@@ -313,7 +317,7 @@ class SimPeer:
         )
 
     def _begins(self, link: Link, action: SendChunk) -> None:
-        event = ChunkArriving(self.id, action.swarm, action.index, action.role)
+        event = ChunkArriving(self.id, action.swarm, action.index, action.role, action.count)
         begins_s = self._data_arrives_s(link) + PROCESS_S / 2
         begins_s += self.network.severed_s(self.host, link.far.host)
         self.world.at(begins_s, link.far.on_message, link.twin, event)
@@ -329,9 +333,8 @@ class SimPeer:
         flow = link.flow
         assert flow is not None
         behind_bytes = 0
-        lengths = self._lengths
         for position in range(1, len(link.kernel)):
-            behind_bytes += lengths[link.kernel[position].index]
+            behind_bytes += self._bytes_of(link.kernel[position])
         room_bytes = FAR_UNSENT_BYTES if flow.route.is_far else self.host.queue_bytes
         room_bytes -= behind_bytes
         if room_bytes >= 0.0:
@@ -341,8 +344,18 @@ class SimPeer:
         """The kernel has taken the whole chunk: for the node, it is sent."""
         action = link.queue.pop(0)
         link.handing = False
-        self.handle(ChunkSent(action.peer, action.swarm, action.index))
+        self.handle(ChunkSent(action.peer, action.swarm, action.index, 0, self._run_rate(link)))
         self._go_on(link)
+
+    def _run_rate(self, link: Link) -> float:
+        """A real node measures the rate of a link, and packs chunks for a slow one."""
+        rate = min(self.host.up_bytes_per_s, link.far.host.down_bytes_per_s)
+        return rate if rate > PACKED_BYTES_PER_S else 0.0
+
+    def _bytes_of(self, action: SendChunk) -> int:
+        if action.count == 1:
+            return self._lengths[action.index]
+        return sum(self._lengths[action.index : action.index + action.count])
 
     def count_anew(self) -> None:
         """Let `sent_bytes` count only the chunks that the node decides to send from now on."""
@@ -361,7 +374,7 @@ class SimPeer:
         """The last byte of the first chunk in the kernel was sent."""
         action = link.kernel.pop(0)
         link.flow = None
-        length_bytes = self._lengths[action.index]
+        length_bytes = self._bytes_of(action)
         if (action.peer, action.index) in self._uncounted:
             self._uncounted.remove((action.peer, action.index))
         else:
@@ -401,7 +414,7 @@ class SimPeer:
         if not self.alive or not link.up:
             return
         sender = link.far
-        length_bytes = self._lengths[action.index]
+        length_bytes = self._bytes_of(action)
         self.received_bytes += length_bytes
         key = (sender.id, action.index)
         if key in self._discards:
@@ -409,10 +422,12 @@ class SimPeer:
             self.duplicate_bytes += length_bytes
             return
         if sender.corrupts:
+            for index in range(action.index + 1, action.index + action.count):
+                self.handle(ChunkAborted(sender.id, action.swarm, index))
             self.handle(ChunkCorrupt(sender.id, action.swarm, action.index))
             return
         self.world.trace(STORED, self.host.number, sender.host.number, action.index)
-        self.handle(ChunkStored(sender.id, action.swarm, action.index))
+        self.handle(ChunkStored(sender.id, action.swarm, action.index, 0, action.count))
         part = self.node.participations.get(action.swarm)
         if part is not None:
             had, self._had = self._had, part.swarm.have.count

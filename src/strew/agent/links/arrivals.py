@@ -48,36 +48,38 @@ _log = Logger(__name__)
 
 
 class Arrival:
-    """A chunk that is being received on a link. `writer` is set once a first of several slices
-    is written."""
-
-    __slots__ = (
-        "artifact",
-        "done_bytes",
-        "form",
-        "index",
-        "is_claimed",
-        "is_unwanted",
-        "manifest",
-        "store_s",
-        "swarm",
-        "writer",
-    )
+    """A chunk or a run that is being received on a link."""
 
     def __init__(self, manifest: Manifest, header: ChunkHeader) -> None:
         self.manifest = manifest
         self.artifact = manifest.id
         self.swarm = header.swarm
-        self.index = header.chunk
+        self.indexes = header.indexes
         self.form = header.form
+        self.total_bytes = header.total
         self.done_bytes = 0
-        self.store_s = 0.0
-        """Time that the store worked for it and that was not reported to the sampler yet."""
-        self.writer: ChunkWriter | None = None
-        self.is_claimed = False
-        """Whether it is in `Claimed`."""
+        """What was received."""
+        self.claimed: int | None = None
+        """The chunk by which it is in `Claimed`."""
         self.is_unwanted = False
         """Set by the main loop: the node does not want it after all."""
+
+        # changed by the store's thread
+        self.index = header.chunk
+        """The chunk that is being written."""
+        self.writer: ChunkWriter | None = None
+        """Set while that chunk is written in several parts."""
+        self.written_bytes = 0
+        """The parts so far."""
+        self.has_failed = False
+        """Later slices are not written."""
+        self.store_s = 0.0
+        """Time that the store worked for it and that was not reported to the sampler yet."""
+
+    def abort(self) -> None:
+        """Discard the chunk that is partly written."""
+        if self.writer is not None:
+            self.writer.abort()
 
 
 class Claimed:
@@ -108,7 +110,7 @@ class Claimed:
 class Arrivals:
     """Receives the chunks that arrive on links, and tells the node how each ended.
 
-    A link receives one chunk of a swarm at a time.
+    A link receives one chunk or run of a swarm at a time. A run counts only if all of it is stored.
 
     A chunk is received, verified and written on the event loop of its connection. The node decides
     on the main loop whether it wants the chunk. A connection on another loop does not wait for the
@@ -163,57 +165,62 @@ class Arrivals:
         link.data_loop.run(self._drop_all, link)
         return is_unfinished
 
-    def _began(self, link: PeerLink, arrival: Arrival, event: ChunkArriving) -> None:
-        """A payload loop has met the header of a chunk, and takes the chunk if it is claimed."""
+    def _began(
+        self, link: PeerLink, arrival: Arrival, event: ChunkArriving, is_taken: bool
+    ) -> None:
+        """A payload loop has met the header of a chunk, and has taken the chunk or not."""
         if link.closed:
             return
         is_wanted = self._driver.wants(event)
         if not is_wanted:
             arrival.is_unwanted = True
-        elif not arrival.is_claimed:
-            self._driver.tell(ChunkAborted(event.peer, event.swarm, event.index))
+        elif not is_taken:
+            self._aborted(event.peer, arrival)
 
     def _release(self, arrival: Arrival) -> None:
-        if arrival.is_claimed:
-            arrival.is_claimed = False
-            self._claimed.give_back(arrival.swarm, arrival.index)
+        if arrival.claimed is not None:
+            self._claimed.give_back(arrival.swarm, arrival.claimed)
+            arrival.claimed = None
 
     # --- the link's loop -------------------------------------------------------------------------
 
     def begins(self, link: PeerLink, header: ChunkHeader) -> bool:
         """Return whether a chunk is wanted. Raises ProtocolError if there is no such chunk."""
         manifest = self._manifests.get(header.swarm)
-        index = header.chunk
         if manifest is None or self._driver.node is None:
             return False  # the swarm was closed meanwhile
-        if index >= manifest.chunk_count:
-            raise ProtocolError(f"chunk {index} of {manifest.chunk_count}")
-        length_bytes = manifest.wire_length(index)
-        is_record = header.form & Form.RECORD and header.total < length_bytes
-        if not is_record and (header.form & Form.RECORD or header.total != length_bytes):
-            raise ProtocolError(f"chunk of {header.total} bytes, expected {length_bytes}")
+        _check_length(manifest, header)
         if link.is_far:
             count = self._sampler.entered.on_chunk
             link.data_loop.run_on_main(count, link, manifest.id, link.received_bytes)
-        event = ChunkArriving(link.peer, header.swarm, index, header.role)
+        event = ChunkArriving(
+            link.peer, header.swarm, header.chunk, header.role, 1 + header.further
+        )
         self._drop(link, header.swarm)
         arrival = Arrival(manifest, header)
         if link.data_loop.is_main:
             self._keep(link, arrival)  # `wants` may close the link
             is_wanted = self._driver.wants(event)
         else:
-            part = self._driver.participation(header.swarm)
-            arrival.is_claimed = is_wanted = (
-                part is not None
-                and index not in part.swarm.have
-                and self._claimed.take(header.swarm, index, again=header.role == Role.SERVED)
-            )
-            link.data_loop.run_on_main(self._began, link, arrival, event)
+            is_wanted = self._claim(arrival, again=header.role == Role.SERVED)
+            link.data_loop.run_on_main(self._began, link, arrival, event, is_wanted)
             if is_wanted:
                 self._keep(link, arrival)
         if not is_wanted:
             self._forget(link, header.swarm)
         return is_wanted
+
+    def _claim(self, arrival: Arrival, *, again: bool) -> bool:
+        """Claim the first chunk that is neither here nor claimed; False if there is none."""
+        part = self._driver.participation(arrival.swarm)
+        if part is None:
+            return False
+        have = part.swarm.have
+        for index in arrival.indexes:
+            if index not in have and self._claimed.take(arrival.swarm, index, again=again):
+                arrival.claimed = index
+                return True
+        return False
 
     def _keep(self, link: PeerLink, arrival: Arrival) -> None:
         self._by_link.setdefault(link, {})[arrival.swarm] = arrival
@@ -236,8 +243,8 @@ class Arrivals:
         """End the unfinished chunk of a swarm on a link."""
         arrival = self._forget(link, swarm)
         if arrival is not None:
-            if arrival.writer is not None:
-                self._thread_of(link).submit(arrival.writer.abort, lambda result, error: None)
+            if arrival.done_bytes:
+                self._thread_of(link).submit(arrival.abort, lambda result, error: None)
             link.data_loop.run_on_main(self._release, arrival)
         return arrival
 
@@ -253,7 +260,11 @@ class Arrivals:
 
     def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None:
         arrival = self._find(link, header.swarm)
-        if arrival is None or arrival.index != header.chunk or arrival.done_bytes != header.offset:
+        if (
+            arrival is None
+            or arrival.indexes.start != header.chunk
+            or arrival.done_bytes != header.offset
+        ):
             buffer.release()
             return
         if arrival.is_unwanted:
@@ -265,11 +276,11 @@ class Arrivals:
         last = arrival.done_bytes == header.total
         if last:
             self._forget(link, header.swarm)
-        work: Work = partial(self._store_slice, arrival, data, last, header.total)
-        done = partial(self._written, link, arrival, buffer, last, header.total)
+        work: Work = partial(self._store_slice, arrival, data)
+        done = partial(self._written, link, arrival, buffer, last)
         apart = header.slice_bytes >= APART_BYTES_MIN and link.data_loop.has_spare_core
         if last and arrival.form & Form.RECORD:  # decoding a long chunk would hold up the loop
-            apart = arrival.manifest.lengths[arrival.index] >= APART_BYTES_MIN
+            apart = arrival.manifest.lengths[header.chunk] >= APART_BYTES_MIN
         self._thread_of(link).submit(work, done, apart=apart)
 
     def broken(self, link: PeerLink, header: ChunkHeader) -> None:
@@ -277,36 +288,46 @@ class Arrivals:
         if arrival is not None:
             link.data_loop.run_on_main(self._aborted, link.peer, arrival)
 
-    def _store_slice(
-        self, arrival: Arrival, data: memoryview, last: bool, total_bytes: int
-    ) -> None:
-        """Write a chunk, or a slice of one, and measure the time. This runs in the store's
-        thread."""
+    def _store_slice(self, arrival: Arrival, data: memoryview) -> bool:
+        """Write a slice, and measure the time. Returns False if an earlier slice has failed. This
+        runs in the store's thread."""
+        if arrival.has_failed:
+            return False
         began_s = time.perf_counter()
         try:
-            with self._chunk_locks[arrival.index % CHUNK_LOCKS]:
-                if len(data) < total_bytes:
-                    self._write_slice(arrival, data, last, total_bytes)
-                elif arrival.form & Form.RECORD:
-                    self._unpacking.put(arrival.manifest, arrival.index, data)
-                else:
-                    self._store.put(arrival.artifact, arrival.index, data)
+            while len(data):
+                with self._chunk_locks[arrival.index % CHUNK_LOCKS]:
+                    data = data[self._write(arrival, data) :]
+        except BaseException:
+            arrival.has_failed = True
+            arrival.abort()
+            raise
         finally:
             arrival.store_s += time.perf_counter() - began_s
+        return True
 
-    def _write_slice(
-        self, arrival: Arrival, data: memoryview, last: bool, total_bytes: int
-    ) -> None:
-        """Write one slice of a chunk that has several."""
-        artifact, index = arrival.artifact, arrival.index
-        if arrival.writer is None and arrival.form & Form.RECORD:
-            put = partial(self._unpacking.put, arrival.manifest, index)
-            arrival.writer = self._store.open_collector(artifact, index, total_bytes, put)
-        elif arrival.writer is None:
-            arrival.writer = self._store.open_writer(artifact, index)
-        arrival.writer.write(data)
-        if last:
+    def _write(self, arrival: Arrival, data: memoryview) -> int:
+        """Write as much of the data as belongs to the present chunk. Returns how much that is."""
+        artifact, index, is_record = arrival.artifact, arrival.index, arrival.form & Form.RECORD
+        length_bytes = arrival.total_bytes if is_record else arrival.manifest.wire_length(index)
+        part = data[: length_bytes - arrival.written_bytes]
+        if len(part) < length_bytes:
+            if arrival.writer is None and is_record:
+                put = partial(self._unpacking.put, arrival.manifest, index)
+                arrival.writer = self._store.open_collector(artifact, index, length_bytes, put)
+            elif arrival.writer is None:
+                arrival.writer = self._store.open_writer(artifact, index)
+            arrival.writer.write(part)
+            arrival.written_bytes += len(part)
+            if arrival.written_bytes < length_bytes:
+                return len(part)
             arrival.writer.commit()
+        elif is_record:
+            self._unpacking.put(arrival.manifest, index, part)
+        else:
+            self._store.put(artifact, index, part)
+        arrival.index, arrival.writer, arrival.written_bytes = index + 1, None, 0
+        return len(part)
 
     def _written(
         self,
@@ -314,40 +335,38 @@ class Arrivals:
         arrival: Arrival,
         buffer: SliceBuffer,
         last: bool,
-        total_bytes: int,
-        result: Any,
+        is_written: Any,
         error: BaseException | None,
     ) -> None:
         """The store has written a slice, or failed to."""
         buffer.release()
         spent_s, arrival.store_s = arrival.store_s, 0.0
-        if error is not None and self._find(link, arrival.swarm) is arrival:
-            self._forget(link, arrival.swarm)  # its other slices are discarded
-        if last or error is not None:
-            link.data_loop.run_on_main(self._ended, link.peer, arrival, total_bytes, spent_s, error)
-        else:
-            link.data_loop.run_on_main(self._sampler.add_work_time, arrival.artifact, spent_s)
+        if error is not None:
+            if self._find(link, arrival.swarm) is arrival:
+                self._forget(link, arrival.swarm)  # its other slices are discarded
+            link.data_loop.run_on_main(self._refused, link.peer, arrival, error)
+        elif last and is_written:
+            link.data_loop.run_on_main(self._stored, link.peer, arrival)
+        link.data_loop.run_on_main(self._sampler.add_work_time, arrival.artifact, spent_s)
 
     # --- main loop: the end of a chunk -----------------------------------------------------------
 
-    def _ended(
-        self,
-        peer: PeerId,
-        arrival: Arrival,
-        total_bytes: int,
-        spent_s: float,
-        error: BaseException | None,
-    ) -> None:
-        """A chunk is stored, or was refused."""
-        self._sampler.add_work_time(arrival.artifact, spent_s)
-        if error is None:
-            saved_bytes = arrival.manifest.wire_length(arrival.index) - total_bytes
-            self._count(arrival, peer, total_bytes, saved_bytes)
-            if arrival.form:
-                self._unpacking.on_stored(arrival.manifest, arrival.index, arrival.form)
-            self._driver.tell(ChunkStored(peer, arrival.swarm, arrival.index, saved_bytes))
-            self._on_stored(arrival.artifact)
-        elif isinstance(error, UnfitRecordError) and self._unpacking.refuse(
+    def _stored(self, peer: PeerId, arrival: Arrival) -> None:
+        first, saved_bytes = arrival.indexes.start, 0
+        if arrival.form & Form.RECORD:
+            saved_bytes = arrival.manifest.wire_length(first) - arrival.total_bytes
+        self._count(arrival, peer, saved_bytes)
+        if arrival.form:
+            self._unpacking.on_stored(arrival.manifest, first, arrival.form)
+        self._driver.tell(
+            ChunkStored(peer, arrival.swarm, first, saved_bytes, len(arrival.indexes))
+        )
+        self._on_stored(arrival.artifact)
+        self._release(arrival)
+
+    def _refused(self, peer: PeerId, arrival: Arrival, error: BaseException) -> None:
+        """The store has not taken the chunk `arrival.index`."""
+        if isinstance(error, UnfitRecordError) and self._unpacking.refuse(
             arrival.swarm, arrival.index, error
         ):
             _log.debug("record refused", peer=peer, index=arrival.index, reason=str(error))
@@ -356,6 +375,7 @@ class Arrivals:
             self._metrics.verify_failures.inc()
             self._sampler.bad_chunk(arrival.artifact)
             _log.warning("chunk refused", peer=peer, index=arrival.index, reason=str(error))
+            self._aborted(peer, arrival, but=arrival.index)
             self._driver.tell(ChunkCorrupt(peer, arrival.swarm, arrival.index))
         else:
             self._aborted(peer, arrival)
@@ -367,20 +387,36 @@ class Arrivals:
                 _log.error("chunk not stored", artifact=arrival.artifact, reason=str(error))
         self._release(arrival)
 
-    def _aborted(self, peer: PeerId, arrival: Arrival) -> None:
+    def _aborted(self, peer: PeerId, arrival: Arrival, but: int | None = None) -> None:
         if not arrival.is_unwanted:
-            self._driver.tell(ChunkAborted(peer, arrival.swarm, arrival.index))
+            for index in arrival.indexes:
+                if index != but:
+                    self._driver.tell(ChunkAborted(peer, arrival.swarm, index))
 
-    def _count(self, arrival: Arrival, peer: PeerId, total_bytes: int, saved_bytes: int) -> None:
-        """Count a stored chunk by its source; the sampler leaves duplicates out."""
+    def _count(self, arrival: Arrival, peer: PeerId, saved_bytes: int) -> None:
+        """Count stored chunks by their source; the sampler leaves duplicates out."""
         part = self._driver.participation(arrival.swarm)
         neighbour = part.swarm.neighbours.get(peer) if part is not None else None
         source = ChunkSource.FAR
         if neighbour is not None and (neighbour.publishes or neighbour.near):
             source = ChunkSource.ORIGIN if neighbour.publishes else ChunkSource.NEAR
-        self._metrics.chunk_received(source, total_bytes, saved_bytes)
-        if part is None or arrival.index not in part.swarm.have:
-            length_bytes = total_bytes + saved_bytes
-            self._sampler.chunk_received(
-                arrival.artifact, arrival.index, source, length_bytes, saved_bytes
-            )
+        self._metrics.chunk_received(source, arrival.total_bytes, saved_bytes)
+        for index in arrival.indexes:
+            if part is None or index not in part.swarm.have:
+                length_bytes = arrival.manifest.wire_length(index)
+                self._sampler.chunk_received(
+                    arrival.artifact, index, source, length_bytes, saved_bytes
+                )
+
+
+def _check_length(manifest: Manifest, header: ChunkHeader) -> None:
+    """Raises ProtocolError unless the artifact has the chunks of a header, with that length."""
+    indexes = header.indexes
+    if indexes.stop > manifest.chunk_count:
+        raise ProtocolError(f"chunk {indexes[-1]} of {manifest.chunk_count}")
+    if header.further and header.form:
+        raise ProtocolError("a run of chunks cannot be packed")
+    length_bytes = sum([manifest.wire_length(index) for index in indexes])
+    is_record = header.form & Form.RECORD
+    if not (header.total < length_bytes if is_record else header.total == length_bytes):
+        raise ProtocolError(f"chunk of {header.total} bytes, expected {length_bytes}")

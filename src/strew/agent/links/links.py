@@ -21,6 +21,7 @@ from strew.agent.packs.packs import Packs
 from strew.agent.packs.receiving import Unpacking
 from strew.agent.packs.sending import PackedSending
 from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
 from strew.errors import NotFoundError, StrewError
 from strew.fleet import FleetKey
 from strew.logs import Logger
@@ -52,7 +53,7 @@ from strew.protocol.messages import (
     Wire,
 )
 from strew.protocol.pacing import PACING_MESSAGES, Priority
-from strew.protocol.packing import Unpacks
+from strew.protocol.packing import Form, Unpacks
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 from strew.transfer.limits import Buckets
@@ -304,20 +305,27 @@ class Links:
 
     def chunk_sent(self, link: PeerLink, header: ChunkHeader, done: bool) -> None:
         self._sending.on_sent(link, header, is_done=done)
-        if done:
-            self._metrics.sent_bytes.inc(header.total)
-            sent = self._swarms.manifests.get(header.swarm)
-            length_bytes = sent.wire_length(header.chunk) if sent is not None else header.total
-            saved_bytes = length_bytes - header.total
-            if sent is not None and sent.id not in self._swarms.unlisted:
-                self.sampler.chunk_sent(sent.id, length_bytes, saved_bytes)
-            self._driver.tell(ChunkSent(link.peer, header.swarm, header.chunk, saved_bytes))
-            return
-        self._driver.tell(ChunkNotSent(link.peer, header.swarm, header.chunk))
         manifest = self._swarms.manifests.get(header.swarm)
+        if not done:
+            self._driver.tell(ChunkNotSent(link.peer, header.swarm, header.chunk))
+            if manifest is not None:
+                self._recheck_missing(manifest, header)
+            return
+        self._metrics.sent_bytes.inc(header.total)
+        saved_bytes = 0
+        if manifest is not None and header.form & Form.RECORD:
+            saved_bytes = manifest.wire_length(header.chunk) - header.total
+        if manifest is not None and manifest.id not in self._swarms.unlisted:
+            self.sampler.chunk_sent(manifest.id, header.total + saved_bytes, saved_bytes)
+        run_rate = self._sending.run_rate(link, header.swarm)
+        self._driver.tell(ChunkSent(link.peer, header.swarm, header.chunk, saved_bytes, run_rate))
+
+    def _recheck_missing(self, manifest: Manifest, header: ChunkHeader) -> None:
+        """A send was cancelled, or the store has lost one of its chunks."""
         try:
-            if manifest is None or header.chunk in self._store.bitfield(manifest.id):
-                return  # cancelled
+            stored = self._store.bitfield(manifest.id)
         except NotFoundError:
             return
-        self._recheck(Recheck(header.swarm, header.chunk))
+        for index in header.indexes:
+            if index not in stored:
+                self._recheck(Recheck(header.swarm, index))

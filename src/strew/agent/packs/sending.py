@@ -1,5 +1,5 @@
 """Sends each chunk in its shortest form that the peer takes: as a kept record, as one that is made
-now, or as it is.
+now, or as it is. Runs are never packed, and are only allowed on links for which that does not pay.
 
 The first machine with a slow link makes a record, usually the publisher or the origin. All others
 pass that on. A chunk whose record is being made holds back the later chunks of its swarm and link,
@@ -9,6 +9,7 @@ because peers expect chunks in the order of their requests.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -16,6 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from strew.agent.driver import Driver
+from strew.agent.links.runs import pieces_of
 from strew.agent.packs.packs import Pack, Packs, RecordKey
 from strew.agent.packs.predecessors import stored_base
 from strew.agent.packs.speed import LinkSpeeds
@@ -109,13 +111,23 @@ class PackedSending:
     def on_sent(self, link: PeerLink, header: ChunkHeader, *, is_done: bool) -> None:
         """A chunk has left, or will not."""
         if is_done and not header.form & Form.RECORD:
-            self._speeds.on_sent(link, self._driver.now())
+            self._speeds.on_sent(link, self._driver.now(), is_run=header.further > 0)
         if link in self._probes:
             self._probes[link].discard((header.swarm, header.chunk))
             if not self._probes[link]:
                 del self._probes[link]
             for other, swarm in list(self._waiting):
                 self._advance(other, swarm)
+
+    def run_rate(self, link: PeerLink, swarm: int) -> float:
+        """See `ChunkSent.run_rate`."""
+        if not link.takes_runs or link.is_far or self._is_always(swarm):
+            return 0.0
+        taken = self._taken_by(link, swarm)
+        rate = self._speeds.rate_of(link, taken.rate if taken else 0, self._driver.now())
+        if rate is None or rate == math.inf or (taken and self._speeds.effort_at(rate)):
+            return 0.0
+        return rate
 
     def link_lost(self, link: PeerLink) -> None:
         """Drop the chunks that wait for a link."""
@@ -164,7 +176,7 @@ class PackedSending:
         """Begin to make a record, if that pays. Returns False if the link must be measured
         first."""
         swarm, index = entry.action.swarm, entry.action.index
-        if link in self._speeds.fast and not self._is_always(swarm):
+        if entry.action.count > 1 or (link in self._speeds.fast and not self._is_always(swarm)):
             return True
         taken = self._taken_by(link, swarm)
         if taken is None or index in taken.refused:
@@ -195,6 +207,13 @@ class PackedSending:
     def _send_now(self, link: PeerLink, entry: _Waiting) -> None:
         manifest, action = entry.manifest, entry.action
         swarm, index = action.swarm, action.index
+        self._before_sending(link)
+        if action.count > 1:
+            pieces = pieces_of(self._store, manifest, range(index, index + action.count))
+            total = sum([piece.length_bytes for piece in pieces])
+            header = ChunkHeader(TYPE_CHUNK, swarm, index, 0, total, action.role, 0, 0)
+            link.send_pieces(header._replace(further=action.count - 1), pieces)
+            return
         pack = self._packs.by_swarm.get(swarm)
         form, record = pack.forms[index] if pack is not None else 0, None
         taken = self._taken_by(link, swarm) if form else None
@@ -207,7 +226,6 @@ class PackedSending:
                 form = 0  # the peer may find it worth packing
         total = manifest.wire_length(index) if record is None else record.length_bytes
         header = ChunkHeader(TYPE_CHUNK, swarm, index, 0, total, action.role, 0, 0, form)
-        self._before_sending(link)
         if record is None:
             link.send_chunk(header, partial(self._store.reader, manifest.id, index))
         else:

@@ -31,7 +31,7 @@ SAMPLES = 32
 
 SLOW_SAMPLES = 3
 """Until then it is slow after so many slow samples in a row. A patch of 1 % leaves room for only a
-few whole chunks."""
+few whole chunks. Runs do not count here, as they often wait for the receiver's processor."""
 
 HIGH_SAMPLES = 4
 """Later its rate is the fourth highest of the last samples, so that neither a burst nor a receiver
@@ -54,14 +54,14 @@ class _Samples:
         self._rate: float | None = None
         self._added_s = -math.inf
 
-    def add(self, rate: float, now: float) -> None:
+    def add(self, rate: float, now: float, *, is_run: bool) -> None:
         rates = self._rates
         self._expire(now)
         rates.append(rate)
         self._added_s = now
         if len(rates) == SAMPLES:
             self._rate = sorted(rates)[-HIGH_SAMPLES]
-        elif self._rate is None and len(rates) >= SLOW_SAMPLES:
+        elif self._rate is None and len(rates) >= SLOW_SAMPLES and not is_run:
             last = max(islice(reversed(rates), SLOW_SAMPLES))
             self._rate = last if last <= self.slow_rate else None
 
@@ -100,9 +100,9 @@ class LinkSpeeds:
         self._by_link.pop(link, None)
         self.fast.pop(link, None)
 
-    def on_sent(self, link: PeerLink, now: float) -> None:
-        """A chunk was sent as it is. Connections that send at the same time share the uplink, so a
-        sample is the rate of one, times their number."""
+    def on_sent(self, link: PeerLink, now: float, *, is_run: bool = False) -> None:
+        """A chunk was sent as it is, or a run. Connections that send at the same time share the
+        uplink, so a sample is the rate of one, times their number."""
         if link in self.fast:
             self.fast[link] -= 1
             if self.fast[link]:
@@ -114,7 +114,7 @@ class LinkSpeeds:
         if rate <= self._slow_rate:
             rate *= 1 + sum(other.is_sending for other in self._links.values() if other is not link)
         for samples in self._samples_of(link):
-            samples.add(rate, now)
+            samples.add(rate, now, is_run=is_run)
 
     def rate_of(self, link: PeerLink, peer_limit: float, now: float) -> float | None:
         """The rate of a link in bytes/s; None if it must be measured first. `peer_limit` is the

@@ -1,0 +1,60 @@
+"""Runs: consecutive chunks that are assigned, sent and passed on as one.
+
+On a fast link a chunk takes less time than the decisions about it. So the origin of a star assigns
+runs whose length follows the rate of its links, and a source sends runs to an origin that it fills.
+Each chunk is still verified by itself, and what fails is repaired chunk by chunk.
+
+Trees have no runs. Each hop waits for a whole run, and a tree has so many hops that its last
+machine would be later by more than the decisions cost.
+"""
+
+from __future__ import annotations
+
+import math
+
+from strew.content.bitfield import bits_of_run
+from strew.protocol.codec import CHUNK_BYTES_MAX, RUN_CHUNKS_MAX
+from strew.swarm.neighbour import Neighbour
+from strew.swarm.state import SwarmState
+
+DELAY_S, DELAY_RATIO = 0.025, 1 / 16
+"""Where links are the limit, the last machine is later by the time in which the origin sends a run
+to each machine. That is about this time at most, and this share of the file."""
+
+
+def run_length(state: SwarmState, bytes_per_s: float, receivers: int = 1) -> int:
+    """The number of chunks in a run, if so many machines each get one at this rate in all."""
+    chunks = min(bytes_per_s * DELAY_S / state.average_bytes, DELAY_RATIO * len(state.lengths))
+    return max(1, min(int(chunks / receivers), RUN_CHUNKS_MAX))
+
+
+def assigned_length(state: SwarmState, unassigned: int) -> int:
+    """The number of chunks in the next run from the origin of a star. The chunks that it has are
+    divided evenly, because a short rest would cost as many decisions as a whole run."""
+    rates = [each.run_rate for each in state.neighbours.values() if each.fit and _waits(each)]
+    length = run_length(state, min(rates), len(rates)) if rates else 1
+    return min(math.ceil(unassigned / max(1, round(unassigned / length))), RUN_CHUNKS_MAX)
+
+
+def can_grow(state: SwarmState, run: range, length_max: int) -> bool:
+    """Whether the chunk behind a run fits into it."""
+    return (
+        len(run) < length_max
+        and run.stop < len(state.lengths)
+        and state.bytes_of(run) + state.lengths[run.stop] <= CHUNK_BYTES_MAX
+    )
+
+
+def all_take(state: SwarmState, run: range) -> bool:
+    """Whether a run can be passed on whole: all machines of a star take runs, and lack all of
+    it."""
+    bits = bits_of_run(run)
+    return all(
+        each.run_rate and not each.have.bits & bits
+        for each in state.neighbours.values()
+        if _waits(each)
+    )
+
+
+def _waits(neighbour: Neighbour) -> bool:
+    return not (neighbour.origin or neighbour.have.complete)
