@@ -23,7 +23,7 @@ from strew.protocol.messages import PeerId, Role
 from strew.swarm.haves import TO_SEED_S
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.routes import Routes
-from strew.swarm.runs import assigned_length, can_grow
+from strew.swarm.runs import assigned_length, can_grow, evened
 from strew.swarm.slots import PIPELINE_MAX
 from strew.swarm.state import SwarmState
 from strew.swarm.timing import MEMORY, PASS_ON
@@ -241,7 +241,7 @@ class Assignment:
         for any_stripe in (True,) if self._state.have.complete else (False, True):
             for depth in range(PIPELINE_MAX if self.unassigned else 0):
                 for stripe, owner in self._free_owners(depth, now):
-                    length = assigned_length(self._state, self.unassigned) if is_star else 1
+                    length = evened(assigned_length(self._state), self.unassigned) if is_star else 1
                     taken_from = self._farthest_behind() if length > 1 else stripe
                     index = self._next_chunk(owner, taken_from, any_stripe)
                     if index is not None:

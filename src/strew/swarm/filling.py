@@ -55,8 +55,8 @@ class Filling:
         if source.id in self._shallow:
             return 1 - open_count
         room = SOURCE_PIPELINE_MAX - 1 - open_count
-        together = min(run_length(self._state, source.received_rate), SOURCE_PIPELINE_MAX // 2)
-        return room - room % together
+        is_fast = run_length(self._state, source.received_rate) > 1
+        return 0 if is_fast and room < SOURCE_PIPELINE_MAX // 2 else room
 
     def on_offer(self, source: Neighbour) -> None:
         """The source has a free slot."""

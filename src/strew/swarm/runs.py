@@ -21,19 +21,27 @@ DELAY_S, DELAY_RATIO = 0.025, 1 / 16
 """Where links are the limit, the last machine is later by the time in which the origin sends a run
 to each machine. That is about this time at most, and this share of the file."""
 
+RUN_BYTES = 5 << 20
+"""Longer runs save nothing more, and `evened` would make them exceed `CHUNK_BYTES_MAX`."""
+
 
 def run_length(state: SwarmState, bytes_per_s: float, receivers: int = 1) -> int:
     """The number of chunks in a run, if so many machines each get one at this rate in all."""
-    chunks = min(bytes_per_s * DELAY_S / state.average_bytes, DELAY_RATIO * len(state.lengths))
-    return max(1, min(int(chunks / receivers), RUN_CHUNKS_MAX))
+    delay_bytes = min(bytes_per_s * DELAY_S, DELAY_RATIO * len(state.lengths) * state.average_bytes)
+    chunks = int(min(delay_bytes / receivers, RUN_BYTES) / state.average_bytes)
+    return max(1, min(chunks, RUN_CHUNKS_MAX))
 
 
-def assigned_length(state: SwarmState, unassigned: int) -> int:
-    """The number of chunks in the next run from the origin of a star. The chunks that it has are
-    divided evenly, because a short rest would cost as many decisions as a whole run."""
+def assigned_length(state: SwarmState) -> int:
+    """The `run_length` at the origin of a star."""
     rates = [each.run_rate for each in state.neighbours.values() if each.fit and _waits(each)]
-    length = run_length(state, min(rates), len(rates)) if rates else 1
-    return min(math.ceil(unassigned / max(1, round(unassigned / length))), RUN_CHUNKS_MAX)
+    return run_length(state, min(rates), len(rates)) if rates else 1
+
+
+def evened(length: int, chunk_count: int) -> int:
+    """The length near a given one that divides so many chunks evenly. A short rest would cost as
+    many decisions as a whole run."""
+    return min(math.ceil(chunk_count / max(1, round(chunk_count / length))), RUN_CHUNKS_MAX)
 
 
 def can_grow(state: SwarmState, run: range, length_max: int) -> bool:

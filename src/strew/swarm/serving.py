@@ -8,7 +8,7 @@ from __future__ import annotations
 from strew.protocol.messages import Close, Nack, Offer, PeerId, Role
 from strew.swarm.haves import Haves
 from strew.swarm.neighbour import Neighbour, by_joining
-from strew.swarm.runs import can_grow, run_length
+from strew.swarm.runs import can_grow, evened, run_length
 from strew.swarm.slots import FAR_PIPELINE_MAX, PIPELINE_MAX, SOURCE_PIPELINE_MAX, Slot
 from strew.swarm.state import SwarmState
 from strew.telemetry.protocol import Uplink
@@ -40,8 +40,8 @@ class Serving:
         self._open: dict[PeerId, Neighbour] = {}
         """Neighbours with an offer of this node."""
         self._offerable_before = 0
-        self._collected: dict[Neighbour, list[range]] = {}
-        """The requests of filling origins since the last decision, as runs."""
+        self._collected: dict[Neighbour, list[int]] = {}
+        """The requests of filling origins since the last decision."""
 
     def offer(self, now: float) -> None:
         """While a slot is free, make an offer to each neighbour that lacks something offerable."""
@@ -108,22 +108,22 @@ class Serving:
             return
         requester.streak = requester.streak + 1 if renew else 0
         if requester.publishes and requester.run_rate:
-            self._collect(requester, index)
+            self._collected.setdefault(requester, []).append(index)
         else:
             self._serve(requester, range(index, index + 1), now, is_urgent=is_urgent)
 
-    def _collect(self, requester: Neighbour, index: int) -> None:
-        runs = self._collected.setdefault(requester, [])
-        length_max = run_length(self._state, requester.run_rate)
-        if runs and runs[-1].stop == index and can_grow(self._state, runs[-1], length_max):
-            runs[-1] = range(runs[-1].start, index + 1)
-        else:
-            runs.append(range(index, index + 1))
-
     def serve_collected(self, now: float) -> None:
-        """All requests that came together are known: send the consecutive chunks as runs."""
+        """All requests that came together are known: send consecutive chunks as runs."""
+        state = self._state
         while self._collected:
-            requester, runs = self._collected.popitem()
+            requester, indexes = self._collected.popitem()
+            length_max = evened(run_length(state, requester.run_rate), len(indexes))
+            runs: list[range] = []
+            for index in indexes:
+                if runs and runs[-1].stop == index and can_grow(state, runs[-1], length_max):
+                    runs[-1] = range(runs[-1].start, index + 1)
+                else:
+                    runs.append(range(index, index + 1))
             for run in runs:
                 if run.start not in requester.sending:
                     self._serve(requester, run, now, is_urgent=False)

@@ -111,7 +111,7 @@ class PackedSending:
     def on_sent(self, link: PeerLink, header: ChunkHeader, *, is_done: bool) -> None:
         """A chunk has left, or will not."""
         if is_done and not header.form & Form.RECORD:
-            self._speeds.on_sent(link, self._driver.now(), is_run=header.further > 0)
+            self._speeds.on_sent(link, self._driver.now())
         if link in self._probes:
             self._probes[link].discard((header.swarm, header.chunk))
             if not self._probes[link]:

@@ -31,7 +31,8 @@ SAMPLES = 32
 
 SLOW_SAMPLES = 3
 """Until then it is slow after so many slow samples in a row. A patch of 1 % leaves room for only a
-few whole chunks. Runs do not count here, as they often wait for the receiver's processor."""
+few whole chunks. If the uplink is fast and the link has been, such samples more likely mean that
+the receiver waits for its processor."""
 
 HIGH_SAMPLES = 4
 """Later its rate is the fourth highest of the last samples, so that neither a burst nor a receiver
@@ -54,16 +55,17 @@ class _Samples:
         self._rate: float | None = None
         self._added_s = -math.inf
 
-    def add(self, rate: float, now: float, *, is_run: bool) -> None:
+    def add(self, rate: float, now: float, *, is_uplink_fast: bool) -> None:
         rates = self._rates
         self._expire(now)
         rates.append(rate)
         self._added_s = now
         if len(rates) == SAMPLES:
             self._rate = sorted(rates)[-HIGH_SAMPLES]
-        elif self._rate is None and len(rates) >= SLOW_SAMPLES and not is_run:
+        elif self._rate is None and len(rates) >= SLOW_SAMPLES:
             last = max(islice(reversed(rates), SLOW_SAMPLES))
-            self._rate = last if last <= self.slow_rate else None
+            was_fast = is_uplink_fast and sum(r > self.slow_rate for r in rates) >= HIGH_SAMPLES
+            self._rate = last if last <= self.slow_rate and not was_fast else None
 
     def rate(self, now: float) -> float | None:
         """None if it is too early to tell, or the samples are too old."""
@@ -100,9 +102,9 @@ class LinkSpeeds:
         self._by_link.pop(link, None)
         self.fast.pop(link, None)
 
-    def on_sent(self, link: PeerLink, now: float, *, is_run: bool = False) -> None:
-        """A chunk was sent as it is, or a run. Connections that send at the same time share the
-        uplink, so a sample is the rate of one, times their number."""
+    def on_sent(self, link: PeerLink, now: float) -> None:
+        """A chunk was sent as it is. Connections that send at the same time share the uplink, so a
+        sample is the rate of one, times their number."""
         if link in self.fast:
             self.fast[link] -= 1
             if self.fast[link]:
@@ -113,8 +115,9 @@ class LinkSpeeds:
         rate = link.delivery_rate or math.inf
         if rate <= self._slow_rate:
             rate *= 1 + sum(other.is_sending for other in self._links.values() if other is not link)
+        is_uplink_fast = (self._of_all[link.is_far].rate(now) or 0.0) > self._slow_rate
         for samples in self._samples_of(link):
-            samples.add(rate, now, is_run=is_run)
+            samples.add(rate, now, is_uplink_fast=is_uplink_fast)
 
     def rate_of(self, link: PeerLink, peer_limit: float, now: float) -> float | None:
         """The rate of a link in bytes/s; None if it must be measured first. `peer_limit` is the
