@@ -75,7 +75,7 @@ class Parts:
 
     def __init__(self, folder: Path, *, wants: bool = True, has: tuple[int, ...] = ()) -> None:
         self.full = MemoryStore()
-        self.manifest = self.full.ingest(write_file(folder / "file", 100 * KIB))
+        self.manifest = self.full.ingest(write_file(folder / "file", 500 * KIB))
         self.store = MemoryStore()
         self.store.begin(self.manifest, None)
         self.events: list[Event] = []
@@ -148,6 +148,25 @@ class Parts:
         wanted = self.begins(self.link)
         self.comes(self.link, damaged=damaged)
         return wanted
+
+    def receive_run(
+        self, link: Link, run: range, slice_bytes: int, damaged: int | None = None
+    ) -> bool:
+        """Returns whether the run is wanted."""
+        data = bytearray(b"".join(self.full.read(self.manifest.id, index) for index in run))
+        if damaged is not None:
+            data[self.manifest.offset(damaged) - self.manifest.offset(run.start)] ^= 1
+        header = self.header(Role.COPIED)._replace(
+            chunk=run.start, total=len(data), further=len(run) - 1
+        )
+        is_wanted = self.arrivals.begins(link, header)
+        for offset in range(0, len(data), slice_bytes):
+            view = memoryview(data)[offset : offset + slice_bytes]
+            buffer = SimpleNamespace(view=view, release=self._release)
+            self.arrivals.on_slice(
+                link, header._replace(offset=offset, slice_bytes=len(view)), buffer
+            )
+        return is_wanted
 
     def _release(self) -> None:
         self.released += 1
@@ -270,3 +289,68 @@ def test_a_chunk_that_is_not_in_the_manifest_ends_the_connection(parts: Parts) -
     header = parts.header()._replace(chunk=99)
     with pytest.raises(ProtocolError, match="chunk 99 of"):
         parts.arrivals.begins(Link(PEER, Beside()), header)  # type: ignore[arg-type]
+
+
+# --- runs -----------------------------------------------------------------------------------------
+
+SLICES = pytest.mark.parametrize("slice_bytes", [1 << 20, 100_000, 5000])
+
+
+@SLICES
+def test_a_run_is_stored_however_it_is_cut(parts: Parts, slice_bytes: int) -> None:
+    assert parts.receive_run(parts.link, range(1, 5), slice_bytes)
+    assert parts.events == [ChunkStored(PEER, parts.key, 1, count=4)]
+    assert list(parts.store.bitfield(parts.manifest.id)) == [1, 2, 3, 4]
+    assert (len(parts.counted), len(parts.sampled)) == (1, 4)
+
+
+@SLICES
+def test_only_the_damaged_chunk_of_a_run_is_corrupt(parts: Parts, slice_bytes: int) -> None:
+    parts.receive_run(parts.link, range(1, 5), slice_bytes, damaged=2)
+    aborted = [ChunkAborted(PEER, parts.key, index) for index in (1, 3, 4)]
+    assert parts.events == [*aborted, ChunkCorrupt(PEER, parts.key, 2)]
+    assert list(parts.store.bitfield(parts.manifest.id)) == [1]
+
+
+@pytest.mark.parametrize("run", [range(1, 2), range(1, 4)])
+def test_slices_that_wait_behind_a_failed_one_store_nothing(
+    parts: Parts, run: range, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a slow disk, all slices are queued before the first is written."""
+    queued, open_writer = [], parts.store.open_writer
+    thread = SimpleNamespace(submit=lambda work, done, apart=False: queued.append((work, done)))
+    monkeypatch.setattr(parts.arrivals, "_thread_of", lambda link: thread)
+
+    def full_once(*_: Any) -> None:
+        monkeypatch.setattr(parts.store, "open_writer", open_writer)
+        raise DiskError("no space")
+
+    monkeypatch.setattr(parts.store, "open_writer", full_once)
+    parts.receive_run(parts.link, run, 5000)
+    for work, done in queued:
+        parts._run(work, done)
+    assert parts.events == [ChunkAborted(PEER, parts.key, index) for index in run]
+    assert not parts.store.bitfield(parts.manifest.id)
+
+
+@pytest.mark.parametrize(("has", "is_taken"), [((1, 2), True), ((1, 2, 3), False)])
+def test_a_payload_loop_takes_a_run_of_which_a_chunk_is_missing(
+    tmp_path: Path, has: tuple[int, ...], is_taken: bool
+) -> None:
+    parts = Parts(tmp_path, has=has)
+    size = sum(parts.manifest.lengths[1:4])
+    header = parts.header(Role.COPIED)._replace(chunk=1, total=size, further=2)
+    assert parts.arrivals.begins(Link(PEER, Beside()), header) == is_taken
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"further": 31}, "chunk 31 of"),
+        ({"further": 1}, "bytes, expected"),
+        ({"further": 1, "form": 1}, "cannot be packed"),
+    ],
+)
+def test_a_run_that_cannot_be_ends_the_connection(parts: Parts, fields: dict, message: str) -> None:
+    with pytest.raises(ProtocolError, match=message):
+        parts.arrivals.begins(parts.link, parts.header()._replace(**fields))

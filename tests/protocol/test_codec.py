@@ -270,7 +270,13 @@ def test_a_chunk_header_survives_the_round_trip(header: ChunkHeader) -> None:
 def test_reserved_bytes_of_a_header_are_ignored() -> None:
     data = header()
     assert data[-4:] == bytes(4)
-    assert unpack_chunk_header(data[:-4] + b"next") == unpack_chunk_header(data)
+    assert unpack_chunk_header(data[:-3] + b"new") == unpack_chunk_header(data)
+
+
+def test_a_header_names_the_chunks_of_a_run_up_to_a_limit() -> None:
+    assert unpack_chunk_header(header(further=31)).indexes == range(2, 34)
+    with pytest.raises(ProtocolError, match="run of 33 chunks"):
+        unpack_chunk_header(header(further=32))
 
 
 def header(**fields: int) -> bytes:

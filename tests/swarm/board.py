@@ -6,7 +6,7 @@ It returns the swarm's actions, written as short lines:
     "a: Have 1 2"                                    "unsend a 3"     take it out of a's queue
     "discard a 3"      throw away what arrives       "drop a"         disconnect, with a ban
     "recheck 3"        hash the stored chunk again   "meet b c"       be connected with these
-    "completed"
+    "completed"                                      "a << 3-5 owned" send it this run
 """
 
 from __future__ import annotations
@@ -90,8 +90,9 @@ def action_text(action: Action) -> str:
     match action:
         case Send(peer, message):
             return f"{peer}: {message_text(message)}"
-        case SendChunk(peer, _, index, role):
-            return f"{peer} << {index} {Role(role).name.lower()}"
+        case SendChunk(peer, _, index, role, count):
+            chunks = f"{index}-{index + count - 1}" if count > 1 else index
+            return f"{peer} << {chunks} {Role(role).name.lower()}"
         case CancelSend(peer, _, index):
             return f"unsend {peer} {index}"
         case Discard(peer, _, index):
@@ -237,17 +238,17 @@ class Board:
     def complains(self, name: str, index: int) -> list[str]:
         return self.receives(name, BadChunk(KEY, index))
 
-    def begins(self, name: str, index: int, role: Role = Role.SERVED) -> list[str]:
-        return self.play(ChunkArriving(PeerId(name), KEY, index, role))
+    def begins(self, name: str, index: int, role: Role = Role.SERVED, count: int = 1) -> list[str]:
+        return self.play(ChunkArriving(PeerId(name), KEY, index, role, count))
 
-    def stores(self, name: str, index: int) -> list[str]:
-        return self.play(ChunkStored(PeerId(name), KEY, index))
+    def stores(self, name: str, index: int, count: int = 1) -> list[str]:
+        return self.play(ChunkStored(PeerId(name), KEY, index, 0, count))
 
-    def brings(self, name: str, index: int, role: Role = Role.SERVED) -> list[str]:
+    def brings(self, name: str, index: int, role: Role = Role.SERVED, count: int = 1) -> list[str]:
         """A chunk's header comes, and all of it at once."""
-        begun = self.begins(name, index, role)
+        begun = self.begins(name, index, role, count)
         assert f"discard {name} {index}" not in begun
-        return begun + self.stores(name, index)
+        return begun + self.stores(name, index, count)
 
     def corrupts(self, name: str, index: int) -> list[str]:
         return self.play(ChunkCorrupt(PeerId(name), KEY, index))
@@ -258,8 +259,8 @@ class Board:
     def rots(self, index: int) -> list[str]:
         return self.play(ChunkRotten(KEY, index))
 
-    def sent(self, name: str, index: int) -> list[str]:
-        return self.play(ChunkSent(PeerId(name), KEY, index))
+    def sent(self, name: str, index: int, run_rate: float = 0.0) -> list[str]:
+        return self.play(ChunkSent(PeerId(name), KEY, index, 0, run_rate))
 
     def not_sent(self, name: str, index: int) -> list[str]:
         return self.play(ChunkNotSent(PeerId(name), KEY, index))

@@ -29,14 +29,15 @@ def test_no_free_receiver_waits_for_a_chunk_after_any_events(seed: int) -> None:
     for peer in PEERS:
         state.add_neighbour(Neighbour(peer, Bitfield(CHUNKS), "", True, False, True, 0.0))
     passed: list[int] = []
-    backlog = Backlog(state, lambda upstream, index: passed.append(index))
+    backlog = Backlog(state, lambda upstream, run: passed.extend(run))
     unsent, longest = list(range(CHUNKS)), 0
     for step in range(1500):
         now, event = step * 0.01, rng.choice(EVENTS)
         neighbour = state.neighbours[rng.choice(PEERS)]
         if event == "add" and unsent:
             targets = dict.fromkeys(rng.sample(PEERS, 4), Role.COPIED)
-            backlog.add(unsent.pop(), targets, PeerId("o"))
+            index = unsent.pop()
+            backlog.add(range(index, index + 1), targets, PeerId("o"))
         elif event in ("sent", "not sent") and neighbour.sending:
             state.end_send(neighbour, next(iter(neighbour.sending)), now, done=event == "sent")
             backlog.on_sent(neighbour.id)

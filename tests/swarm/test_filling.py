@@ -11,6 +11,7 @@ from strew.protocol.messages import (
     Role,
     SourceFound,
 )
+from strew.swarm.filling import TOGETHER_MIN
 from strew.swarm.slots import SOURCE_PIPELINE_MAX
 from tests.swarm.board import ALL, KEY, Board, containing, plan
 
@@ -38,7 +39,9 @@ def with_members(board: Board, *names: str) -> Board:
 def test_requests_go_to_the_source_in_order_and_need_no_offer() -> None:
     board = filling("s")
     assert board.requested("s") == list(range(OPEN_MAX))
-    assert board.begins("s", 0) == [f"s: Request {OPEN_MAX}"]
+    answers = [board.begins("s", index) for index in range(TOGETHER_MIN)]
+    assert not any(answers[:-1])
+    assert answers[-1] == [f"s: Request {OPEN_MAX + more}" for more in range(TOGETHER_MIN)]
 
 
 def test_offers_of_others_are_not_answered() -> None:
@@ -72,7 +75,8 @@ def test_requests_that_wait_behind_others_are_not_late() -> None:
 def test_a_second_source_gets_the_requests_of_one_that_left() -> None:
     board = filling("s", "t")
     board.leaves("s")
-    assert board.begins("t", OPEN_MAX) == ["t: Request 0"]
+    lines = board.begins("t", OPEN_MAX, count=TOGETHER_MIN)
+    assert lines == [f"t: Request {index}" for index in range(TOGETHER_MIN)]
 
 
 def test_an_origin_queues_as_many_requests_as_a_source_takes() -> None:

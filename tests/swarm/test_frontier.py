@@ -26,7 +26,7 @@ def push_up_to(frontier: Frontier, index: int, broken: int = -1) -> None:
     """All stripes but one have come so far."""
     for stripe in range(STRIPES):
         if stripe != broken:
-            frontier.on_push(index + stripe)
+            frontier.on_push(range(index + stripe, index + stripe + 1))
 
 
 def test_everything_is_expected_at_first() -> None:
@@ -49,7 +49,7 @@ def test_one_broken_stripe_does_not_hold_up_the_others() -> None:
 
 def test_one_stripe_far_ahead_does_not_count() -> None:
     frontier = new_frontier()
-    frontier.on_push(900)
+    frontier.on_push(range(900, 901))
     assert is_expected(frontier, 0)
 
 
@@ -124,7 +124,7 @@ def test_a_new_plan_keeps_the_frontier() -> None:
     before = frontier.expected
     frontier.on_plan((), 1, LAG, 0)
     assert frontier.expected == before
-    frontier.on_push(700)
+    frontier.on_push(range(700, 701))
     assert not is_expected(frontier, 700 - BEHIND - 1)
 
 
@@ -143,3 +143,11 @@ def test_push_ends_when_most_stripes_reach_their_last_chunk() -> None:
     assert not frontier.ends
     push_up_to(frontier, CHUNKS - STRIPES, broken=1)
     assert frontier.ends
+
+
+def test_distances_are_counted_in_runs() -> None:
+    by_chunk, by_run = Frontier(10_000), Frontier(10_000)
+    by_chunk.on_push(range(8999, 9000))
+    by_run.on_push(range(8996, 9000))
+    behind = [each.expected.bit_count() - 1001 for each in (by_chunk, by_run)]
+    assert behind[1] == 4 * behind[0] > 0

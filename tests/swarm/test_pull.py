@@ -12,7 +12,7 @@ from strew.swarm.pull import (
     STALL_DEFAULT_S,
     STALLS_MAX,
 )
-from strew.swarm.serving import NO_OFFER_S, RUN_MAX
+from strew.swarm.serving import NO_OFFER_S, STREAK_MAX
 from strew.swarm.swarm import TICK_S
 from strew.swarm.timing import REQUEST, SECOND_REQUEST, TIMED_MIN
 from tests.swarm.board import ALL, Board
@@ -62,18 +62,18 @@ def test_a_run_ends_after_64_chunks_if_others_wait() -> None:
     board.joins("a")
     board.joins("b")
     board.requests("a", 0)
-    for chunk in range(1, RUN_MAX):
+    for chunk in range(1, STREAK_MAX):
         assert board.renews("a", chunk) == [f"a << {chunk} served"]
         board.sent("a", chunk - 1)
-    assert board.renews("a", RUN_MAX) == [f"a: Nack {RUN_MAX}"]
-    assert board.sent("a", RUN_MAX - 1) == ["b: Offer"], "a is quiet for a moment: b's turn"
+    assert board.renews("a", STREAK_MAX) == [f"a: Nack {STREAK_MAX}"]
+    assert board.sent("a", STREAK_MAX - 1) == ["b: Offer"], "a is quiet for a moment: b's turn"
 
 
 def test_a_run_continues_if_nobody_else_waits() -> None:
     board = Board(1000, have=ALL, slots=1)
     board.joins("a")
     board.requests("a", 0)
-    for chunk in range(1, 2 * RUN_MAX):
+    for chunk in range(1, 2 * STREAK_MAX):
         assert board.renews("a", chunk) == [f"a << {chunk} served"]
         board.sent("a", chunk - 1)
 

@@ -303,7 +303,7 @@ def test_a_given_chunk_of_its_own_stripe_that_is_here_was_passed_on_already() ->
     assert len(down) == 7
     for name, chunk in down:
         board.sent(name, chunk)
-    assert board.begins("o", 8, Role.OWNED) == ["discard o 8", "o: Passed 8"]
+    assert board.begins("o", 8, Role.OWNED) == ["o: Passed 8", "discard o 8"]
 
 
 def test_a_given_chunk_of_another_stripe_that_is_here_is_passed_on_now() -> None:

@@ -96,7 +96,7 @@ def test_availability_is_the_sum_of_what_neighbours_have(
 
 def test_chunks_behind_a_pushed_one_are_expected_while_push_lasts() -> None:
     state = new_state(have=(5,))
-    state.on_push(0, 1.0)
+    state.on_push(range(1), 1.0)
     assert state.expected(1.0) >> 5 & 1 and not state.offerable(1.0)
     over_s = 1.0 + PUSHING_MAX_S
     assert not state.expected(over_s) and state.offerable(over_s) == 1 << 5
@@ -105,10 +105,10 @@ def test_chunks_behind_a_pushed_one_are_expected_while_push_lasts() -> None:
 def test_push_lasts_for_some_of_its_usual_gaps() -> None:
     state = new_state()
     for turn in range(100):
-        state.on_push(0, 1.0 + 0.001 * turn)
+        state.on_push(range(1), 1.0 + 0.001 * turn)
     assert lasts_s(state, 1.099) == pytest.approx(PUSHING_MIN_S)
     for turn in range(100):
-        state.on_push(0, 2.0 + 0.5 * turn)
+        state.on_push(range(1), 2.0 + 0.5 * turn)
     assert lasts_s(state, 51.5) == pytest.approx(PUSHING_MAX_S)
 
 
@@ -116,7 +116,7 @@ def test_over_a_thin_link_push_may_pause_for_longer() -> None:
     state = new_state()
     for turn in range(100):
         state.arrival_pace.add_sample(1000, 5.0)
-        state.on_push(0, 6.0 + 5.0 * turn)
+        state.on_push(range(1), 6.0 + 5.0 * turn)
     assert lasts_s(state, 501.0) == pytest.approx(PUSHING_ARRIVALS * 5.0)
 
 
@@ -127,7 +127,7 @@ def lasts_s(state: SwarmState, since_s: float) -> float:
 
 def test_an_origin_that_lacks_a_chunk_does_not_show_how_far_push_is() -> None:
     state = new_state()
-    state.on_push(0, 1.0)
+    state.on_push(range(1), 1.0)
     state.remove_claim(meet(state, "o", tuple(range(CHUNKS)), origin=True), 5)  # it sent a bad one
     meet(state, "a", tuple(range(CHUNKS)))
     state.update_frontier(1.0)

@@ -147,7 +147,7 @@ def test_a_peer_that_sends_duplicates_is_told_what_is_here() -> None:
         board.brings("a", chunk)
     answers = [board.begins("b", chunk, Role.OWNED) for chunk in range(DUPLICATES_CORRECTED + 1)]
     assert answers[-2:] == [
-        [f"discard b {DUPLICATES_CORRECTED - 1}", "b: Have 0 1 2 3 4 5 6 7 8 9"],
+        ["b: Have 0 1 2 3 4 5 6 7 8 9", f"discard b {DUPLICATES_CORRECTED - 1}"],
         [f"discard b {DUPLICATES_CORRECTED}"],
     ]
     assert "Have" not in str(answers[:-2]), "one comes by chance"

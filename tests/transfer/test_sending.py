@@ -25,9 +25,13 @@ from strew.transfer.limits import Buckets
 from strew.transfer.secured import SecuredTransport
 from strew.transfer.secured_sending import SecuredChunkSender
 from strew.transfer.sending import ChunkSender
-from strew.transfer.turns import Outgoing
+from strew.transfer.turns import Outgoing, Piece
 from tests.security.certificates.issued import Issuer
 from tests.transfer.ends import StoredChunk, header, loop_turns, socket_pair, until
+
+
+def chunk(index: int, size: int, opener) -> Outgoing:
+    return Outgoing(header(index, size), [Piece(size, opener)])
 
 
 class Line:
@@ -80,7 +84,7 @@ class Line:
 
     def put(self, index: int, stored: StoredChunk, total: int | None = None) -> None:
         size = sum(length for _, _, length in stored.spans) if total is None else total
-        self.sender.put(Outgoing(header(index, size), lambda: stored))
+        self.sender.put(chunk(index, size, lambda: stored))
 
     async def slices(self, count: int) -> list[tuple[ChunkHeader, bytes]]:
         """The next frames that come out, their lengths checked by the codec."""
@@ -186,9 +190,7 @@ async def test_a_chunk_has_not_left_while_the_socket_is_full(line: Line) -> None
     opened = []
     for index in range(40):
         stored = StoredChunk(noise(64 << 10))
-        line.sender.put(
-            Outgoing(header(index, 64 << 10), lambda s=stored, i=index: opened.append(i) or s)
-        )
+        line.sender.put(chunk(index, 64 << 10, lambda s=stored, i=index: opened.append(i) or s))
     await loop_turns()
     assert len(line.reports) < 12, "shallow: not all 40 of them are in the kernel"
     assert len(opened) <= len(line.reports) + 1
@@ -206,7 +208,7 @@ async def test_the_kernel_has_a_whole_chunk_before_it_has_left() -> None:
     sender = ChunkSender(loop, near, buckets, lambda _, done: left.append(done), pytest.fail)
     with near, far:
         size = 128 << 10
-        sender.put(Outgoing(header(0, size), lambda: StoredChunk(noise(size))))
+        sender.put(chunk(0, size, lambda: StoredChunk(noise(size))))
         assert sender.payload_bytes == size
         assert left == [], "most of it has no room at the far end"
         received_bytes = 0
@@ -232,7 +234,7 @@ async def test_a_chunk_that_cannot_be_read_is_reported_and_the_next_one_sent(lin
     def gone() -> StoredChunk:
         raise FileNotFoundError("somebody deleted it")
 
-    line.sender.put(Outgoing(header(1, 100), gone))
+    line.sender.put(chunk(1, 100, gone))
     line.put(2, StoredChunk(b"next"))
     [(head, data)] = await line.slices(1)
     assert (head.chunk, data) == (2, b"next")
@@ -318,3 +320,34 @@ async def test_the_rate_holds_by_the_buckets_own_counters(tls: Issuer | None) ->
     assert rate * took_s + 2 * line.buckets.up.quantum_bytes + (128 << 10) >= 3_000_000
     assert line.buckets.up.waited_s > 0
     line.close()
+
+
+def run_of(*pieces: StoredChunk | None) -> Outgoing:
+    """Pieces of 1000 bytes; None cannot be opened."""
+
+    def opened(piece: StoredChunk | None) -> StoredChunk:
+        if piece is None:
+            raise FileNotFoundError("somebody deleted it")
+        return piece
+
+    head = header(1, 1000 * len(pieces))._replace(further=len(pieces) - 1)
+    return Outgoing(head, [Piece(1000, lambda piece=piece: opened(piece)) for piece in pieces])
+
+
+async def test_a_run_leaves_piece_by_piece_and_is_reported_once(line: Line) -> None:
+    pieces = [StoredChunk(letter * 1000) for letter in (b"a", b"b")]
+    line.sender.put(run_of(*pieces))
+    found = [(head.indexes, head.offset, data) for head, data in await line.slices(2)]
+    assert found == [(range(1, 3), 0, b"a" * 1000), (range(1, 3), 1000, b"b" * 1000)]
+    await until(lambda: line.reports == [(1, True)])
+    assert [piece.closed for piece in pieces] == [1, 1]
+
+
+async def test_a_run_ends_without_wrong_bytes_before_a_chunk_that_is_lost(line: Line) -> None:
+    first = StoredChunk(b"a" * 1000)
+    line.sender.put(run_of(first, None))
+    line.put(7, StoredChunk(b"next"))
+    found = [(head.kind == TYPE_BREAK, data) for head, data in await line.slices(3)]
+    assert found == [(False, b"a" * 1000), (True, b""), (False, b"next")]
+    await until(lambda: sorted(line.reports) == [(1, False), (7, True)])
+    assert first.closed == 1

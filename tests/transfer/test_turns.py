@@ -15,6 +15,7 @@ from strew.transfer.turns import (
     SLICE_BYTES_MIN,
     SLICE_S,
     Outgoing,
+    Piece,
     SendQueue,
     Slicing,
 )
@@ -29,7 +30,7 @@ def head(swarm: int, index: int, total: int) -> ChunkHeader:
 
 def put(queue: SendQueue, swarm: int, count: int, total: int) -> None:
     for index in range(count):
-        queue.put(Outgoing(head(swarm, index, total), lambda: StoredChunk(b"")))
+        queue.put(Outgoing(head(swarm, index, total), [Piece(total, lambda: StoredChunk(b""))]))
 
 
 def take(queue: SendQueue) -> ChunkHeader:
@@ -71,7 +72,8 @@ def test_endless_small_artifacts_do_not_starve_a_large_one() -> None:
 def test_only_a_chunk_that_has_not_begun_is_cancelled() -> None:
     queue = SendQueue()
     put(queue, 1, 3, 10)
-    stored = queue.first().reader = StoredChunk(b"")
+    stored = queue.first()
+    stored.open_next()
     assert [queue.cancel(1, index) is not None for index in (0, 1, 1, 9)] == [0, 1, 0, 0]
     assert [take(queue).chunk, take(queue).chunk] == [0, 2] and not queue
     stored.close()
@@ -79,15 +81,16 @@ def test_only_a_chunk_that_has_not_begun_is_cancelled() -> None:
 
 def test_only_chunks_that_take_long_are_cut() -> None:
     slicing = Slicing()
-    assert slicing.slice_bytes(4 * MIB) is None
+    assert slicing.slice_bytes(head(1, 0, 4 * MIB)) is None
     slicing.measure(0, 0.0)
     slicing.pause()
     slicing.measure(0, 50.0)
     slicing.measure(MIB, 50.5)
-    assert slicing.slice_bytes(64 << 10) is None
-    assert slicing.slice_bytes(MIB) == int(2 * MIB * SLICE_S)
+    assert slicing.slice_bytes(head(1, 0, 64 << 10)) is None
+    assert slicing.slice_bytes(head(1, 0, MIB)) == int(2 * MIB * SLICE_S)
     slicing.measure(MIB + 100, 60.0)
-    assert slicing.slice_bytes(MIB) == SLICE_BYTES_MIN
+    assert slicing.slice_bytes(head(1, 0, MIB)) == SLICE_BYTES_MIN
+    assert slicing.slice_bytes(head(1, 0, MIB)._replace(further=3)) is None
 
 
 @pytest.mark.parametrize("interleaves", [True, False])

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 from strew.protocol.messages import PeerId, Request
 from strew.swarm.neighbour import Neighbour
-from strew.swarm.runs import run_length
 from strew.swarm.slots import SOURCE_PIPELINE_MAX
 from strew.swarm.state import SwarmState
+
+TOGETHER_MIN = SOURCE_PIPELINE_MAX // 2
+"""Requests wait until there is room for this many, so that a source can answer them with runs."""
 
 
 class Filling:
@@ -44,8 +46,7 @@ class Filling:
                 state.send(source, Request(state.key, index))
 
     def _room(self, source: Neighbour) -> int:
-        """The number of requests that a source may get now. A fast one gets several together,
-        which it answers with a run."""
+        """The number of requests that a source may get now."""
         incoming = self._state.incoming
         if source.id in self._busy:
             return 0
@@ -55,8 +56,7 @@ class Filling:
         if source.id in self._shallow:
             return 1 - open_count
         room = SOURCE_PIPELINE_MAX - 1 - open_count
-        is_fast = run_length(self._state, source.received_rate) > 1
-        return 0 if is_fast and room < SOURCE_PIPELINE_MAX // 2 else room
+        return room if room >= TOGETHER_MIN else 0
 
     def on_offer(self, source: Neighbour) -> None:
         """The source has a free slot."""

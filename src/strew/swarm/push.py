@@ -18,7 +18,7 @@ from strew.swarm.assignment import CREDIT_IN_ALL
 from strew.swarm.backlog import Backlog
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.routes import Routes
-from strew.swarm.runs import all_take
+from strew.swarm.runs import split_for
 from strew.swarm.state import SwarmState
 
 EARLY_SENDERS_MAX = 8
@@ -52,13 +52,22 @@ class Forwarding:
         return not self._state.origin and (sender.origin or not self._routes.newest.is_star)
 
     def on_received(self, upstream: PeerId, run: range) -> None:
-        """Chunks that are here are to be passed on: as one run, if that is possible."""
+        """Chunks that are here are to be passed on: as one run to the machines that take it, and
+        one by one to the others."""
         self.upstream = upstream
-        if len(run) == 1 or (self._routes.newest.is_star and all_take(self._state, run)):
-            self._pass_on(upstream, run)
-        else:
-            for index in run:
-                self._pass_on(upstream, range(index, index + 1))
+        whole: dict[PeerId, Role] = {}
+        if len(run) > 1 and self._routes.newest.is_star:
+            split, targets = split_for(self._state, run), self._targets(upstream, run.start)
+            whole = {peer: role for peer, role in targets.items() if peer not in split}
+            if whole or not split:
+                self._pass_on(upstream, run, whole.copy())
+            if not split:
+                return
+        for index in run:
+            targets = self._targets(upstream, index)
+            for peer in whole:
+                targets.pop(peer, None)
+            self._pass_on(PeerId("") if whole else upstream, range(index, index + 1), targets)
 
     def on_received_again(self, upstream: PeerId, index: int) -> None:
         """A chunk that was here already is to be passed on. An inner node of its stripe has done
@@ -74,10 +83,9 @@ class Forwarding:
         machine is behind this node, and others request it themselves."""
         route = self._routes.newest
         if route.is_inner(index) and not (route.is_star or self._routes.left_out):
-            self._pass_on(PeerId(""), range(index, index + 1))
+            self._pass_on(PeerId(""), range(index, index + 1), self._targets(PeerId(""), index))
 
-    def _pass_on(self, upstream: PeerId, run: range) -> None:
-        targets = self._targets(upstream, run.start)
+    def _pass_on(self, upstream: PeerId, run: range, targets: dict[PeerId, Role]) -> None:
         if targets:
             self.backlog.add(run, targets, upstream)
         else:

@@ -14,6 +14,7 @@ import math
 
 from strew.content.bitfield import bits_of_run
 from strew.protocol.codec import CHUNK_BYTES_MAX, RUN_CHUNKS_MAX
+from strew.protocol.messages import PeerId
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.state import SwarmState
 
@@ -53,15 +54,15 @@ def can_grow(state: SwarmState, run: range, length_max: int) -> bool:
     )
 
 
-def all_take(state: SwarmState, run: range) -> bool:
-    """Whether a run can be passed on whole: all machines of a star take runs, and lack all of
+def split_for(state: SwarmState, run: range) -> set[PeerId]:
+    """The machines of a star that get a run chunk by chunk: they take no runs, or have some of
     it."""
     bits = bits_of_run(run)
-    return all(
-        each.run_rate and not each.have.bits & bits
+    return {
+        each.id
         for each in state.neighbours.values()
-        if _waits(each)
-    )
+        if _waits(each) and (not each.run_rate or each.have.bits & bits)
+    }
 
 
 def _waits(neighbour: Neighbour) -> bool:

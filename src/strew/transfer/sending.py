@@ -272,7 +272,7 @@ class ChunkSender:
 
     def _begin_slice(self, outgoing: Outgoing) -> None:
         header, done_bytes = outgoing.header, outgoing.done_bytes
-        short_bytes = self._slicing.slice_bytes(header.total) if self._slicing else None
+        short_bytes = self._slicing.slice_bytes(header) if self._slicing else None
         self._current, self._short_slice_bytes = outgoing, short_bytes
         self._slice_left = min(outgoing.opened_bytes - done_bytes, short_bytes or SLICE_BYTES_MAX)
         self._queue.charge(header.swarm, self._slice_left)

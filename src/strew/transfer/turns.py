@@ -123,9 +123,10 @@ class Slicing:
         """Nothing is left to send."""
         self._last = None
 
-    def slice_bytes(self, chunk_bytes: int) -> int | None:
-        """The length for the slices of a chunk; None if it need not be cut."""
-        if chunk_bytes <= max(self._whole_bytes, self.bytes_per_s * WHOLE_S):
+    def slice_bytes(self, header: ChunkHeader) -> int | None:
+        """The length for the slices of a chunk; None if it need not be cut. Runs are only sent on
+        fast links: a slow one waits for a processor, and short slices would add to its work."""
+        if header.further or header.total <= max(self._whole_bytes, self.bytes_per_s * WHOLE_S):
             return None
         return min(max(int(self.bytes_per_s * SLICE_S), SLICE_BYTES_MIN), SLICE_BYTES_MAX)
 

@@ -341,13 +341,13 @@ class Arrivals:
         """The store has written a slice, or failed to."""
         buffer.release()
         spent_s, arrival.store_s = arrival.store_s, 0.0
+        link.data_loop.run_on_main(self._sampler.add_work_time, arrival.artifact, spent_s)
         if error is not None:
             if self._find(link, arrival.swarm) is arrival:
                 self._forget(link, arrival.swarm)  # its other slices are discarded
             link.data_loop.run_on_main(self._refused, link.peer, arrival, error)
         elif last and is_written:
             link.data_loop.run_on_main(self._stored, link.peer, arrival)
-        link.data_loop.run_on_main(self._sampler.add_work_time, arrival.artifact, spent_s)
 
     # --- main loop: the end of a chunk -----------------------------------------------------------
 
