@@ -95,3 +95,11 @@ def test_limits_need_no_samples():
     assert verdict(speeds_of(link), link, peer_limit=1e6) == "thorough"
     assert verdict(speeds_of(limited), limited) == "thorough"
     assert verdict(speeds_of(link, uplink=1e9), link) == "unknown"
+
+
+@pytest.mark.parametrize(("fast_samples", "expected"), [(3, "thorough"), (4, "fast")])
+def test_a_link_that_was_fast_on_a_fast_uplink_waits_for_a_processor(fast_samples, expected):
+    one, other = Link(), Link()
+    speeds = speeds_of(one, other)
+    verdict(speeds, one, *[2000] * 32)
+    assert verdict(speeds, other, *[2000] * fast_samples, 5, 2, 3) == expected

@@ -145,9 +145,9 @@ def test_push_ends_when_most_stripes_reach_their_last_chunk() -> None:
     assert frontier.ends
 
 
-def test_distances_are_counted_in_runs() -> None:
+def test_distances_grow_with_the_length_of_runs() -> None:
     by_chunk, by_run = Frontier(10_000), Frontier(10_000)
     by_chunk.on_push(range(8999, 9000))
-    by_run.on_push(range(8996, 9000))
+    by_run.on_push(range(8993, 9000))
     behind = [each.expected.bit_count() - 1001 for each in (by_chunk, by_run)]
     assert behind[1] == 4 * behind[0] > 0

@@ -236,12 +236,11 @@ class Assignment:
         first_round = self._turns < self._routes.current.stripes
         if first_round and self._state.push_count >= self._first_owners:
             return False
-        is_star = self._routes.newest.is_star
         # while chunks come one by one most queues are empty: each goes to its own stripe if it can
         for any_stripe in (True,) if self._state.have.complete else (False, True):
             for depth in range(PIPELINE_MAX if self.unassigned else 0):
                 for stripe, owner in self._free_owners(depth, now):
-                    length = evened(assigned_length(self._state), self.unassigned) if is_star else 1
+                    length = self._run_length()
                     taken_from = self._farthest_behind() if length > 1 else stripe
                     index = self._next_chunk(owner, taken_from, any_stripe)
                     if index is not None:
@@ -249,6 +248,12 @@ class Assignment:
                         return True
         self._none_free = True
         return False
+
+    def _run_length(self) -> int:
+        route = self._routes.newest
+        if not route.is_star:
+            return 1
+        return evened(assigned_length(self._state, route.stripes), self.unassigned)
 
     def _free_owners(self, depth: int, now: float) -> list[tuple[int, Neighbour]]:
         """Owners with `depth` chunks on their connection, and their stripes, the one that carried

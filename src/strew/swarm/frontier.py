@@ -2,8 +2,8 @@
 
 The origin sends chunks in about the order of the file, so pushed chunks show how far each stripe
 has come. A chunk that most stripes have left far behind will not come: its stripe is broken above
-this node, or it was passed over. Distances are counted in chunks or runs, not seconds, so they
-suit any rate.
+this node, or it was passed over. Distances are counted in chunks, not seconds, so they suit any
+rate.
 """
 
 from __future__ import annotations
@@ -29,6 +29,11 @@ LAG_MAX_RATIO = 2
 Higher: gaps are filled late after a bad moment. Lower: the backlog of that moment is requested
 again."""
 
+RUN_RATIO, RUN_MEMORY = 0.5, 0.95
+"""Distances grow by this share for each further chunk in a run, and shrink by the second factor
+with each shorter push. Lower: chunks come twice. Higher: a late machine fills its gap only after
+push has ended."""
+
 REACHED_RATIO = 0.75
 """Push is where at least this share of the stripes has come to: the others may be broken."""
 
@@ -43,8 +48,8 @@ class Frontier:
         """What may still come by push, as a bit set."""
         self._others = 0
         self._here = 0
-        self._run_length = 1
-        """That of the longest run so far, which is the unit of `_lag`."""
+        self._unit = 1.0
+        """The chunks that one step of `_lag` stands for."""
         self._left_out = False
         self.on_plan((), 1, STAR_MAX, 0)
 
@@ -69,8 +74,8 @@ class Frontier:
 
     def on_push(self, run: range) -> None:
         """These chunks come by push."""
-        has_moved = len(run) > self._run_length
-        self._run_length = max(self._run_length, len(run))
+        unit = max(1.0 + RUN_RATIO * (len(run) - 1), RUN_MEMORY * self._unit)
+        has_moved, self._unit = unit > self._unit, unit
         for index in run:
             stripe = self._stripe_of[index] if self._stripe_of else 0
             if index > self._at[stripe]:
@@ -83,7 +88,7 @@ class Frontier:
         """This chunk was requested elsewhere and now comes by push: until the next plan, wait for
         chunks that are as late. TCP learns in the same way how far segments are reordered (RFC
         4653)."""
-        needed = (self._here - index) // self._run_length
+        needed = int((self._here - index) / self._unit)
         if self._inner_of >> index & 1:
             needed = int(needed / INNER_RATIO)
         needed = min(needed + LAG_SPARE, self._lag_max)
@@ -99,7 +104,7 @@ class Frontier:
     def on_median_count(self, count: int) -> None:
         """The median neighbour has this many chunks, so push has come at least as far. Once it has
         all, nothing can be on its way any more."""
-        here = count if count < self._chunks else count + self._lag * self._run_length
+        here = count if count < self._chunks else count + int(self._lag * self._unit)
         if here > self._others:
             self._others = here
             self._update()
@@ -109,7 +114,7 @@ class Frontier:
         if self._left_out:
             self.expected = 0
             return
-        lag = self._lag * self._run_length
+        lag = int(self._lag * self._unit)
         since = max(0, here - lag)
         inner_since = max(0, here - int(INNER_RATIO * lag))
         soon = self._all >> inner_since << inner_since

@@ -18,7 +18,7 @@ from strew.protocol.messages import PeerId
 from strew.swarm.neighbour import Neighbour
 from strew.swarm.state import SwarmState
 
-DELAY_S, DELAY_RATIO = 0.025, 1 / 16
+DELAY_S, DELAY_RATIO = 0.01, 1 / 16
 """Where links are the limit, the last machine is later by the time in which the origin sends a run
 to each machine. That is about this time at most, and this share of the file."""
 
@@ -33,10 +33,10 @@ def run_length(state: SwarmState, bytes_per_s: float, receivers: int = 1) -> int
     return max(1, min(chunks, RUN_CHUNKS_MAX))
 
 
-def assigned_length(state: SwarmState) -> int:
-    """The `run_length` at the origin of a star."""
+def assigned_length(state: SwarmState, places: int) -> int:
+    """The `run_length` at the origin of a star, whose machines may not all be connected yet."""
     rates = [each.run_rate for each in state.neighbours.values() if each.fit and _waits(each)]
-    return run_length(state, min(rates), len(rates)) if rates else 1
+    return run_length(state, min(rates), max(places, len(rates))) if rates else 1
 
 
 def evened(length: int, chunk_count: int) -> int:

@@ -86,8 +86,9 @@ FRAME_BYTES_MAX = 16 << 10
 # kinds of trace records
 STORED, SENT, LINKED, LOST, DONE = 1, 2, 3, 4, 5
 
-PACKED_BYTES_PER_S = 150e6
-"""A node with four cores packs chunks up to this rate, and sends no runs (strew.agent.packs)."""
+PACKED_BYTES_PER_S, TIMED_MIN = 150e6, 32
+"""A node with four cores sends runs on links above this rate, after so many chunks have measured
+it (strew.agent.packs.speed)."""
 
 
 class Link:
@@ -169,6 +170,7 @@ class SimPeer:
         self._lengths = shared.lengths
         self._is_charged = not shared.costs.is_free
         self._peers = shared.peers
+        self._timed_count = 0
         self._had = 0
         self._discards: set[tuple[PeerId, int]] = set()
         self._tick_s: float | None = None
@@ -348,9 +350,10 @@ class SimPeer:
         self._go_on(link)
 
     def _run_rate(self, link: Link) -> float:
-        """A real node measures the rate of a link, and packs chunks for a slow one."""
+        """A real node measures the rate of its links first, and packs chunks for a slow one."""
+        self._timed_count += 1
         rate = min(self.host.up_bytes_per_s, link.far.host.down_bytes_per_s)
-        return rate if rate > PACKED_BYTES_PER_S else 0.0
+        return rate if rate > PACKED_BYTES_PER_S and self._timed_count >= TIMED_MIN else 0.0
 
     def _bytes_of(self, action: SendChunk) -> int:
         if action.count == 1:

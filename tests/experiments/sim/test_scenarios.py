@@ -6,7 +6,8 @@ import math
 
 import pytest
 
-from strew_experiments.sim import bounds
+from strew.swarm.runs import DELAY_S
+from strew_experiments.sim import bounds, peers
 from strew_experiments.sim.fleet import Machine, SimConfig, SimFleet
 from strew_experiments.sim.scenarios import SCENARIOS, is_wanted, kind_of
 
@@ -147,3 +148,17 @@ def test_machines_with_the_old_version_receive_only_what_changed() -> None:
 
 def test_latency() -> None:
     assert fleet_of("latency5").network.latency_s == 0.005
+
+
+@pytest.mark.parametrize("name", ["flash", "die10", "liars"])
+def test_runs_save_decisions_and_cost_little_time(name: str, monkeypatch) -> None:
+    """A free processor gains nothing by runs, so this is their worst case."""
+    config = SimConfig(nodes=10, chunks=480, size_bytes=24_000_000, rate_bytes_per_s=400e6)
+    with_runs = fleet_of(name, config)
+    with_runs.spread()
+    monkeypatch.setattr(peers, "PACKED_BYTES_PER_S", math.inf)
+    without = fleet_of(name, config)
+    without.spread()
+    assert len(with_runs.times_s) == len(without.times_s)
+    assert with_runs.world.events < 0.85 * without.world.events
+    assert max(with_runs.times_s) < max(without.times_s) + DELAY_S
