@@ -20,7 +20,7 @@ from strew.store.disk import DiskStore
 from strew.transfer.payload_loops import Threads
 from strew.transfer.peer import PeerLink
 from tests.agent.gossiping_fleet import content, member, publish, serving, until, write
-from tests.agent.test_early import pushed
+from tests.agent.test_early import uploading
 
 pytestmark = pytest.mark.patches
 
@@ -60,7 +60,10 @@ async def test_an_upload_and_its_push_travel_in_runs(tmp_path, runs, threads, mo
     monkeypatch.setattr(process, "threads_for", lambda wanted: Threads(threads))
     data = noise(SIZE_BYTES)
     async with serving(tmp_path / "serve") as origin, followers(tmp_path, origin, "a", "b"):
-        await pushed(origin, write(tmp_path / "in/app", data), "app:1")
+        async with uploading(origin, write(tmp_path / "in/app", data), "app:1") as upload:
+            await upload.give_notice()
+            await upload.send_rest()
+            await upload.name()
         await until(lambda: content(tmp_path / "a/app") == data == content(tmp_path / "b/app"))
     assert {Role.SERVED, Role.OWNED} <= {header.role for header in runs}
 
