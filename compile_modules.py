@@ -78,12 +78,21 @@ def listed(patterns: Iterable[str], source: Path) -> list[Path]:
     return sorted(path for path in included - excluded if path.name != "__init__.py")
 
 
-def check_classes(path: Path) -> None:
-    """Raises CompileError if a class of a module has keywords, as a msgspec struct has. mypyc drops
-    them without a word, which would change how a message is encoded."""
+def check_source(path: Path) -> None:
+    """Raises CompileError for code that mypyc translates wrongly without a word. It drops the
+    keywords of a class, which would change how a message is encoded, and it may evaluate the bounds
+    of a slice twice."""
     for node in ast.walk(ast.parse(path.read_bytes())):
         if isinstance(node, ast.ClassDef) and node.keywords:
             raise CompileError(f"{path} cannot be compiled: the class {node.name} has keywords")
+        if isinstance(node, ast.Slice) and any(map(_may_have_effects, ast.walk(node))):
+            raise CompileError(
+                f"{path} cannot be compiled: a slice in line {node.lineno} calls a function"
+            )
+
+
+def _may_have_effects(node: ast.AST) -> bool:
+    return isinstance(node, ast.Call) and ast.unparse(node.func) not in ("len", "min", "max")
 
 
 def check_tools() -> None:
@@ -186,7 +195,7 @@ def main() -> None:
     patterns = (ROOT / "compiled-modules.txt").read_text().splitlines()
     modules = listed([*patterns, *args.also], ROOT / "src")
     for module in modules:
-        check_classes(ROOT / "src" / module)
+        check_source(ROOT / "src" / module)
     shutil.copytree(ROOT / "src", args.into, ignore=shutil.ignore_patterns("__pycache__"))
     compile_into(args.into.absolute(), modules)
     print(f"compiled {len(modules)} modules into {args.into}")

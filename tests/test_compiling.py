@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from compile_modules import ROOT, SUFFIX, CompileError, check_classes, listed
+from compile_modules import ROOT, SUFFIX, CompileError, check_source, listed
 from packages import compiled
 from packages.tree import PINS, PIP, PYTHONS
 from strew.cli.checks.machine import COMPILED_LIBRARY
@@ -36,8 +36,14 @@ def test_patterns_select_and_exclude_modules(tmp_path: Path) -> None:
 
 def test_a_module_with_messages_is_refused() -> None:
     with pytest.raises(CompileError, match="the class Hello has keywords"):
-        check_classes(ROOT / "src/strew/protocol/codec.py")
-    check_classes(ROOT / "src/strew/swarm/swarm.py")
+        check_source(ROOT / "src/strew/protocol/codec.py")
+    check_source(ROOT / "src/strew/swarm/swarm.py")
+
+
+def test_a_call_that_would_be_made_twice_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "a.py").write_text("a = b[: max(0, len(b) - 1)]\nb = b[write(b) :]\n")
+    with pytest.raises(CompileError, match="a slice in line 2 calls a function"):
+        check_source(tmp_path / "a.py")
 
 
 def test_source_package_and_image_have_what_compiles() -> None:

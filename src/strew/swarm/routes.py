@@ -253,8 +253,8 @@ def is_valid(plan: Plan, me: PeerId) -> bool:
         return False
     order = GroupOrder([len(members) for members in plan.groups])
     for group, members in enumerate(plan.groups):
-        entries = members[: stripes_of(len(members), plan.fanout, order.copies(group))]
-        if not all(member.id for member in entries):
+        stripes = stripes_of(len(members), plan.fanout, order.copies(group))
+        if not all(member.id for member in members[:stripes]):
             return False
     if plan.place < 0:
         return plan.origin == me and plan.group < 0

@@ -317,7 +317,8 @@ class ChunkSender:
         """Send the rest of the header, then payload; returns payload bytes. Raises
         BlockingIOError."""
         if self._pending:  # MSG_MORE: on its own it would wake the receiver
-            self._pending = self._pending[self.socket.send(self._pending, socket.MSG_MORE) :]
+            count = self.socket.send(self._pending, socket.MSG_MORE)
+            self._pending = self._pending[count:]
             if self._pending:
                 return 0
         try:
@@ -332,7 +333,8 @@ class ChunkSender:
 
     def _send_broken(self, outgoing: Outgoing) -> int:
         """Send the rest of a chunk that was broken off; returns payload bytes, which is 0."""
-        self._pending = self._pending[self._send_bytes(self._pending) :]
+        count = self._send_bytes(self._pending)
+        self._pending = self._pending[count:]
         if not self._pending:
             self._broken, self._slice_left = False, 0
             self._end(outgoing)

@@ -297,7 +297,8 @@ class Arrivals:
         try:
             while len(data):
                 with self._chunk_locks[arrival.index % CHUNK_LOCKS]:
-                    data = data[self._write(arrival, data) :]
+                    taken_bytes = self._write(arrival, data)
+                data = data[taken_bytes:]
         except BaseException:
             arrival.has_failed = True
             arrival.abort()

@@ -526,9 +526,8 @@ class PlaceWriter:
             if len(data) > self._left_bytes:
                 self._end(verified=False)
                 raise wrong_bytes(self._copy.artifact, self._index)
-            content = memoryview(data)[
-                : self._manifest.offset(self._index + 1) - self._offset_bytes
-            ]
+            missing_bytes = self._manifest.offset(self._index + 1) - self._offset_bytes
+            content = memoryview(data)[:missing_bytes]
             self._seal += data[len(content) :]
             self._hash.update(content)
             try:
