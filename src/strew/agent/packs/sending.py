@@ -121,7 +121,7 @@ class PackedSending:
 
     def run_rate(self, link: PeerLink, swarm: int) -> float:
         """See `ChunkSent.run_rate`."""
-        if not link.takes_runs or link.is_far or self._is_always(swarm):
+        if link.closed or link.is_far or not link.takes_runs or self._is_always(swarm):
             return 0.0
         taken = self._taken_by(link, swarm)
         rate = self._speeds.rate_of(link, taken.rate if taken else 0, self._driver.now())
