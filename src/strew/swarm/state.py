@@ -119,11 +119,8 @@ class SwarmState:
         self.arrival_pace = ChunkTimes()
         self.uplink = UplinkRate()
         self.duplicate_bytes = 0
-        self.received_bytes = 0
-        self.received_origin_bytes = 0
-        self.sent_bytes = 0
-        self.received_saved_bytes = 0
-        self.sent_saved_bytes = 0
+        self.received_bytes = self.received_origin_bytes = self.received_saved_bytes = 0
+        self.sent_bytes = self.sent_saved_bytes = 0
 
     @property
     def is_gateway(self) -> bool:
