@@ -23,7 +23,7 @@ DELAY_S, DELAY_RATIO = 0.01, 1 / 16
 to each machine. That is about this time at most, and this share of the file."""
 
 RUN_BYTES = 5 << 20
-"""Longer runs save nothing more, and `evened` would make them exceed `CHUNK_BYTES_MAX`."""
+"""The longest run before `evened` adds up to a half, which still fits `CHUNK_BYTES_MAX`."""
 
 
 def run_length(state: SwarmState, bytes_per_s: float, receivers: int = 1) -> int:

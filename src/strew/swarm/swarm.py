@@ -559,7 +559,7 @@ class Swarm:
         self._planning.assignment.on_passed(neighbour.id, message.indexes, now)
 
     def _on_cancel(self, neighbour: Neighbour, message: Cancel, now: float) -> None:
-        """The other chunks of a run are still wanted."""
+        """Cancel the send of a single chunk. A run goes on, as its other chunks are wanted."""
         if len(self._state.sent_with(neighbour, message.index)) == 1:
             self._state.actions.append(CancelSend(neighbour.id, self.key, message.index))
 

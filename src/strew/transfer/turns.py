@@ -78,7 +78,7 @@ class Outgoing:
         self.header = header
         self._pieces = iter(pieces)
         self.reader: ReadableChunk | None = None
-        """That of the piece that is being sent."""
+        """The reader of the piece that is being sent."""
         self.opened_bytes = 0
         """Where that piece ends."""
         self.done_bytes = self.span = self.span_done_bytes = 0

@@ -58,7 +58,7 @@ class Arrival:
         self.form = header.form
         self.total_bytes = header.total
         self.done_bytes = 0
-        """What was received."""
+        """The bytes that were received."""
         self.claimed: int | None = None
         """The chunk by which it is in `Claimed`."""
         self.is_unwanted = False
@@ -70,9 +70,9 @@ class Arrival:
         self.writer: ChunkWriter | None = None
         """Set while that chunk is written in several parts."""
         self.written_bytes = 0
-        """The parts so far."""
+        """The bytes of that chunk that were written."""
         self.has_failed = False
-        """Later slices are not written."""
+        """Whether a slice could not be stored. Later slices are then not written."""
         self.store_s = 0.0
         """Time that the store worked for it and that was not reported to the sampler yet."""
 
