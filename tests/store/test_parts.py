@@ -10,6 +10,7 @@ from strew.content.manifest import Manifest
 from strew.errors import DiskError
 from strew.store.disk import DiskStore
 from strew.store.target import parts
+from strew.store.target.deletion import Deletion
 from tests.memory_store import MemoryStore
 from tests.store.makers import (
     KIB,
@@ -103,7 +104,7 @@ def test_a_tree_with_strangers_is_taken_over_and_they_stay(
 
 
 def test_the_old_version_in_the_part_is_not_mistaken_for_it(
-    origin: MemoryStore, tmp_path: Path, into: Path
+    origin: MemoryStore, tmp_path: Path, into: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # As a kill leaves it between the swap and its record: `.part` is the old tree.
     source = write_tree(tmp_path / "v2", seed=7)
@@ -118,10 +119,13 @@ def test_the_old_version_in_the_part_is_not_mistaken_for_it(
     os.rename(into / "app", part)
     os.rename(into / "moved", into / "app")
     second = DiskStore(tmp_path / "store")
+    background_jobs = []
+    monkeypatch.setattr(Deletion, "later", background_jobs.append)
     assert second.begin(manifest, into / "app").complete
     second.finish(manifest.id)
     assert portrait(into / "app") == portrait(source)
     assert os.listdir(into) == ["app"]
+    assert background_jobs == []  # one could take the lock of the `.part` first
     second.close()
 
 

@@ -799,14 +799,16 @@ class DiskStore:
         row = catalogue.index.get(manifest.id)
         if row is None or row.root != root:
             user_files.mark_as_found(root)
-        if shape.discrepancies(placement, manifest):
-            try:
-                repair.begin(copy)
-            except StrewError:  # such as a link, on a disk that has none: it is not in place
-                copy.close()
-                raise
+        try:
+            if shape.discrepancies(placement, manifest):
+                repair.begin(copy)  # fails for a link on a disk that has none, for example
+            # before the entry, which has `Leftovers` delete every `.part` here in the background
+            old = parts.remove_part(root, manifest.id)
+        except StrewError:
+            copy.close()
+            raise
         catalogue.record_complete(copy)
-        if old := parts.remove_part(root, manifest.id):
+        if old:
             catalogue.deletion.remove(root, OldVersion(old, len(manifest.entries)))
         return True
 
