@@ -44,6 +44,13 @@ def test_requests_go_to_the_source_in_order_and_need_no_offer() -> None:
     assert answers[-1] == [f"s: Request {OPEN_MAX + more}" for more in range(TOGETHER_MIN)]
 
 
+def test_on_a_longer_link_every_answer_is_followed_by_a_request() -> None:
+    board = filling()
+    board.play(NeighbourJoined(PeerId("s"), board.bits(ALL), "", False, True, rtt_s=0.004))
+    board.play(SourceFound(PeerId("s")))
+    assert board.begins("s", 0) == [f"s: Request {OPEN_MAX}"]
+
+
 def test_offers_of_others_are_not_answered() -> None:
     board = filling()
     board.joins("a", ALL)

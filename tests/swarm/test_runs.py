@@ -2,8 +2,18 @@
 
 import pytest
 
-from strew.protocol.messages import MessageReceived, NeighbourJoined, PeerId, Request, Role
+from strew.protocol.messages import (
+    MessageReceived,
+    Nack,
+    NeighbourJoined,
+    PeerId,
+    Request,
+    Role,
+    Send,
+)
+from strew.swarm.misbehaviour import DUPLICATES_MAX
 from strew.swarm.runs import DELAY_S, evened
+from strew.swarm.slots import SOURCE_PIPELINE_MAX
 from tests.swarm.board import ALL, CHUNK_BYTES, KEY, Board, containing, plan
 
 FOUR_EACH = 4.5 * CHUNK_BYTES / DELAY_S
@@ -126,6 +136,16 @@ def test_a_run_is_discarded_only_if_all_of_it_is_here() -> None:
     assert traffic["received_bytes"] == traffic["duplicate_bytes"] == 4 * CHUNK_BYTES
 
 
+def test_a_discarded_run_is_one_step_towards_a_ban() -> None:
+    board = Board(1000, have=range(32))
+    board.joins("a", ALL)
+    for _ in range(DUPLICATES_MAX):
+        board.begins("a", 0, Role.COPIED, 32)
+    assert board.drops == []
+    board.begins("a", 0, Role.COPIED, 32)
+    assert [name for name, _ in board.drops] == ["a"]
+
+
 def test_a_run_beyond_the_last_chunk_is_discarded() -> None:
     assert owner(a=1.0).begins("a", 999, Role.COPIED, 2) == ["discard a 999"]
 
@@ -155,6 +175,15 @@ def served(board: Board, indexes, rate: float = FOUR_EACH) -> list[str]:
 def test_a_source_answers_consecutive_requests_with_runs() -> None:
     lines = served(Board(1000, have=ALL), [0, 1, 2, 3, 4, 5, 8, 9])
     assert lines == ["o << 0-3 served", "o << 4-5 served", "o << 8-9 served"]
+
+
+def test_requests_beyond_the_pipeline_are_refused_at_once() -> None:
+    board = Board(1000, have=ALL)
+    served(board, ())
+    requests = [Request(KEY, index) for index in range(SOURCE_PIPELINE_MAX + 1)]
+    answers = [board.swarm.handle(MessageReceived(PeerId("o"), one), board.now) for one in requests]
+    assert not any(answers[:-1])
+    assert answers[-1] == [Send(PeerId("o"), Nack(KEY, SOURCE_PIPELINE_MAX))]
 
 
 def test_a_cancel_for_one_chunk_does_not_end_its_run() -> None:

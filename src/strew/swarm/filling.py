@@ -15,6 +15,9 @@ from strew.swarm.state import SwarmState
 TOGETHER_MIN = SOURCE_PIPELINE_MAX // 2
 """Requests wait until there is room for this many, so that a source can answer them with runs."""
 
+TOGETHER_RTT_MAX_S = 0.001
+"""On a link with a longer round trip no request waits: fewer open ones would leave it idle."""
+
 
 class Filling:
     """Decides which chunks the origin requests from which source."""
@@ -56,7 +59,7 @@ class Filling:
         if source.id in self._shallow:
             return 1 - open_count
         room = SOURCE_PIPELINE_MAX - 1 - open_count
-        return room if room >= TOGETHER_MIN else 0
+        return room if room >= TOGETHER_MIN or source.rtt_s > TOGETHER_RTT_MAX_S else 0
 
     def on_offer(self, source: Neighbour) -> None:
         """The source has a free slot."""

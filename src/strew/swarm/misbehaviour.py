@@ -11,7 +11,8 @@ BAD_CHUNKS_MAX = 2
 """A peer is banned at its second chunk with a wrong digest."""
 
 DUPLICATES_MAX = 256
-"""A peer is banned after more pushed chunks than this in a row that were here already."""
+"""A peer is banned after more pushed chunks than this in a row that were here already. A run counts
+as one, because its sender decided once."""
 
 DUPLICATES_CORRECTED = 4
 """After this many it gets a Have for all that is here. Lower: chance costs more messages. Higher:
@@ -48,9 +49,9 @@ class Misbehaviour:
         elif neighbour is None:
             self._bad[peer] = bad_chunks
 
-    def on_duplicate(self, neighbour: Neighbour, index: int) -> None:
-        """A chunk that is here or arriving came again, unrequested."""
-        self._state.duplicate_bytes += self._state.lengths[index]
+    def on_duplicate(self, neighbour: Neighbour, run: range) -> None:
+        """Chunks that are here or arriving came again, unrequested."""
+        self._state.duplicate_bytes += self._state.bytes_of(run)
         neighbour.duplicates += 1
         if neighbour.duplicates > DUPLICATES_MAX:
             neighbour.duplicates = 0

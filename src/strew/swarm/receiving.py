@@ -85,11 +85,11 @@ class Receiving:
         state, pushed = self._state, role != Role.SERVED
         upstream = sender.id if role == Role.OWNED and self._push.obeys(sender) else None
         wanted = [index for index in run if self._is_wanted(state.incoming, sender, index, now)]
-        if len(wanted) < len(run):
+        if not wanted:
+            self._on_discarded(sender, run, pushed)
+        if upstream is not None and len(wanted) < len(run):
             for index in run:
-                if not wanted:
-                    self._on_discarded(sender, index, pushed)
-                if upstream is not None and index not in wanted:
+                if index not in wanted:
                     self._pass_on_duplicate(upstream, index)
         if not wanted:
             return wanted
@@ -120,7 +120,7 @@ class Receiving:
         if self._is_wanted(self._state.imports, sender, index, now):
             self._importing.on_arriving(sender, index, now)
             return True
-        self._misbehaviour.on_duplicate(sender, index)
+        self._misbehaviour.on_duplicate(sender, range(index, index + 1))
         self._importing.cancel(sender, index)
         return False
 
@@ -133,15 +133,16 @@ class Receiving:
             self._pushed[index] = event.peer if event.role == Role.OWNED else None
         return True
 
-    def _on_discarded(self, sender: Neighbour, index: int, pushed: bool) -> None:
-        """A chunk is here, or arriving from another neighbour."""
-        self._misbehaviour.on_duplicate(sender, index)
+    def _on_discarded(self, sender: Neighbour, run: range, pushed: bool) -> None:
+        """All chunks of a run are here, or arriving from another neighbour."""
+        self._misbehaviour.on_duplicate(sender, run)
         if sender.duplicates == DUPLICATES_CORRECTED:
             self._haves.catch_up(sender)
-        if self._state.incoming.find(sender, index, arriving=False):
-            self._pull.on_refusal(sender, index)
-        elif pushed:
-            self._state.frontier.on_late_push(index)
+        for index in run:
+            if self._state.incoming.find(sender, index, arriving=False):
+                self._pull.on_refusal(sender, index)
+            elif pushed:
+                self._state.frontier.on_late_push(index)
 
     def _pass_on_duplicate(self, upstream: PeerId, index: int) -> None:
         if index in self._state.have:

@@ -41,7 +41,8 @@ class Serving:
         """Neighbours with an offer of this node."""
         self._offerable_before = 0
         self._collected: dict[Neighbour, list[int]] = {}
-        """The requests of filling origins since the last decision."""
+        """The requests of filling origins since the last decision, up to `SOURCE_PIPELINE_MAX` of
+        each."""
 
     def offer(self, now: float) -> None:
         """While a slot is free, make an offer to each neighbour that lacks something offerable."""
@@ -107,10 +108,12 @@ class Serving:
         if index in requester.sending:
             return
         requester.streak = requester.streak + 1 if renew else 0
-        if requester.publishes and requester.run_rate:
-            self._collected.setdefault(requester, []).append(index)
-        else:
+        if not (requester.publishes and requester.run_rate):
             self._serve(requester, range(index, index + 1), now, is_urgent=is_urgent)
+        elif len(collected := self._collected.setdefault(requester, [])) < SOURCE_PIPELINE_MAX:
+            collected.append(index)
+        else:
+            self._refuse(requester, index, now)
 
     def serve_collected(self, now: float) -> None:
         """All requests that came together are known: send consecutive chunks as runs."""

@@ -16,8 +16,8 @@ PIPELINE_MAX = 2
 """Pushed chunks on one connection. The second fills the gap after the first."""
 
 SOURCE_PIPELINE_MAX = 16
-"""Requested chunks on the connection to a filling origin in the same site. At least half are open,
-which covers a round trip of 6 ms with chunks of 1 MiB at 10 Gbit/s."""
+"""Requested chunks on the connection to a filling origin in the same site. They cover a round trip
+of 12 ms with chunks of 1 MiB at 10 Gbit/s."""
 
 FAR_PIPELINE_MAX = 1024
 """Requested chunks on a connection to another site. Half of them are 0.4 s at 10 Gbit/s with
