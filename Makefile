@@ -49,7 +49,7 @@ THREAD_TESTS ?= tests/transfer/test_payload_loops.py tests/transfer/test_peer.py
 	tests/conformance/test_chunk_store.py
 # Compiled modules check types at run time, and cannot be patched.
 COMPILED_TESTS ?= tests/in_compiled_form.py tests/swarm tests/node tests/transfer \
-	tests/content/test_bitfield.py tests/agent/test_on_threads.py \
+	tests/content/test_bitfield.py tests/agent/test_on_threads.py tests/agent/test_runs.py \
 	tests/conformance/test_chunk_store.py $(SIMULATIONS)
 # CI runs these only in compiled form, where they are quicker. test_sites.py patches the simulator.
 SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/test_*.py)) \
@@ -157,8 +157,9 @@ test-tools: PACKAGES := $(LAB_PACKAGES) $(FAULT_PACKAGES) $(SIGHT_PACKAGES) $(BU
 	$(INSTALL_PACKAGES) $(DATABASE_PACKAGES) $(CONTAINER_PACKAGES) $(COMPILER_PACKAGES)
 test-tools: TO_UNPACK = $(UNPACKED)
 test-faults: UNPACKED += dockerd:docker.io runc:runc
-compiler-tools: TOOLS := $(COMPILER_TOOLS)
-compiler-tools: PACKAGES := $(COMPILER_PACKAGES)
+# For the system's own Python, whatever comes first on PATH.
+compiler-tools: TOOLS := gcc /usr/bin/python3-config
+compiler-tools: PACKAGES := $(COMPILER_PACKAGES) python3-venv
 package-tools: TOOLS := $(BUILD_TOOLS) $(INDEX_TOOLS) $(COMPILER_TOOLS)
 package-tools: PACKAGES := $(BUILD_PACKAGES) $(INDEX_PACKAGES) $(COMPILER_PACKAGES)
 fleet-tools: TOOLS := $(INDEX_TOOLS) $(FLEET_TOOLS)

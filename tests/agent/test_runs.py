@@ -9,20 +9,17 @@ from pathlib import Path
 import pytest
 
 from strew.agent import process
-from strew.agent.links.arrivals import Arrivals
 from strew.agent.links.runs import pieces_of
 from strew.agent.packs import speed
 from strew.agent.process import Process
 from strew.errors import NotFoundError
-from strew.protocol.codec import SLICE_BYTES_MAX, ChunkHeader
+from strew.protocol.codec import SLICE_BYTES_MAX, ChunkHeader, unpack_chunk_header
 from strew.protocol.messages import Role
 from strew.store.disk import DiskStore
+from strew.transfer import peer, receiving
 from strew.transfer.payload_loops import Threads
-from strew.transfer.peer import PeerLink
 from tests.agent.gossiping_fleet import content, member, publish, serving, until, write
 from tests.agent.test_early import uploading
-
-pytestmark = pytest.mark.patches
 
 SIZE_BYTES = 16 << 20
 
@@ -33,15 +30,17 @@ def noise(size_bytes: int, seed: int = 1) -> bytes:
 
 @pytest.fixture
 def runs(monkeypatch: pytest.MonkeyPatch) -> list[ChunkHeader]:
-    """The runs that arrive. Links are fast, however busy this machine is."""
-    found, begins = [], Arrivals.begins
+    """The runs that arrive. Links are fast, however busy this machine is. Only names of modules are
+    patched, which compiled code looks up too."""
+    found = []
 
-    def record(arrivals: Arrivals, link: PeerLink, header: ChunkHeader) -> bool:
+    def record(*arguments) -> ChunkHeader:
+        header = unpack_chunk_header(*arguments)
         found.extend([header] * (header.further > 0))
-        return begins(arrivals, link, header)
+        return header
 
-    monkeypatch.setattr(Arrivals, "begins", record)
-    monkeypatch.setattr(PeerLink, "delivery_rate", 10**10)
+    monkeypatch.setattr(receiving, "unpack_chunk_header", record)
+    monkeypatch.setattr(peer, "delivery_rate", lambda sock: 10**10)
     monkeypatch.setattr(speed, "SAMPLES", speed.HIGH_SAMPLES)
     return found
 
