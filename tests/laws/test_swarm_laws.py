@@ -311,6 +311,16 @@ def test_frozen_machines_do_no_lasting_harm(seed: int) -> None:
     assert {b for _, b, _ in fleet.world.dropped} <= frozen
 
 
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(("count", "frozen"), [(2, 1), (3, 1), (6, 3)])
+def test_a_small_star_goes_on_without_a_large_share_of_its_machines(count, frozen, seed) -> None:
+    fleet = crowd(seed, count, 400)
+    for node in fleet.nodes[:frozen]:
+        fleet.world.schedule(0.2 * fleet.bound_s, setattr, node, "frozen", True)
+    assert fleet.run(8.0) <= 1.3 + 3.0 / fleet.bound_s
+    assert fleet.origin_ratio <= 1.1
+
+
 def test_a_frozen_holder_nearby_does_not_hide_another() -> None:
     """What a near machine has is not asked of a far one; but if the near one is dead wood?"""
     world = World(1, 40)

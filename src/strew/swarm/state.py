@@ -394,7 +394,8 @@ class SwarmState:
                 neighbour.sending[index] += late_s
 
     def pause_slow_receivers(self, now: float) -> None:
-        """Receivers that do not keep up lose their slot and get no pushes for a while."""
+        """Receivers that do not keep up lose their slot and get no pushes for a while. A pause is
+        renewed as long as its cause lasts: credit would else wait for a machine that is frozen."""
         self.uplink.measure(now, self.sent_bytes)
         slow_pace = SLOW_SHARES * self.uplink.share_pace or math.inf
         suspects = [
@@ -404,20 +405,22 @@ class SwarmState:
             or (neighbour.sending and now - _first(neighbour.sending) > SEND.spare_s)
         ]
         for neighbour in sorted(suspects, key=by_joining):
-            slow = neighbour.push_pace > slow_pace
-            if neighbour.slot in (Slot.PUSHING, Slot.SERVING):
-                index, started_s = next(iter(neighbour.sending.items()))
-                length_bytes = self.bytes_of(self.sent_with(neighbour, index))
-                full = now - started_s > self.send_timeout_s(length_bytes)
-                if slow or full:
-                    if neighbour.no_push_until_s <= now:
-                        neighbour.pause_pushes(now)
-                    neighbour.socket_full = full and not slow
-                    if self.slots.detach(neighbour.slot):
-                        self.push_count -= neighbour.slot is Slot.PUSHING
-                        neighbour.slot = Slot.DETACHED
-            elif slow and neighbour.no_push_until_s <= now:
+            slow, full = neighbour.push_pace > slow_pace, self._is_send_late(neighbour, now)
+            if not (slow or full):
+                continue
+            if neighbour.no_push_until_s <= now:
                 neighbour.pause_pushes(now)
+            if neighbour.slot in (Slot.PUSHING, Slot.SERVING):
+                neighbour.socket_full = not slow
+                if self.slots.detach(neighbour.slot):
+                    self.push_count -= neighbour.slot is Slot.PUSHING
+                    neighbour.slot = Slot.DETACHED
+
+    def _is_send_late(self, receiver: Neighbour, now: float) -> bool:
+        if not receiver.sending:
+            return False
+        index, started_s = next(iter(receiver.sending.items()))
+        return now - started_s > self.send_timeout_s(self.bytes_of(self.sent_with(receiver, index)))
 
     def send_timeout_s(self, length_bytes: int) -> float:
         """The time after which the receiver of a chunk is slow."""
