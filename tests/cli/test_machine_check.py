@@ -74,7 +74,7 @@ def test_a_library_without_its_compiled_part_is_a_warning(monkeypatch: pytest.Mo
 
 def test_source_is_no_fault_and_the_line_says_how_to_compile() -> None:
     (finding,) = findings("modules", settings_with())
-    assert finding.level == "ok" and "source; 'STREW_COMPILE=1 pip install .'" in finding.detail
+    assert finding.level == "ok" and "source; to compile them" in finding.detail
 
 
 def test_a_taken_port_is_seen() -> None:

@@ -272,6 +272,13 @@ def test_a_bug_is_one_line_and_a_place_to_report(
     assert "Traceback (most recent call last)" in capsys.readouterr().err
 
 
+def test_a_missing_module_is_no_bug(broken: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    broken(ModuleNotFoundError("No module named 'strew._compiled__mypyc'"))
+    assert main(["ls"]) == 1
+    message = capsys.readouterr().err
+    assert "installation is incomplete: No module named" in message and "install strew" in message
+
+
 def test_an_interrupt_is_130(broken: Any, capsys: pytest.CaptureFixture[str]) -> None:
     broken(KeyboardInterrupt())
     assert main(["ls"]) == 130

@@ -225,7 +225,7 @@ class Connection:
                 reason = os.strerror(number)
             raise NoAnswerError(
                 f"tracker {self.address} cannot be reached: {reason}",
-                hint="check that 'strew serve' is running there",
+                hint="check that 'strew serve' or 'strew node' is running there",
             ) from None
         except aiohttp.ClientPayloadError:
             raise NoAnswerError(f"tracker {self.address} sent an incomplete answer") from None

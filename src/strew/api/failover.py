@@ -136,5 +136,5 @@ async def _first_to_answer(clients: Sequence[NodeClient]) -> NodeClient:
     named = ", ".join(str(client.address) for client in clients)
     raise NoAnswerError(
         f"none of the trackers {named} can be reached",
-        hint="check that 'strew serve' is running there",
+        hint="check that 'strew serve' or 'strew node' is running there",
     )

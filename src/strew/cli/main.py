@@ -208,6 +208,10 @@ def _run(command: Command, tokens: list[str]) -> int:
         code = _os_error(error, out)
         _silence(sys.stdout)  # in case stdout failed: flushing it at exit would fail again
         return code
+    except ImportError as error:
+        _debug_traceback()
+        out.error("system", f"the installation is incomplete: {error}", "install strew again")
+        return EXIT_OTHER
     except Exception as error:
         _debug_traceback()
         out.error(

@@ -130,7 +130,7 @@ def _form(_: Settings) -> Iterator[Finding]:
     elif sysconfig.get_config_var("Py_GIL_DISABLED"):
         detail = "Python source; strew is not compiled for a free-threaded Python"
     else:
-        detail = "Python source; 'STREW_COMPILE=1 pip install .' compiles them"
+        detail = "Python source; to compile them, install strew again with STREW_COMPILE=1"
     yield Finding("modules", "ok", detail)
 
 
