@@ -188,6 +188,19 @@ def test_the_check_of_owners(source: str, has_owner: bool) -> None:
     assert any(starts_without_owner(ast.parse(source))) != has_owner
 
 
+def test_no_handler_of_an_exception_group_raises() -> None:
+    """Before Python 3.11.4, the error would be wrapped in a group again. Debian 12 has 3.11.2."""
+    assert not [
+        f"{name_of(path)}:{node.lineno}"
+        for path in MODULES
+        for statement in ast.walk(tree_of(path))
+        if isinstance(statement, ast.TryStar)
+        for handler in statement.handlers
+        for node in ast.walk(handler)
+        if isinstance(node, ast.Raise)
+    ]
+
+
 def test_the_repository_names_no_machine() -> None:
     """No absolute path of the machine it was written on."""
     listed = [*MODULES, *sorted((ROOT / "tests").rglob("*.py")), *sorted(ROOT.glob("docs/**/*.md"))]

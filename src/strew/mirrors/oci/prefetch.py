@@ -31,10 +31,9 @@ from strew.errors import (
     IntegrityError,
     NotFoundError,
     ProtocolError,
-    StrewError,
     UnavailableError,
 )
-from strew.mirrors.engine.content import Content, first_error
+from strew.mirrors.engine.content import Content
 from strew.mirrors.engine.contents import Contents
 from strew.mirrors.engine.originals import AtLocation
 from strew.mirrors.host import Host, ImageAttempt
@@ -44,6 +43,7 @@ from strew.mirrors.sources.remote import Inline, Remote, RemoteFile
 from strew.mirrors.sources.retries import HIDDEN, SourceRefused
 from strew.protocol.prefetches import Prefetch, file_name_for, require_name_of
 from strew.settings.quantity import format_size
+from strew.tasks import together
 
 PARTS_AT_ONCE = 6
 """Layers of one image that a node fetches at the same time."""
@@ -175,13 +175,8 @@ class Prefetcher:
                 except (IntegrityError, InputChangedError):
                     return await bring(part)  # from the registry, if another node had it wrong
 
-        try:
-            with ExitStack() as holds:
-                async with asyncio.TaskGroup() as group:
-                    tasks = [group.create_task(store(part)) for part in parts]
-        except* StrewError as errors:
-            raise first_error(errors) from None
-        return [task.result() for task in tasks]
+        with ExitStack() as holds:
+            return await together(store(part) for part in parts)
 
 
 def _size_bytes(parts: Sequence[ImagePart]) -> int:

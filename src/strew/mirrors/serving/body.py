@@ -24,7 +24,7 @@ from aiohttp import hdrs, web
 from strew.api.files import ByteRange
 from strew.api.mirror_values import SourceRecord
 from strew.errors import InputChangedError, IntegrityError, StrewError
-from strew.mirrors.engine.content import Content, Verdict, first_error
+from strew.mirrors.engine.content import Content, Verdict
 from strew.mirrors.engine.originals import description_of
 from strew.mirrors.serving.resumes import Sent
 from strew.mirrors.sources.retries import ONCE
@@ -100,11 +100,10 @@ class Body:
         return self._offset + len(self._withheld)
 
     async def _send_content(self) -> None:
-        try:
-            async with asyncio.TaskGroup() as group:
-                await self._keep_alive(group.create_task(self._fill()))
-        except* (StrewError, OSError) as errors:
-            raise first_error(errors) from None
+        async with Tasks() as tasks:
+            filling = tasks.submit(self._fill())
+            await self._keep_alive(filling)
+            filling.result()
 
     async def _keep_alive(self, filling: asyncio.Task[None]) -> None:
         """Send a little of what is withheld while nothing else is sent, until `filling` ends."""
