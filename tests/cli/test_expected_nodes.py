@@ -62,6 +62,14 @@ def test_followers_are_waited_for_and_nodes_that_join_later_are_not() -> None:
     assert (nodes.done, nodes.total, nodes.is_over(NOW_S + 1.0)) == (2, 2, True)
 
 
+def test_a_node_keeps_its_time_while_its_hook_runs() -> None:
+    nodes = ExpectedNodes(NOW_S, NOW_S)
+    nodes.update(report(node(1, "seeding", done_s=0.5), node(2)), NOW_S + 1.0)
+    nodes.update(report(node(1, reason="its command runs"), node(2, "seeding")), NOW_S + 2.0)
+    first = next(iter(nodes.nodes))
+    assert (first.done, first.node.done_s, first.node.reason) == (True, 0.5, "")
+
+
 def test_nodes_that_reconnect_to_a_restarted_tracker_count() -> None:
     nodes = ExpectedNodes(NOW_S, NOW_S)
     nodes.update(report(returning_s=20.0), NOW_S)

@@ -127,7 +127,10 @@ class ExpectedNodes:
         return True
 
     def _update_node(self, expected: ExpectedNode, node: SwarmNode, now: float) -> None:
-        known, expected.node, expected.listed_s = expected.node, node, now
+        known, expected.listed_s = expected.node, now
+        if expected.done and node.state == "fetching":
+            return  # its hook runs; the earlier report has the time of its download
+        expected.node = node
         if (
             node.have_chunks > known.have_chunks
             or node.received_bytes > known.received_bytes
