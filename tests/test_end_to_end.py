@@ -3,6 +3,7 @@
 Then a second version of it, of which next to nothing is fetched, under the eyes of a reader.
 """
 
+import contextlib
 import os
 import random
 import shutil
@@ -98,12 +99,13 @@ def test_a_tree_through_a_fleet_that_is_harmed(tmp_path: Path) -> None:
             assert not differences(second, into / "tree")
             # ext4 takes no attribute as large as the mark of so many files: that lies beside them
             mark = hidden.of_inode("tree", (into / "tree").stat().st_ino, hidden.MARK)
-            # the old version is deleted in the background
-            until(
-                lambda into=into, mark=mark: {"tree"} <= set(os.listdir(into)) <= {"tree", mark},
-                "the old version to be deleted",
-                WITHIN_S,
-            )
+            with contextlib.suppress(AssertionError):  # what stays is reported below
+                until(
+                    lambda into=into, mark=mark: set(os.listdir(into)) <= {"tree", mark},
+                    "the deletion of the old version in the background",
+                    WITHIN_S,
+                )
+            assert set(os.listdir(into)) - {mark} == {"tree"}, fleet.machines[name].running.errors
 
 
 # --- killed, and late ----------------------------------------------------------------------------

@@ -571,7 +571,8 @@ def test_the_runtime_has_the_mirror_only_while_the_node_answers(tmp_path: Path) 
             *(word.replace("=/host", f"={tmp_path}") for word in words),
             wrapped=("unshare", "--mount", "sh", "-ec", CONFINED, str(tmp_path)),
         )
-        assert "config_path" in watching.event("warning")["message"]
+        assert "quay.io is left out" in watching.event("warning")["message"]
+        until(lambda: "config_path" in str(watching.events), "the warning about config_path")
         own = hosts / "registry.example/hosts.toml"
         assert node.at in own.read_text()
         node.signal(signal.SIGSTOP)

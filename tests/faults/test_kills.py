@@ -20,6 +20,7 @@ from pathlib import Path
 import pytest
 
 from strew.client.datafolders import ELSEWHERE
+from strew.mirrors.compat import migration
 from strew.security.signed_records import SIGNED_FILE
 from strew.store.disk import DiskStore
 from strew.store.index.database import STATE_FILE
@@ -123,16 +124,17 @@ class Victims:
         """Files by kind; a call on none of these is of the kind ''."""
         root = str(self.fleet.folder / name / "app")
         part = Path(part_path(root, self.manifest.id))
-        files = [entry.path for entry in self.manifest.entries if entry.kind == "file"]
+        entries = self.manifest.entries if self.manifest.is_tree else ()
         data = self.fleet.folder / f"{name}.data"
         return {
-            "part": [part / path for path in files] if self.manifest.is_tree else [part],
+            "part": [part, *(part / entry.path for entry in entries)],
             "claims": [Path(claims_path(root, self.manifest.id))],
             "index": state_files(data / STATE_FILE),
             "floors": state_files(data / SIGNED_FILE),
             **{name: [data / f"{name}.new"] for name in WHOLE},
             "manifest": [data / f"manifests/{self.manifest.id[7:]}.manifest.new"],
             "reserve": [data / reserve.FILE],
+            "migration": [data / migration.FOLDER, data / migration.FOLDER / migration.LIST_NAME],
             "links": [Path(self.fleet.env["HOME"], ".local/share/strew", ELSEWHERE)],
             "folder": [self.fleet.folder / name],
         }
