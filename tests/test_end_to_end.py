@@ -38,6 +38,9 @@ FETCHED_RATIO_MAX = 0.08
 ROTTEN_CHUNKS = 40
 """Enough for a node that fetches from three others to meet one of them for certain."""
 
+NOISE, NOISE_BYTES = "noise", 30_000_000
+"""The file that rots. It cannot be packed: a node that has a pack does not read its chunk."""
+
 EDITED_EACH_BYTES = 200_000
 
 BAD_CHUNKS_MAX = 4
@@ -61,7 +64,8 @@ def test_a_tree_through_a_fleet_that_is_harmed(tmp_path: Path) -> None:
     first, second = tmp_path / "first/tree", tmp_path / "second/tree"
     first.parent.mkdir()
     second.parent.mkdir()
-    copy_python(first, SIZE_BYTES)
+    copy_python(first, SIZE_BYTES - NOISE_BYTES)
+    (first / NOISE).write_bytes(rng.randbytes(NOISE_BYTES))
     (first / "A-VERSION").write_text("1")
     (first / "z/deep").mkdir(parents=True)
     (first / "z/deep/VERSION").write_text("1")
@@ -196,10 +200,9 @@ def healed(
 
 def rot(manifest: Manifest, tree: Path, rng: random.Random) -> list[tuple[str, int]]:
     """Flip a bit in each of many chunks, leaving times as they were: where."""
-    large = [entry for entry in manifest.entries if entry.size_bytes > 1_000_000]
+    (entry,) = (entry for entry in manifest.entries if entry.path == NOISE)
     places = []
     for _ in range(ROTTEN_CHUNKS):
-        entry = rng.choice(large)
         offset = rng.randrange(entry.size_bytes)
         path = tree / entry.path
         status = path.stat()

@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import os
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -49,6 +50,21 @@ def test_another_version_replaces_a_download_whose_store_is_lost(
     living.finish(versions[1].id)
     living.close()
     assert sorted(os.listdir(into)) == [".strew-app-notes", "app"]
+
+
+def test_a_running_node_deletes_the_old_version_that_a_command_had_to_leave(
+    tmp_path: Path, origin: MemoryStore, into: Path
+) -> None:
+    trees = [origin.ingest(write_tree(tmp_path / str(n), seed=n), name="app") for n in range(3)]
+    node, command = DiskStore(tmp_path / "node"), DiskStore(tmp_path / "command")
+    fetch(node, origin, trees[0], into / "app")
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE, cwd=into / "app"):
+        fetch(command, origin, trees[1], into / "app")
+        command.close()
+    assert len(list(into.glob("*.old"))) == 1
+    fetch(node, origin, trees[2], into / "app")
+    node.close()
+    assert os.listdir(into) == ["app"]
 
 
 def test_what_nobody_resumes_goes_after_some_days(

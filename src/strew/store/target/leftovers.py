@@ -2,7 +2,10 @@
 
 A killed `strew get`, or a node whose data folder was lost, leaves a `.part` that is in no index. It
 is deleted if nobody has the lock of its list of chunks, and another version took its place, or
-nothing was written to it for `ABANDONED_S`. Old versions and marks are found by `Deletion`."""
+nothing was written to it for `ABANDONED_S`.
+
+Old versions and marks are found by `Deletion`, once for each folder. A command that ends while an
+old version is in use leaves it behind later, so each download looks for those of its target."""
 
 import contextlib
 import fcntl
@@ -57,6 +60,9 @@ class Leftovers:
         for name in self._names_in(folder):
             if _PROBE.fullmatch(name):
                 self._deletion.later(partial(_remove_probe, folder, name))
+            elif name.endswith(hidden.OLD):
+                if hidden.is_of(name, target) and os.path.lexists(root):  # not amid a swap in steps
+                    self._deletion.later(partial(self._deletion.remove, root, OldVersion(name)))
             elif name not in known:
                 self._remove(folder, target, name, ABANDONED_S)
 
@@ -64,11 +70,11 @@ class Leftovers:
         """Delete downloads of other versions to a path where one was just installed."""
         folder, target = os.path.split(root)
         for name in self._names_in(folder):
-            if hidden.is_of(name, target):
+            if hidden.is_part(name) and hidden.is_of(name, target):
                 self._remove(folder, target, name, 0.0)
 
     def _names_in(self, folder: str) -> list[str]:
-        """Names of downloads and probes in a folder."""
+        """Names of downloads, probes and old versions in a folder."""
         now = time.monotonic()
         with self._lock:
             again_s, names = self._found.get(folder, (0.0, []))
@@ -79,6 +85,7 @@ class Leftovers:
             except OSError:
                 return []
             names = [name for name in found if hidden.is_part(name) or _PROBE.fullmatch(name)]
+            names += [name for name in found if hidden.is_old(name) and name.endswith(hidden.OLD)]
             names += [
                 part
                 for name in found
