@@ -351,6 +351,17 @@ def test_a_cause_found_by_comparison_is_shown_once_it_lasts() -> None:
     assert causes == [["", "", ""], ["", "", ""], ["", "", "slow-down"]]
 
 
+def test_a_slow_uplink_is_shown_as_soon_as_it_has_held_its_rate() -> None:
+    transfer = board()
+    for number, rate in ((1, 900.0), (2, 900.0), (3, 10.0)):
+        transfer.add_announce(machine(number), NOW_S)
+        sending = {"fastest_sent_bytes_per_s": rate, "sent_bytes": 4 * int(rate)}
+        report = telemetry({0, 1}, elapsed_s=10.0, up=(0.1, 0.0, 0.0, 0.9), **sending)
+        transfer.add_telemetry(peer(number), report, NOW_S)
+    at_once(transfer.diagnose(NOW_S, 0.5, {}))
+    assert [row.verdict.cause for row in transfer.rows] == ["", "", "slow-up"]
+
+
 def test_there_is_no_estimate_when_only_stuck_machines_are_missing() -> None:
     transfer = board(chunks=1000)
     transfer.add_announce(origin(), NOW_S)

@@ -100,9 +100,9 @@ small flows of busy machines are missing; higher: 40,000 links take 60 ms."""
 DEAD: Final[frozenset[Cause]] = frozenset(("ended", "cut-off", "stalled"))
 """Causes that mean that others cannot download from the machine."""
 
-COMPARED: Final[frozenset[Cause]] = frozenset(
-    ("slow-down", "slow-up", "slow-disk", "few-neighbours")
-)
+COMPARED: Final[frozenset[Cause]] = frozenset(("slow-down", "slow-disk", "few-neighbours"))
+"""Not "slow-up": its rate has been held for a while already, and soon others avoid the machine."""
+
 LASTING_S: Final = 3.0
 """Causes found by comparison are shown after this time. Lower: short fluctuations are shown as
 causes; higher: users see them late."""
