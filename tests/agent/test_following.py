@@ -1,12 +1,13 @@
 """The folder of a node that follows names, between agents with real sockets and stores."""
 
+import math
 import threading
 from pathlib import Path
 
 import pytest
 
 from strew.agent.artifacts import retention
-from strew.agent.artifacts.runner import Artifacts
+from strew.agent.artifacts.runner import Artifacts, Deletion
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.install import following
 from strew.agent.process import Process
@@ -282,6 +283,8 @@ async def test_a_version_returns_while_the_next_is_being_put_in_place(tmp_path: 
         await until(is_finishing.is_set)
         publish(origin, old, "app:now")
         await until(lambda: not node.artifacts.running)
+        (partial,) = (stored for stored in node.store.artifacts() if stored.state == "partial")
+        node.artifacts.delete(Deletion(partial, math.inf, "replaced"), ())  # as retention does
         await node.follower.check()
         go_on.set()
         await until(has_finished.is_set)

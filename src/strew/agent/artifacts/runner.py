@@ -385,7 +385,8 @@ class Artifacts:
         for action in life.handle(event, self._driver.now()):
             self._carry_out(owned, action)
         (self.held.add if life.holds else self.held.discard)(artifact)
-        is_leaving = life.state in (LifeState.STOPPING, LifeState.DELETING) and not owned.deletion
+        is_discarding = _is_deleting(owned) and not owned.deletion
+        is_leaving = life.state is LifeState.STOPPING or is_discarding
         (self._leaving.add if is_leaving else self._leaving.discard)(owned)
         self._arm(owned)
         if life.is_over and not owned.wishes:
