@@ -39,7 +39,8 @@ ROTTEN_CHUNKS = 40
 """Enough for a node that fetches from three others to meet one of them for certain."""
 
 NOISE, NOISE_BYTES = "noise", 30_000_000
-"""The file that rots. It cannot be packed: a node that has a pack does not read its chunk."""
+"""The file that rots. Its bytes are random, so that its chunks are not packed: a node sends a pack
+without reading the chunk again, and nobody would meet the rot."""
 
 EDITED_EACH_BYTES = 200_000
 

@@ -101,7 +101,8 @@ DEAD: Final[frozenset[Cause]] = frozenset(("ended", "cut-off", "stalled"))
 """Causes that mean that others cannot download from the machine."""
 
 COMPARED: Final[frozenset[Cause]] = frozenset(("slow-down", "slow-disk", "few-neighbours"))
-"""Not "slow-up": its rate has been held for a while already, and soon others avoid the machine."""
+"""Causes that must last before they are shown. "slow-up" is not among them: its diagnosis already
+requires a rate that was held for a while, and other machines soon stop asking a slow sender."""
 
 LASTING_S: Final = 3.0
 """Causes found by comparison are shown after this time. Lower: short fluctuations are shown as

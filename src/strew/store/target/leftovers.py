@@ -4,8 +4,9 @@ A killed `strew get`, or a node whose data folder was lost, leaves a `.part` tha
 is deleted if nobody has the lock of its list of chunks, and another version took its place, or
 nothing was written to it for `ABANDONED_S`.
 
-Old versions and marks are found by `Deletion`, once for each folder. A command that ends while an
-old version is in use leaves it behind later, so each download looks for those of its target."""
+`Deletion` looks for old versions and marks once for each folder. A command may leave an old version
+after that, if the version is still in use when the command ends. So each download also looks for
+the old versions of its own target."""
 
 import contextlib
 import fcntl
@@ -61,8 +62,8 @@ class Leftovers:
             if _PROBE.fullmatch(name):
                 self._deletion.later(partial(_remove_probe, folder, name))
             elif name.endswith(hidden.OLD):
-                if hidden.is_of(name, target) and os.path.lexists(root):  # not amid a swap in steps
-                    self._deletion.later(partial(self._deletion.remove, root, OldVersion(name)))
+                if hidden.is_of(name, target):
+                    self._deletion.later(partial(self._remove_old, root, name))
             elif name not in known:
                 self._remove(folder, target, name, ABANDONED_S)
 
@@ -98,6 +99,12 @@ class Leftovers:
 
     def _remove(self, folder: str, target: str, name: str, idle_s: float) -> None:
         self._deletion.later(partial(self._remove_part, folder, target, name, idle_s))
+
+    def _remove_old(self, root: str, name: str) -> None:
+        """Delete an old version, unless it has gone since it was listed, or the target is missing:
+        then the old version may be the only one, between the steps of a swap."""
+        if os.path.lexists(root) and os.path.lexists(os.path.join(os.path.dirname(root), name)):
+            self._deletion.remove(root, OldVersion(name))
 
     def _remove_part(self, folder: str, target: str, name: str, idle_s: float) -> None:
         folder_fd = open_folder(folder)
