@@ -48,6 +48,7 @@ from strew.errors import (
 )
 from strew.fleet import FleetKey
 from strew.settings.settings import Settings
+from strew.store.merge.rules import MERGING, MergeRules
 from strew.store.system.textfile import expanded
 from strew.store.target.changes import mark_at
 from strew.tasks import in_thread
@@ -83,6 +84,7 @@ class Get:
     """It may be a ticket, which is secret."""
     output: str | None = None
     replace: bool = False
+    rules: MergeRules = MERGING
     hf_cache: bool = False
     selection: Selection = EVERYTHING
     is_selected: bool = False

@@ -5,53 +5,41 @@ Hosts log in while the source is read. One that has the files goes on serving un
 
 import asyncio
 import os
-import random
 import resource
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 import msgspec
 
 from strew.agent.process import raise_descriptor_limit
 from strew.api.problem import error_kind
-from strew.client.connection import Deadline, Reached
+from strew.client.connection import Deadline
+from strew.client.copy.logins import Logins
 from strew.client.copy.receiver import ORDER_BYTES_MAX, Order
-from strew.client.copy.shells import BusyError, Session, Shell, session_with
+from strew.client.copy.results import Host, Sent, reached, report
+from strew.client.copy.shells import Session, Shell
 from strew.client.copy.source import Source
 from strew.client.download import Downloaded
 from strew.client.last_push import LastPush
 from strew.client.listener import Listener, TransferListener, TransferState
 from strew.client.push import is_path
-from strew.client.text import counted, first_few, one_line, travelled
+from strew.client.text import counted, first_few
 from strew.client.tickets.share import Share, Shared, shared
 from strew.content.manifest import Manifest
 from strew.content.selection import EVERYTHING
-from strew.errors import PartialError, ProtocolError, StrewError, UsageError
-from strew.limits.backoff import Backoff
-from strew.settings.quantity import format_duration, format_size
+from strew.errors import ProtocolError, StrewError, UsageError
 from strew.settings.settings import Settings
+from strew.store.merge.rules import MERGING, MergeRules
 from strew.store.system.textfile import expanded
 from strew.tasks import Tasks, in_thread, together
-
-LOGINS_MAX: Final = 8
-"""Logins under way at once. All may pass one jump host, whose sshd drops connections from 10 on
-(MaxStartups)."""
-
-LOGIN_COUNTS_S: Final = 3.0
-"""A login that takes longer no longer holds up the next one: its host is probably dead."""
-
-LOGIN_TRIES: Final = 8
-LOGIN_PAUSES: Final = Backoff(0.5, 8.0)
-"""How often, and after which pauses, a login is tried if sshd drops the connection."""
 
 DESCRIPTORS_OWN, DESCRIPTORS_EACH = 128, 5
 """Descriptors for this process itself, and for each host: two for its shell, two for a link, and
 one for requests. With a lower limit than all hosts need, they take turns."""
 
 SHOW_EVERY_S: Final = 0.2
-HOSTS_NAMED: Final = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,43 +51,14 @@ class Copy:
     folder: str
     shell: Shell
     replace: bool = False
-
-
-@dataclass(slots=True)
-class _Host:
-    """How far one host is. It has ended once it has an `outcome` or an `error`."""
-
-    name: str
-    done_bytes: int = 0
-    outcome: Downloaded | None = None
-    error: StrewError | None = None
-    after_s: float = 0.0
-
-    def facts(self) -> dict[str, Any]:
-        """The fields for --json."""
-        if self.outcome is None:
-            error = self.error or StrewError("not finished")
-            return {
-                "host": self.name,
-                "code": error.code,
-                "message": error.message,
-                "hint": error.hint,
-            }
-        return {
-            "host": self.name,
-            "path": self.outcome.path,
-            "fetched_bytes": self.outcome.fetched_bytes,
-            "saved_bytes": self.outcome.saved_bytes,
-            "reused_bytes": self.outcome.reused_bytes,
-            "seconds": self.after_s,
-        }
+    rules: MergeRules = MERGING
 
 
 async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Deadline) -> int:
     """Copy, and give `out` the result. Returns the exit code. Raises StrewError if the source
     cannot be shared."""
     copying = _Copying(request, out)
-    limit.reached = copying.reached
+    limit.reached = partial(reached, copying.hosts)
     async with Tasks() as sharing, Tasks() as tasks:  # the hosts leave before the sharer
         ends = (
             tasks.submit(together(map(copying.visit, copying.hosts))),
@@ -118,7 +77,7 @@ class _Copying:
     """The hosts of one copy, and the limits that they share."""
 
     def __init__(self, request: Copy, out: Listener) -> None:
-        self.hosts = [_Host(name) for name in request.hosts]
+        self.hosts = [Host(name) for name in request.hosts]
         self.ended = asyncio.Event()
         """Set when each host has the files or has failed."""
         self.last: LastPush | None = None
@@ -127,10 +86,9 @@ class _Copying:
         self._loop = asyncio.get_running_loop()
         self._began_s = self._loop.time()
         self._order: asyncio.Future[bytes] = self._loop.create_future()
-        self._logins = asyncio.Semaphore(LOGINS_MAX)
+        self._logins = Logins(request.shell)
         self._seats = asyncio.Semaphore(_hosts_at_once())
         self._unseated = self._unfinished = len(self.hosts)
-        self._rng = random.Random()
         self._manifest: Manifest | None = None
         """None until the source is read; all hosts may fail before that."""
         self._sent_bytes = self._saved_bytes = 0
@@ -153,13 +111,13 @@ class _Copying:
                     self._sent_bytes, self._saved_bytes = source.sent_bytes, source.saved_bytes
                     self._show(source, progress)
 
-    async def visit(self, host: _Host) -> None:
+    async def visit(self, host: Host) -> None:
         """Have one host fetch the files. It then serves them until this is cancelled, unless
         another host needs its seat."""
         async with self._seats, AsyncExitStack() as stack:
             self._unseated -= 1
             try:
-                session = await self._log_in(host, stack)
+                session = await self._logins.log_in(host.name, stack)
                 host.outcome = await self._fetch(host, session)
             except StrewError as error:
                 host.error = error
@@ -170,44 +128,13 @@ class _Copying:
                 except StrewError:
                     return  # it has the files all the same
 
-    async def _log_in(self, host: _Host, stack: AsyncExitStack) -> Session:
-        failures = 0
-        while True:
-            try:
-                async with self._turn_to_log_in():
-                    return await stack.enter_async_context(
-                        session_with(self._request.shell, host.name)
-                    )
-            except BusyError:
-                failures += 1
-                if failures == LOGIN_TRIES:
-                    raise
-            await asyncio.sleep(LOGIN_PAUSES.pause_s(failures, self._rng))
-
-    @asynccontextmanager
-    async def _turn_to_log_in(self) -> AsyncIterator[None]:
-        await self._logins.acquire()
-        is_held = True
-
-        def release() -> None:
-            nonlocal is_held
-            if is_held:
-                is_held = False
-                self._logins.release()
-
-        timer = self._loop.call_later(LOGIN_COUNTS_S, release)
-        try:
-            yield
-        finally:
-            timer.cancel()
-            release()
-
-    async def _fetch(self, host: _Host, session: Session) -> Downloaded:
+    async def _fetch(self, host: Host, session: Session) -> Downloaded:
         """Follow strew on a host until it has the files. Raises the error that it reports."""
         async with Tasks() as tasks:
             while True:
                 match await session.event():
-                    case {"type": "ready"}:
+                    case {"type": "ready"} as event:
+                        host.greet(event, self._request.rules)
                         tasks.start(self._send_order(session))
                     case {"type": "progress", "done_bytes": int(done_bytes)}:
                         host.done_bytes = done_bytes
@@ -222,7 +149,7 @@ class _Copying:
     async def _send_order(self, session: Session) -> None:
         session.send(await asyncio.shield(self._order))
 
-    def _end(self, host: _Host) -> None:
+    def _end(self, host: Host) -> None:
         host.after_s = self._loop.time() - self._began_s
         self._out.event("copied" if host.outcome else "failed", **host.facts())
         self._unfinished -= 1
@@ -244,46 +171,10 @@ class _Copying:
         state = TransferState(done_bytes, size_bytes, note=note, stage="spreading")
         progress.update(source.manifest.name, state)
 
-    def reached(self) -> Reached:
-        """How far the copy is."""
-        lacking = [host.name for host in self.hosts if host.outcome is None]
-        have = f"{len(self.hosts) - len(lacking)} of {counted(len(self.hosts), 'host')} have it"
-        return Reached(have, f"it is missing on {first_few(lacking, HOSTS_NAMED)}")
-
     def report(self) -> int:
-        """Give the result, and name each host that has failed. Returns the exit code."""
-        out, manifest, sent_bytes = self._out, self._manifest, self._sent_bytes
-        copied = [host for host in self.hosts if host.outcome is not None]
-        failed = [host for host in self.hosts if host.outcome is None]
-        for host in self.hosts:
-            for note in host.outcome.notes if host.outcome else [str(host.error)]:
-                out.warn(f"{host.name}: {one_line(note)}")
-        seconds = max((host.after_s for host in copied), default=0.0)
-        if copied and manifest is not None:
-            out.line(
-                f"{manifest.name} ({format_size(manifest.size_bytes)}) is on {len(copied)} of "
-                f"{counted(len(self.hosts), 'host')} after {format_duration(seconds)}; "
-                f"this machine sent {travelled(sent_bytes, self._saved_bytes)}"
-            )
-        out.result(
-            artifact=manifest.id if manifest is not None else None,
-            size_bytes=manifest.size_bytes if manifest is not None else None,
-            sent_bytes=sent_bytes,
-            saved_bytes=self._saved_bytes,
-            seconds=seconds,
-            copied=[host.facts() for host in copied],
-            failed=[host.facts() for host in failed],
-        )
-        if not failed:
-            return 0
-        out.failure(
-            PartialError(
-                f"{len(failed)} of {counted(len(self.hosts), 'host')} failed: "
-                f"{first_few([host.name for host in failed], HOSTS_NAMED)}",
-                hint="after the remedy, run the same command again: it sends only what is missing",
-            )
-        )
-        return PartialError.exit_code
+        """Give the result. Returns the exit code."""
+        sent = Sent(self._manifest, self._sent_bytes, self._saved_bytes)
+        return report(self.hosts, sent, self._out)
 
 
 _UPDATE: Final = "install the same version of strew on all hosts"
@@ -302,6 +193,7 @@ def _order_for(request: Copy, offer: Shared) -> bytes:
         port=request.share.listen.port,
         selection=EVERYTHING if push.hf_cache else push.kept.selection,  # a cache has other paths
         source=source,
+        rules=request.rules,
     )
     line = msgspec.json.encode(order) + b"\n"
     if len(line) > ORDER_BYTES_MAX:

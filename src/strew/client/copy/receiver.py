@@ -21,6 +21,7 @@ from strew.client.tickets.ticket import parse_ticket
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
 from strew.settings.settings import Settings
+from strew.store.merge.rules import MERGING, MergeRules
 from strew.store.system.textfile import expanded
 from strew.tasks import Tasks, in_thread
 
@@ -44,6 +45,7 @@ class Order(msgspec.Struct, frozen=True):
     """The patterns that the sharer has applied."""
     source: Source | None = None
     """None if the source is no path."""
+    rules: MergeRules = MERGING
 
 
 async def receive(settings: Settings, out: Listener) -> None:
@@ -58,7 +60,7 @@ async def receive(settings: Settings, out: Listener) -> None:
             raise UsageError("--receive is for the hosts that 'strew cp' starts") from None
         try:
             async with Tasks() as tasks:
-                out.event("ready")
+                out.event("ready", merges=True)
                 saying = tasks.submit(_say_alive(out))
                 if line := await reader.readline():
                     fetching = tasks.submit(_fetch(_order_in(line), settings, out))
@@ -101,6 +103,7 @@ async def _fetch(order: Order, settings: Settings, out: Listener) -> None:
         is_selected=True,
         wording=_WORDING,
         replace=order.replace,
+        rules=order.rules,
         stays=True,
         leaves_nothing=True,
         port=order.port if _is_free(order.port) else 0,
