@@ -1,13 +1,11 @@
 """Which hosts `strew cp` is to copy to."""
 
-import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from strew.client.copy.hosts import expand_hosts, parse_destination, read_hosts
-from strew.client.copy.shells import Shell, job_hosts, shell_for
+from strew.client.copy.slurm import job_hosts
 from strew.errors import UsageError
 
 
@@ -112,26 +110,6 @@ def test_an_inventory_says_how_to_log_in(tmp_path: Path) -> None:
     (tmp_path / "hosts").write_text(INVENTORY)
     logins = "me@10.0.0.1 ssh://www@[fd00::2]:2222 www@gpu1 own@gpu2 site@delta"
     assert read_hosts(tmp_path / "hosts") == logins.split()
-
-
-@pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
-def test_ssh_leaves_out_what_is_set_up_for_interactive_logins(tmp_path: Path) -> None:
-    config = tmp_path / "config"
-    config.write_text("RequestTTY force\nRemoteCommand tmux attach\nLocalForward 8888 db:80\n")
-    ssh, *words = shell_for(None, None, is_job=False).command("ssh://me@db:2222")
-    shown = subprocess.check_output([ssh, "-G", "-F", config, *words], text=True)
-    assert {"user me", "port 2222", "requesttty false"} <= set(shown.splitlines())
-    assert "tmux" not in shown and "8888" not in shown
-
-
-def test_a_folder_that_all_can_write_to_is_named_but_not_tried(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    tmp_path.chmod(0o777)
-    monkeypatch.setattr("sysconfig.get_path", lambda _: str(tmp_path))
-    shell = Shell(("ssh",))
-    assert bytes(tmp_path) not in shell.script()
-    assert f"--remote-strew {tmp_path}/strew " in shell.not_found().hint
 
 
 def test_the_hosts_of_a_job() -> None:

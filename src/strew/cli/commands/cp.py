@@ -26,7 +26,8 @@ from strew.client.connection import deadline
 from strew.client.copy.copying import Copy, run_copy
 from strew.client.copy.hosts import parse_destination, read_hosts, unique
 from strew.client.copy.receiver import receive
-from strew.client.copy.shells import job_hosts, shell_for
+from strew.client.copy.shells import shell_for
+from strew.client.copy.slurm import job_hosts
 from strew.client.remote_sources import is_address, name_in
 from strew.errors import UsageError, quoted
 from strew.store.system.textfile import expanded

@@ -15,18 +15,16 @@ import signal
 import stat
 import subprocess
 import sysconfig
-from collections import deque
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
-from strew.client.copy.hosts import expand_hosts
-from strew.errors import ConfigurationError, StrewError, UnavailableError, UsageError, quoted
+from strew.client.copy.slurm import Srun
+from strew.client.copy.ssh import BUSY, Ssh
+from strew.errors import ConfigurationError, StrewError, UnavailableError, quoted
 from strew.tasks import uninterrupted
-
-CONNECT_WITHIN_S: Final = 15
 
 SILENT_S: Final = 60.0
 """A host that says nothing for this long has failed. strew there speaks every few seconds."""
@@ -40,41 +38,11 @@ END_WITHIN_S: Final = 10.0
 
 END_LOOK_EVERY_S: Final = 0.02
 
-LINE_BYTES_MAX: Final = 64 << 10
-WORDS_KEPT: Final = 5
-"""Lines that are not from strew and are kept, to tell why a shell has ended."""
+LINE_BYTES_MAX: Final = 1 << 20
+SAID_BYTES_MAX: Final = 4 << 10
+"""How much is kept of the output that is no event, to tell why a shell has ended."""
 
 _EVENT: Final = '{"type":'
-
-_SSH: Final = (
-    *("ssh", "-T", "-x", "-a", "-oBatchMode=yes", f"-oConnectTimeout={CONNECT_WITHIN_S}"),
-    *("-oRemoteCommand=none", "-oPermitLocalCommand=no", "-oClearAllForwardings=yes"),
-)
-"""As scp does, it turns off what ~/.ssh/config sets up for interactive logins."""
-
-_SRUN: Final = (
-    *("srun", "--nodes=1", "--ntasks=1", "--ntasks-per-node=1"),
-    *("--overlap", "--mpi=none", "--cpu-bind=none", "--job-name=strew", "--quiet"),
-)
-"""`--overlap` runs beside the steps of the job, which may hold all its processors."""
-
-_BUSY: Final = ("kex_exchange_identification", "ssh_exchange_identification", "maxstartups")
-"""What ssh says if sshd has too many connections that are not logged in yet."""
-
-_REMEDIES: Final = {
-    "could not resolve": "check the name of the host",
-    "host key": "log in once with ssh, to check and accept its host key",
-    "permission denied (": "ssh must log in without a prompt: use ssh-copy-id and ssh-add",
-    "command-line and remote command": "add -o RemoteCommand=none to the ssh of --rsh",
-    "connection refused": "check that sshd runs there",
-    **dict.fromkeys(
-        ("timed out", "no route to host", "network is unreachable"),
-        "check that the host is up, and that no firewall blocks ssh",
-    ),
-    **dict.fromkeys(_BUSY, "sshd there refuses connections: see its log, and its MaxStartups"),
-    "srun: error": "check that the host is in this job, and that 'sinfo' shows it as up",
-}
-"""By a part of what the remote shell has said, in lower case."""
 
 _NOT_FOUND: Final = 127
 
@@ -83,17 +51,29 @@ class BusyError(UnavailableError):
     """sshd has dropped the connection before the login. Another attempt may work."""
 
 
+class Launcher(Protocol):
+    """A program that starts `sh` on a host, and connects its standard streams."""
+
+    @property
+    def program(self) -> str: ...
+
+    @property
+    def remedies(self) -> Mapping[str, str]:
+        """By a part of what the program has said, in lower case. The first that fits is shown."""
+
+    def command(self, host: str) -> list[str]:
+        """Its last word names the `sh` of the host."""
+
+    def environment(self, host: str) -> Mapping[str, str]: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Shell:
     """How hosts are reached. `strew` is the shell command that runs strew there; empty to look for
     it."""
 
-    words: tuple[str, ...]
-    host_prefix: str = ""
+    launcher: Launcher
     strew: str = ""
-
-    def command(self, host: str) -> list[str]:
-        return [*self.words, self.host_prefix + host, "sh"]
 
     def script(self) -> bytes:
         """The line for `sh`. A login without a terminal often lacks the PATH of the user's virtual
@@ -128,32 +108,37 @@ def _own_folder() -> list[str]:
     return []
 
 
-def job_hosts(environ: Mapping[str, str]) -> list[str]:
-    """The hosts of the Slurm job in which this process runs; none outside of one."""
-    return expand_hosts(environ.get("SLURM_JOB_NODELIST") or environ.get("SLURM_NODELIST", ""))
-
-
 def shell_for(rsh: str | None, strew: str | None, *, is_job: bool) -> Shell:
     """The shell of --rsh; else srun for the hosts of a job, and ssh for others. Raises UsageError
     if `rsh` is not a command, and ConfigurationError if its program is not installed."""
-    if rsh is None:
-        shell = Shell(_SRUN, "--nodelist=", strew or "") if is_job else Shell(_SSH, "", strew or "")
-    else:
-        try:
-            program, *arguments = shlex.split(rsh)
-        except ValueError:
-            raise UsageError("--rsh is not a command", hint="such as --rsh 'ssh -p 2222'") from None
-        shell = Shell((os.path.expanduser(program), *arguments), "", strew or "")
-    if shutil.which(shell.words[0]) is None:
+    launcher: Launcher = Srun(os.environ) if is_job and rsh is None else Ssh(rsh)
+    if shutil.which(launcher.program) is None:
         raise ConfigurationError(
-            f"cannot find the program {shell.words[0]!r}",
+            f"cannot find the program {launcher.program!r}",
             hint="install it, or name another remote shell with --rsh",
         )
-    return shell
+    return Shell(launcher, strew or "")
+
+
+class _Input(asyncio.BaseProtocol):
+    """Tells when a pipe takes more."""
+
+    def __init__(self) -> None:
+        self.has_room = asyncio.Event()
+        self.has_room.set()
+
+    def pause_writing(self) -> None:
+        self.has_room.clear()
+
+    def resume_writing(self) -> None:
+        self.has_room.set()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.has_room.set()
 
 
 class Session:
-    """A running remote shell, which costs two descriptors. It is a plain Popen, because asyncio
+    """A running remote shell, which costs three descriptors. It is a plain Popen, because asyncio
     would take a thread or another descriptor to wait for each.
 
     Its streams are pipes. One socket would not do for all: srun reads a byte from it whenever it
@@ -162,14 +147,15 @@ class Session:
     def __init__(self, shell: Shell, host: str) -> None:
         """Start it. Raises UnavailableError if this machine cannot."""
         self._shell = shell
-        self._command = command = shell.command(host)
+        self._command = command = shell.launcher.command(host)
         try:
             self._process = subprocess.Popen(
                 command,
                 bufsize=0,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
+                stderr=subprocess.PIPE,
+                env=shell.launcher.environment(host),
                 start_new_session=True,  # Ctrl-C must not end it before the host has cleaned up
             )
         except OSError as error:
@@ -177,23 +163,46 @@ class Session:
                 f"cannot start {command[0]} on this machine: {error.strerror}",
                 hint="check the program, and the limits of 'ulimit -n' and 'ulimit -u'",
             ) from None
-        assert self._process.stdin is not None
-        self._input = self._process.stdin
-        os.set_blocking(self._input.fileno(), False)
+        assert self._process.stderr is not None
+        self._errors = self._process.stderr
         self._reader = asyncio.StreamReader(LINE_BYTES_MAX)
+        self._flow = _Input()
+        self._input: asyncio.WriteTransport | None = None
         self._output: asyncio.BaseTransport | None = None
-        self._words: deque[str] = deque(maxlen=WORDS_KEPT)
+        self._said = b""
 
     async def listen(self) -> None:
-        """Begin to read its output."""
-        self._output, _ = await asyncio.get_running_loop().connect_read_pipe(
+        """Connect its streams to the event loop."""
+        loop = asyncio.get_running_loop()
+        os.set_blocking(self._errors.fileno(), False)
+        loop.add_reader(self._errors, self._read_errors)
+        self._input, _ = await loop.connect_write_pipe(lambda: self._flow, self._process.stdin)
+        self._output, _ = await loop.connect_read_pipe(
             lambda: asyncio.StreamReaderProtocol(self._reader), self._process.stdout
         )
 
     def send(self, line: bytes) -> None:
-        """Write a line, which fits into the pipe. If the shell has ended, `event` tells why."""
-        with suppress(OSError):
+        """Write a little, without waiting. If the shell has ended, `event` tells why."""
+        if self._input is not None and not self._input.is_closing():
             self._input.write(line)
+
+    async def write(self, data: bytes) -> None:
+        """Write any amount, and wait until the shell has taken nearly all that was written. The
+        data is queued whole before the wait, so calls of this and of `send` keep their order, also
+        if they are cancelled. Raises UnavailableError if the shell has ended; `event` tells why."""
+        self.send(data)
+        await self._flow.has_room.wait()
+        if self._input is None or self._input.is_closing():
+            raise UnavailableError("the connection has ended")
+
+    def _read_errors(self) -> None:
+        data = self._errors.read(LINE_BYTES_MAX)
+        if data == b"":
+            asyncio.get_running_loop().remove_reader(self._errors)
+        self._keep(data or b"")
+
+    def _keep(self, said: bytes) -> None:
+        self._said = (self._said + said)[-SAID_BYTES_MAX:]
 
     async def event(self) -> dict[str, Any]:
         """The next line of strew. Raises UnavailableError, with the remedy, if the shell ends or
@@ -205,7 +214,7 @@ class Session:
                     with suppress(ValueError):
                         return dict(json.loads(begin + rest))
                     if before.strip():
-                        self._words.append(before.strip())
+                        self._keep(f"{before.strip()}\n".encode())
                 await self._ended()
         except TimeoutError:
             raise UnavailableError(
@@ -229,14 +238,16 @@ class Session:
 
     def _failure(self) -> StrewError:
         """The error for a shell that has ended too early."""
-        code, said = self._process.returncode, " ".join(self._words).lower()
-        last = self._words[-1] if self._words else f"{self._command[0]} ended with exit code {code}"
+        self._read_errors()
+        lines = [*filter(None, map(str.strip, self._said.decode("utf-8", "replace").splitlines()))]
+        code = self._process.returncode
+        last = lines[-1] if lines else f"{self._command[0]} ended with exit code {code}"
         if code == _NOT_FOUND:
             return self._shell.not_found()
-        for part, remedy in _REMEDIES.items():
-            if part in said:
-                line = next((word for word in reversed(self._words) if part in word.lower()), last)
-                return (BusyError if part in _BUSY else UnavailableError)(line, hint=remedy)
+        for part, remedy in self._shell.launcher.remedies.items():
+            for line in reversed(lines):
+                if part in line.lower():
+                    return (BusyError if part in BUSY else UnavailableError)(line, hint=remedy)
         trial = shlex.join([*self._command[:-1], "strew", "--version"])
         return UnavailableError(last, hint=f"check that this works: {trial}")
 
@@ -246,7 +257,8 @@ class Session:
 
     async def close(self, *, has_started: bool) -> None:
         """End the shell. strew there is given time to clean up, if it `has_started`."""
-        self._input.close()
+        if self._input is not None and not self._input.is_closing():
+            self._input.abort()
         with suppress(TimeoutError):
             async with asyncio.timeout(END_WITHIN_S if has_started else 0):
                 while await self._line():
@@ -261,6 +273,8 @@ class Session:
                         await self._ended()
         if self._output is not None:
             self._output.close()
+        asyncio.get_running_loop().remove_reader(self._errors)
+        self._errors.close()
 
 
 @asynccontextmanager

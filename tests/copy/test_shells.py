@@ -1,0 +1,53 @@
+"""The remote shells of `strew cp`, and their streams."""
+
+import hashlib
+import random
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from strew.client.copy.shells import Shell, session_with, shell_for
+from strew.client.copy.ssh import Ssh
+from strew.errors import UnavailableError
+
+HERE = "sh -c 'exec sh'"
+"""A remote shell that stays on this machine."""
+
+
+@pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
+def test_ssh_leaves_out_what_is_set_up_for_interactive_logins(tmp_path: Path) -> None:
+    config = tmp_path / "config"
+    config.write_text("RequestTTY force\nRemoteCommand tmux attach\nLocalForward 8888 db:80\n")
+    ssh, *words = shell_for(None, None, is_job=False).launcher.command("ssh://me@db:2222")
+    shown = subprocess.check_output([ssh, "-G", "-F", config, *words], text=True)
+    assert {"user me", "port 2222", "requesttty false"} <= set(shown.splitlines())
+    assert "tmux" not in shown and "8888" not in shown
+
+
+def test_a_folder_that_all_can_write_to_is_named_but_not_tried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tmp_path.chmod(0o777)
+    monkeypatch.setattr("sysconfig.get_path", lambda _: str(tmp_path))
+    shell = Shell(Ssh(None))
+    assert bytes(tmp_path) not in shell.script()
+    assert f"--remote-strew {tmp_path}/strew " in shell.not_found().hint
+
+
+async def test_what_is_written_arrives_in_order() -> None:
+    data = random.Random(1).randbytes(3 << 20)
+    answer = """printf '{"type":"sum","of":"%s",' $(head -c 3145730 | sha256sum | cut -c-64)"""
+    long = """echo noise >&2; printf '"more":"%0900000d"}\\n' 0"""
+    shell = shell_for(HERE, f"""echo '{{"type":"ready"}}'; {answer}; {long}; :""", is_job=False)
+    async with session_with(shell, "a") as session:
+        await session.event()
+        session.send(b"<")
+        await session.write(data)
+        session.send(b">")
+        event = await session.event()
+        assert event["of"] == hashlib.sha256(b"<" + data + b">").hexdigest()
+        assert len(event["more"]) == 900_000
+        with pytest.raises(UnavailableError, match="has ended"):
+            await session.write(data)
