@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import re
 import secrets
 from typing import Never
@@ -18,6 +19,7 @@ from strew.content.paths import broken_name_rule, display_name
 from strew.content.reference import Name
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError, quoted
+from strew.settings.hub import ENDPOINT, hub_in
 from strew.tasks import in_thread
 
 SCHEMES = ("https://", "http://", "s3://", "hf://")
@@ -31,14 +33,19 @@ def is_address(text: str) -> bool:
     return text.lower().startswith(SCHEMES)
 
 
-def name_in(address: str) -> str:
-    """The last part of an address."""
+def unversioned(address: str) -> str:
+    """An address without the revision of a model, and without the query of a URL."""
     scheme, _, rest = address.strip().partition("://")
     if scheme.lower() == "hf":
         rest = re.sub(r"@(refs/(pr|convert)/)?[^/]*", "", rest, count=1)
     elif scheme.lower() != "s3":
         rest = unquote(re.split("[?#]", rest)[0])
-    return display_name(rest.rstrip("/").rpartition("/")[2])
+    return f"{scheme.lower()}://{rest.rstrip('/')}"
+
+
+def name_in(address: str) -> str:
+    """The last part of an address."""
+    return display_name(unversioned(address).rpartition("/")[2])
 
 
 def file_name_in(text: str | None, source: str) -> str:
@@ -99,7 +106,8 @@ class Import:
         report = await self.client.import_from(self._request, self._name)
         if report.stage == "failed":
             message = f"{self.client.address}: {report.reason}"
-            raise error_kind(report.code)(message, hint=report.hint)
+            hint = "; ".join(filter(None, (self._other_hub(report), report.hint)))
+            raise error_kind(report.code)(message, hint=hint)
         if (report.stage == "done") != (report.artifact is not None):
             raise ProtocolError(f"{self.client.address} did not say what it read")
         self.report = report
@@ -110,8 +118,18 @@ class Import:
 
     def warn(self, out: Listener) -> None:
         """Show the warnings of the latest report."""
-        for warning in self.report.warnings:
+        for warning in filter(None, (*self.report.warnings, self._other_hub(self.report))):
             out.warn(one_line(warning))
+
+    def _other_hub(self, report: ImportReport) -> str:
+        """Says so if a model does not come from the hub that this user's other programs ask."""
+        meant = hub_in(os.environ)
+        if not self._request.address.startswith("hf://") or meant in (None, report.hub):
+            return ""
+        return (
+            f"{ENDPOINT} is not used, as {self.client.address} reads models from "
+            f"{report.hub or 'the hub'}, which its setting hf-upstream names"
+        )
 
     async def finish(self, progress: TransferListener | None = None) -> ArtifactId:
         """Wait until the process has all of it."""

@@ -7,6 +7,7 @@ inode and time of the last change must be the same.
 """
 
 import os
+import socket
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
@@ -15,9 +16,13 @@ from typing import Self
 import msgspec
 
 from strew.client.download_folder import boot_id
+from strew.client.push import Push, is_path
+from strew.client.remote_sources import is_address, unversioned
+from strew.client.state_folder import short_digest
 from strew.content.manifest import Manifest
 from strew.errors import UsageError
 from strew.store.system.posix import as_disk_errors, is_local_disk
+from strew.store.system.textfile import expanded
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -99,3 +104,23 @@ def _stamp(root: Path, manifest: Manifest) -> bytes:
                 stamp.update(b"%d %d" % (status.st_size, int(status.st_mtime)))
             stamp.update(b"\n")
     return stamp.digest()
+
+
+def origin_of(push: Push) -> str:
+    """What later copies of the same source have in common. Hosts keep it, so it is a digest. It is
+    empty for an id, which has no later versions."""
+    source = push.source
+    if not isinstance(source, str):
+        return "standard input"
+    if not is_path(source):
+        return short_digest(unversioned(source)) if is_address(source) else ""
+    path = os.path.realpath(expanded(source))
+    return short_digest(f"{_machine() if is_local_disk(path) else ''}:{path}")
+
+
+def _machine() -> str:
+    """A text that only this machine has, also after a restart."""
+    with suppress(OSError, ValueError):
+        if number := Path("/etc/machine-id").read_text().strip():
+            return number
+    return socket.gethostname()
