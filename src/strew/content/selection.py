@@ -2,68 +2,56 @@
 
 A file is selected if it matches a pattern of `include`, or there is none, and no pattern of
 `exclude`. Links and empty folders count as files; other folders come with what is selected in them.
-
-    *.json      without a slash: that name in any folder
-    onnx/*.pb   with a slash at the start or inside: a path from the top
-    logs/       with a slash at the end: only a folder
-    a/**/b      `**` stands for any number of folders; `*`, `?` and `[..]` stay within one name
-    *.{h5,ot}   one of several texts
+strew.content.patterns says what one pattern means.
 
 A pattern that matches a folder matches all that is in it. Patterns may come from another machine,
 so a path is compared name by name with all of them at once, and nothing is tried twice.
 """
 
-import fnmatch
-import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple, Self
 
+from strew.content.patterns import Pattern, alternatives, parse_pattern
 from strew.errors import NotFoundError, UsageError, quoted
 
 PATTERNS_MAX = 256
 """Patterns of one flag, with each alternative in braces counted. Every file is compared with
 all."""
 
-PATTERN_CHARS_MAX = 1024
-
 Patterns = str | Iterable[str] | None
-
-_BRACES = re.compile(r"\{([^{}]*,[^{}]*)\}")
-
-
-class _Step(NamedTuple):
-    """The part of a pattern for one name of a path. Without `matches` it is `**`."""
-
-    matches: Callable[[str], object] | None
-    is_last: bool = False
-    needs_folder: bool = False
 
 
 class _Progress(NamedTuple):
-    """How far the patterns of one flag have come along a path. `waiting` has the indexes of the
-    steps that the next name is compared with."""
+    """How far the patterns of one flag have come along a path. `waiting` has those that can still
+    match, each with the indexes of the steps that the next name is compared with."""
 
-    steps: tuple[_Step, ...]
-    waiting: frozenset[int]
+    waiting: tuple[tuple[Pattern, tuple[int, ...]], ...]
     has_matched: bool = False
 
     def after(self, name: str, *, is_folder: bool) -> "_Progress":
         if self.has_matched:
             return self
-        waiting = set()
-        for index in self.waiting:
-            step = self.steps[index]
-            if step.matches is None:
-                waiting |= {index, index + 1}
-            elif not step.matches(name):
-                continue
-            elif not step.is_last:
-                waiting |= _beginning_at(self.steps, index + 1)
-            elif is_folder or not step.needs_folder:
-                return _Progress(self.steps, frozenset(), has_matched=True)
-        return _Progress(self.steps, frozenset(waiting))
+        waiting = []
+        for pattern, indexes in self.waiting:
+            following: list[int] = []
+            for index in indexes:
+                step = pattern.steps[index]
+                if step.is_at_any_depth:
+                    following = [index]  # it can wait for all that the earlier steps could reach
+                if not step.matches(name):
+                    continue
+                if index + 1 == len(pattern.steps):
+                    if is_folder or not pattern.needs_folder:
+                        return _Progress((), has_matched=True)
+                elif pattern.steps[index + 1].is_at_any_depth:
+                    following = [index + 1]
+                else:
+                    following.append(index + 1)
+            if following:
+                waiting.append((pattern, tuple(following)))
+        return _Progress(tuple(waiting))
 
 
 class Match(NamedTuple):
@@ -190,6 +178,8 @@ def _remedy(flag: str, pattern: str, name: str) -> str:
     first, _, rest = pattern.removeprefix("./").lstrip("/").partition("/")
     if first == name and rest:
         return f" (paths begin inside the folder: write {quoted('/' + rest)})"
+    if rest.strip("/") and not pattern.startswith(("/", "./", "**")):
+        return f" (it is a path from the top: for any folder, write {quoted('**/' + pattern)})"
     return ""
 
 
@@ -200,55 +190,15 @@ def _as_tuple(patterns: Patterns) -> tuple[str, ...]:
 @lru_cache(maxsize=16)
 def _compiled(flag: str, patterns: tuple[str, ...]) -> _Progress:
     """The patterns of a flag before the first name. Raises UsageError if one is invalid."""
-    steps: list[_Step] = []
-    starts = []
-    for pattern in _expanded(flag, patterns):
-        starts.append(len(steps))
-        steps += _steps_of(flag, pattern)
-    known = tuple(steps)
-    return _Progress(known, frozenset().union(*(_beginning_at(known, start) for start in starts)))
-
-
-def _beginning_at(steps: tuple[_Step, ...], index: int) -> set[int]:
-    """`**` may stand for no folder, so the step after it waits too."""
-    return {index} if steps[index].matches is not None else {index, index + 1}
-
-
-def _expanded(flag: str, patterns: tuple[str, ...]) -> list[str]:
-    """One pattern for each alternative in braces."""
-    done: list[str] = []
-    left = list(patterns)
-    while left:
-        if len(done) + len(left) > PATTERNS_MAX:
+    waiting = []
+    for given in patterns:
+        try:
+            for text in alternatives(given):
+                waiting.append((parse_pattern(text), (0,)))
+                if len(waiting) > PATTERNS_MAX:
+                    break
+        except UsageError as error:
+            raise UsageError(f"{flag} {quoted(given)} {error.message}", hint=error.hint) from None
+        if len(waiting) > PATTERNS_MAX:
             raise UsageError(f"{flag}: more than {PATTERNS_MAX} patterns", hint="use wildcards")
-        pattern = left.pop()
-        if len(pattern) > PATTERN_CHARS_MAX:
-            raise UsageError(f"{flag}: a pattern has more than {PATTERN_CHARS_MAX} characters")
-        if braces := _BRACES.search(pattern):
-            before, after = pattern[: braces.start()], pattern[braces.end() :]
-            left += (before + text + after for text in braces[1].split(","))
-        else:
-            done.append(pattern)
-    return done
-
-
-def _steps_of(flag: str, pattern: str) -> list[_Step]:
-    """The steps of a pattern without braces. `**` is never the last, and never follows itself."""
-    names = [name for name in pattern.split("/") if name not in ("", ".")]
-    if not names or ".." in names:
-        raise UsageError(
-            f"{flag} {quoted(pattern)} names nothing inside a folder",
-            hint="write a pattern such as '*.json' or 'onnx/'",
-        )
-    if "/" not in pattern.rstrip("/"):
-        names.insert(0, "**")
-    if names[-1] == "**":
-        names.append("*")
-    steps: list[_Step] = []
-    for name in names:
-        if name.startswith("**") and (not steps or steps[-1].matches is not None):
-            steps.append(_Step(None))  # also for `**.jpg`, as rclone's users write it
-        if name != "**":
-            steps.append(_Step(re.compile(fnmatch.translate(name)).match))
-    steps[-1] = steps[-1]._replace(is_last=True, needs_folder=pattern.endswith("/"))
-    return steps
+    return _Progress(tuple(waiting))
