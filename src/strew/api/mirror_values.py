@@ -209,7 +209,8 @@ class ImportReport(msgspec.Struct, frozen=True, kw_only=True):
     `code`, `reason` and `hint` say why it `failed`. While it is read, it may spread as the
     artifact `provisional`, whose chunks have the seals of its first reader or of `readers`.
     `digest` is that of a container image. `left_out` has the first names in the paths of a model's
-    files that were not selected. `warnings` name the patterns that matched nothing."""
+    files that were not selected. `warnings` name the patterns that matched nothing. `hub` is
+    the hub from which a model is read."""
 
     stage: Literal["finding", "reading", "hashing", "done", "failed"] = "finding"
     size_bytes: int = 0
@@ -224,6 +225,7 @@ class ImportReport(msgspec.Struct, frozen=True, kw_only=True):
     digest: str = ""
     left_out: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    hub: str = ""
 
 
 IMAGE_MIRROR_PATH = "_strew/mirror"

@@ -22,6 +22,7 @@ from typing import Any, Literal
 import msgspec
 
 from strew.errors import ConfigurationError, StrewError, UsageError, quoted
+from strew.settings.hub import ENDPOINT, hub_in
 from strew.settings.keys import ANY_KEYS, KEYS, RATE_BOTH, SETTINGS
 from strew.settings.secret import read_database, read_fleet_key, read_secret, read_small, read_token
 from strew.settings.setting import Setting, parse_listen, variable_for
@@ -250,6 +251,8 @@ def _from_defaults(environ: Mapping[str, str], role: Role) -> dict[str, _Given]:
     }
     if role in _ROLE_LISTEN:
         layer["listen"] = _Given((_ROLE_LISTEN[role],), Origin(Precedence.DEFAULT, "default"))
+    if hub := hub_in(environ):
+        layer["hf-upstream"] = _Given((hub,), Origin(Precedence.DEFAULT, ENDPOINT))
     folder = default_data_folder(environ, role)
     if folder:
         layer["data"] = _Given((str(folder),), Origin(Precedence.DEFAULT, "default"))

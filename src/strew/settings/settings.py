@@ -650,7 +650,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "hf-upstream",
             parse_hub,
-            "Hugging Face hub that models are read from",
+            "Hugging Face hub that models are read from; HF_ENDPOINT replaces the default",
             default="https://huggingface.co",
             unit="URL",
         ),

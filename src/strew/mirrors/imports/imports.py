@@ -210,6 +210,8 @@ class Imports:
             )
             job.update(digest=prefetch.digest)
             return remote
+        if what.address.startswith("hf://"):
+            job.update(hub=self._sources.repositories.base)
         remote = await self._sources.remote(
             what.address,
             publishes=bool(what.reference),

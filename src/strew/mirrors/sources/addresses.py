@@ -8,9 +8,10 @@ from functools import partial
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
 from strew.mirrors.sources import buckets
+from strew.mirrors.sources.hub_token import token_of_machine
 from strew.mirrors.sources.models import at_hub
 from strew.mirrors.sources.remote import Remote
-from strew.mirrors.sources.repositories import HubCaller, ReadPage, Repositories, token_of_machine
+from strew.mirrors.sources.repositories import HubCaller, ReadPage, Repositories
 from strew.mirrors.sources.retries import LONG, Patience, retried
 from strew.mirrors.sources.stored_first import FindStored
 from strew.mirrors.sources.upstream import Allowed, Upstream, url_from
@@ -67,8 +68,9 @@ class Sources:
         if hf_cache and scheme != "hf":
             raise UsageError("--hf-cache is for hf:// addresses")
         if scheme == "hf":
-            caller = HubCaller(token_of_machine(), is_machine=True) if publishes else HubCaller()
             repositories = self._published if publishes else self.repositories
+            token = token_of_machine(repositories.base)
+            caller = HubCaller(token, is_machine=True) if publishes else HubCaller()
             finding = partial(
                 at_hub, repositories, address, caller, as_cache=hf_cache, selection=selection
             )

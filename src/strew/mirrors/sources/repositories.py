@@ -13,13 +13,11 @@ import asyncio
 import enum
 import hashlib
 import math
-import os
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from functools import partial
-from pathlib import Path
 from typing import Annotated, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -32,6 +30,7 @@ from strew.api.mirror_values import PART_OF_MAX
 from strew.content.paths import hides_something
 from strew.errors import DeniedError, ProtocolError, UsageError, quoted
 from strew.mirrors.sources.description import Expected
+from strew.mirrors.sources.hub_token import token_of_machine
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.retries import BRIEF, HIDDEN, SourceRefused, retried
 from strew.mirrors.sources.stored_first import FindStored
@@ -322,7 +321,9 @@ class CommitView:
         self._hub = repositories
         self._access = access
         self._token = _token_for(access, caller)
-        self._machine_token = caller.token if caller.is_machine else token_of_machine()
+        self._machine_token = (
+            caller.token if caller.is_machine else token_of_machine(repositories.base)
+        )
 
     @property
     def is_public(self) -> bool:
@@ -379,7 +380,8 @@ class CommitView:
             if not token:
                 raise DeniedError(
                     "this node has no token for the hub, which private and gated repositories need",
-                    hint="set HF_TOKEN for it; its service reads /etc/strew/sources.env",
+                    hint="set HF_TOKEN for it, with no HF_ENDPOINT of another hub; "
+                    "its service reads /etc/strew/sources.env",
                 )
         part_of = f"hf://{self.repository.name}@{self.commit[:7]}"[:PART_OF_MAX]
         return Location(
@@ -484,18 +486,6 @@ class CommitView:
             return Expected(int(size), sha256=digest)
         # a digest of 64 digits may be git's or that of a large file: the list knows
         return Expected(int(size), git_blob=digest) if len(digest) != _SHA256_CHARS else None
-
-
-def token_of_machine() -> str:
-    """The token that Hugging Face's own client would use here."""
-    cache = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
-    home = os.environ.get("HF_HOME") or f"{cache}/huggingface"
-    path = Path(os.path.expanduser(os.environ.get("HF_TOKEN_PATH") or f"{home}/token"))
-    token = os.environ.get("HF_TOKEN") or os.environ.get("HUGGING_FACE_HUB_TOKEN", "")
-    try:
-        return "".join((token or path.read_text("utf-8-sig")).split())
-    except (OSError, UnicodeDecodeError):
-        return ""
 
 
 def _token_for(access: _Access, caller: HubCaller) -> str:

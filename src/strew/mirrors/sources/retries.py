@@ -79,7 +79,8 @@ class SourceRefused(UnavailableError):
         if self.status in (401, 403):
             return DeniedError(
                 f"{self.message}: this needs a permission",
-                hint="use a signed URL; for a hub, set HF_TOKEN for that process",
+                hint="use a signed URL; for a hub, set HF_TOKEN for that process, "
+                "with no HF_ENDPOINT of another hub",
             )
         return UnavailableError(self.message, hint="try again later")
 

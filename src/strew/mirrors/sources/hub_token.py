@@ -1,0 +1,43 @@
+"""This machine's token for a Hugging Face hub. It is sent only to the hub that it was given for."""
+
+import os
+from pathlib import Path
+
+from strew.errors import ConfigurationError, UsageError
+from strew.settings.hub import ENDPOINT, PUBLIC_HUB, endpoint_in, is_own_mirror, is_same_server
+from strew.settings.setting import parse_hub
+
+_PUBLIC_PREFIX = "hf_"
+"""How the tokens of the public hub begin."""
+
+
+def token_of_machine(hub: str) -> str:
+    """The token that Hugging Face's own client would use here, if it belongs to `hub`.
+
+    Raises ConfigurationError if HF_ENDPOINT is invalid and no setting names another hub, as the
+    public hub is then not the one that was meant."""
+    is_public = is_same_server(hub, PUBLIC_HUB)
+    given = os.environ.get("HF_TOKEN") or os.environ.get("HUGGING_FACE_HUB_TOKEN", "")
+    token = "".join((given or _saved_login()).split())
+    if not (endpoint := endpoint_in(os.environ)):
+        return token if given or is_public else ""  # the login was made at the public hub
+    try:
+        endpoint = parse_hub(endpoint)
+    except UsageError as error:
+        if is_public:
+            raise ConfigurationError(f"{ENDPOINT}: {error.message}", hint=error.hint) from None
+        return ""
+    if is_own_mirror(endpoint):  # its node may read from another hub than this process does
+        return token if not is_public or token.startswith(_PUBLIC_PREFIX) else ""
+    return token if is_same_server(endpoint, hub) else ""
+
+
+def _saved_login() -> str:
+    """The content of the file that `hf auth login` writes."""
+    cache = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
+    home = os.environ.get("HF_HOME") or f"{cache}/huggingface"
+    path = Path(os.path.expanduser(os.environ.get("HF_TOKEN_PATH") or f"{home}/token"))
+    try:
+        return path.read_text("utf-8-sig")
+    except (OSError, UnicodeDecodeError):
+        return ""
