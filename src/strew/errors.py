@@ -31,10 +31,24 @@ _CREDENTIALS = re.compile(
     r"(?P<url>//|\w:/(?!/))"
     r"(?:[^\s/?#]{12,500}@|[^\s/?#:]{0,255}:[^\s/?#]{0,500}@|"
     r"(?![^\s:/]{0,255}:[0-9]{1,5}/)[^\s:/]{0,255}:\S{0,500}@)"
-    r"|(?P<label>(?:password|passwd|token|secret|signature|api[_-]?key)=|authorization: *\w+ +"
-    r"|ticket\+(?=[\w-]{16}))"
+    r"|(?P<label>(?:password|passwd|token|secret|signature|api[_-]?key)=|authorization: *\w+ +)"
     r"[^\s&'\"]+",
     re.IGNORECASE,
+)
+
+_BREAK = r"(?:[\s>=]|\\{1,2}[nrt]?|%[0-3][0-9A-Fa-f]){1,20}"
+"""What a terminal, a mail program, `repr` or a URL puts into a long word."""
+
+_TICKET = re.compile(
+    # The prefix, however its + was written. Without a prefix, the version byte or the length and
+    # the mixed case of base64 show a ticket.
+    r"(?:(?P<label>(?i:ticket)(?:\+|%(?:25){0,3}2[Bb]|&\#43;|\\u002[Bb]))"
+    rf"(?:[\w-]{{16,}}|(?:{_BREAK})?A[\w-]*)"
+    r"|(?:(?<![A-Za-z])|(?<=icket))AQ[A-H](?=[\w-]{0,40}[a-z])[\w-]{28,}"
+    r"|(?<![\w-])(?=(?:[\w-]{0,60}?[a-z][A-Z]){3})(?=[\w-]{0,90}[0-9])[\w-]{72,})"
+    # the further lines, which are neither words nor flags
+    rf"(?:{_BREAK}(?=[a-z_-]{{0,40}}[A-Z0-9])[\w-]+)*",
+    re.ASCII,
 )
 
 _SCHEME = re.compile(r"[a-z][a-z0-9+.-]{0,20}:?/{1,2}", re.IGNORECASE)
@@ -48,8 +62,19 @@ _PADDING = "\ufeff \t\r\n"
 def without_credentials(text: str) -> str:
     """Hide the user and password of URLs, parameters such as `password=`, and tickets, in any
     text."""
-    may_have_one = "@" in text or "=" in text or ": " in text or "+" in text
+    text = without_tickets(text)
+    may_have_one = "@" in text or "=" in text or ": " in text
     return _CREDENTIALS.sub(_hidden, text) if may_have_one else text
+
+
+def without_tickets(text: str) -> str:
+    """Hide tickets in any text, also those that were wrapped, encoded or cut."""
+    return _TICKET.sub(lambda found: f"{found['label'] or ''}{HIDDEN}", text)
+
+
+def tickets_in(text: str) -> list[str]:
+    """The parts of a text that `without_tickets` hides, with their prefixes."""
+    return [found[0] for found in _TICKET.finditer(text)]
 
 
 def _hidden(found: re.Match[str]) -> str:

@@ -2,7 +2,12 @@
 
 import io
 import random
+import re
+import subprocess
+import sys
+import textwrap
 from pathlib import Path
+from urllib.parse import quote, quote_plus
 
 import pytest
 
@@ -66,6 +71,95 @@ def test_messages_and_logs_hide_a_ticket() -> None:
     assert without_credentials(f"cannot get {TICKET.text} now") == "cannot get ticket+*** now"
     assert TICKET.text[10:30] not in quoted(TICKET.text) + quoted(f"--x={TICKET.text}")
     assert TICKET.key.text not in repr(TICKET)
+
+
+def wrapped_at(text: str, columns: int, between: str) -> str:
+    return between.join(textwrap.wrap(text, columns, break_on_hyphens=False))
+
+
+def readable_forms(text: str) -> list[str]:
+    """As a ticket arrives from a chat, a mail, a URL or a phone."""
+    return [
+        *(f"{pair[0]}{text}{pair[1]}" for pair in ('""', "''", "``", "<>", "“”")),
+        f'"{wrapped_at(text, 60, chr(10))}".',
+        "> " + wrapped_at(text, 72, "\r\n> "),
+        wrapped_at(text, 76, "=\n"),
+        quote(text),
+        quote(wrapped_at(text, 50, "\n")),
+        f"T{text[1:]}",
+    ]
+
+
+def mangled_forms(text: str) -> list[str]:
+    return [
+        *(text.replace("+", plus) for plus in (" ", "", "-", "%252B", "&#43;", "+\n")),
+        text.removeprefix(PREFIX),
+        text[3:],
+        text[12:],
+        text.upper(),
+        f"https://chat.example.org/?t={quote_plus(text)}",
+        f"strew://{text}",
+        f"ticket={text}",
+        wrapped_at(text, 20, " "),
+        repr(wrapped_at(text, 40, "\n")),
+    ]
+
+
+def shows_part_of(text: str, said: str) -> bool:
+    return any(text[at : at + 8] in said for at in range(len(PREFIX), len(text) - 8))
+
+
+def test_a_ticket_is_accepted_as_people_pass_it_on() -> None:
+    for form in readable_forms(TICKET.text):
+        assert parse_ticket(form) == TICKET
+        assert parse_ticket(read_reference(io.BytesIO(f"{form}\n".encode()))) == TICKET
+    fenced = io.BytesIO(f"```\n{TICKET.text}\n```\n".encode())
+    assert parse_ticket(read_reference(fenced)) == TICKET
+
+
+def test_no_form_of_a_ticket_is_repeated() -> None:
+    for seed in range(100):
+        key = FleetKey(random.Random(seed).randbytes(32))
+        artifact = ArtifactId("blake3:" + random.Random(-seed).randbytes(32).hex())
+        text = Ticket(key, artifact, ("10.0.0.1",), 7311, encrypts=bool(seed % 2)).text
+        for form in (*readable_forms(text), *mangled_forms(text)):
+            for said in (without_credentials(f"no file {form!r} here"), quoted(form, 999)):
+                assert not shows_part_of(text, said), (form, said)
+
+
+@pytest.mark.parametrize("command", ["get", "show", "push", "share", "verify", "gc", "rm", "--x"])
+def test_no_command_repeats_a_mangled_ticket(command: str, tmp_path: Path) -> None:
+    text, env = TICKET.text, environment(tmp_path, STREW_AT="127.0.0.1:1")
+    split = wrapped_at(text, 30, " ").split()
+    for words in ([text.replace("+", "%252B")], [text[3:]], [f"--{text}"], split):
+        done = call(command, *words, env=env, cwd=tmp_path)
+        assert done.code and not shows_part_of(text, done.out + done.err), done.err
+
+
+def test_names_and_digests_are_not_taken_for_tickets() -> None:
+    for text in (
+        f"blake3:{'0123456789abcdef' * 4} sha512:{'0123456789abcdef' * 8}",
+        "Meta-Llama-3-70B-Instruct-abliterated-Q4_K_M-imatrix-GGUF-model-00001-of-00002.gguf",
+        f"the ticket is damaged (it begins with {PREFIX})",
+        "ed25519:11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo",
+    ):
+        assert without_credentials(text) == text
+
+
+def test_a_ticket_leaves_the_list_of_processes_before_the_slow_imports(tmp_path: Path) -> None:
+    program = """if True:
+        import os, sys
+        def show(event, arguments):
+            if event == "import" and arguments[0] in ("asyncio", "cyclopts"):
+                print(open("/proc/self/cmdline").read(), flush=True)
+                os._exit(0)
+        sys.addaudithook(show)
+        from strew.cli.main import main
+        main()"""
+    words = ["get", *wrapped_at(quote(TICKET.text), 50, " ").split(), "-o", "mine"]
+    command = [sys.executable, "-c", program, *words]
+    shown = subprocess.check_output(command, env=environment(tmp_path), text=True)
+    assert re.search(r"\0get(\0\*+){3}\0-o\0mine\0", shown)
 
 
 @pytest.mark.long

@@ -26,7 +26,7 @@ from strew.cli.terminal.output import Output
 from strew.cli.terminal.streams import finish_writing
 from strew.client.loading import without_authorities
 from strew.client.text import one_line
-from strew.errors import UsageError, may_be_key, quoted
+from strew.errors import UsageError, may_be_key, quoted, tickets_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -84,6 +84,9 @@ OPTIONAL_ARGUMENTS: dict[str, str] = {
 }
 """The arguments of commands that have optional ones, which cyclopts would show as [ARGS]."""
 
+_PACKING = ("cp", "get", "push", "share")
+"""The commands that transfer files and write no log."""
+
 
 def usage(command: str) -> str | None:
     """The first line of a command's help; None if that of cyclopts will do."""
@@ -129,6 +132,8 @@ def call(command: "Command", tokens: list[str], out: Output) -> int:
     for name, value in parsed:
         out.json, out.quiet = value.json, value.quiet
         bound.arguments[name] = out
+    if parsed and command.name in _PACKING:
+        _warn_without_zstd(out)
     if not gc.isenabled():
         gc.freeze()  # what was imported stays
         gc.enable()
@@ -144,10 +149,22 @@ def call(command: "Command", tokens: list[str], out: Output) -> int:
     return int(result) if isinstance(result, int) else 0
 
 
+def _warn_without_zstd(out: Output) -> None:
+    from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
+
+    if not HAS_ZSTD:
+        out.warn(f"{WITHOUT_ZSTD} ({ZSTD_REMEDY})")
+
+
 def _usage_error(
     error: CycloptsError, command: "Command", root: App, tokens: list[str]
 ) -> UsageError:
     """Translate an error of cyclopts into one line and a hint, without secrets."""
+    if _has_split_ticket(error, tokens):
+        return UsageError(
+            "the ticket is split into several arguments",
+            hint="run 'strew get -', and paste the ticket there",
+        )
     text = str(error)
     for token in tokens:
         for typed in (token, token.partition("=")[2]):
@@ -173,3 +190,12 @@ def _usage_error(
         text, _, near = text.partition(" Did you mean ")
         text, hint = text.rstrip("."), f"did you mean {near}" if near else hint
     return UsageError(text, hint=hint)
+
+
+def _has_split_ticket(error: CycloptsError, tokens: list[str]) -> bool:
+    """Whether the argument that the error would repeat is a further line of a ticket."""
+    further = {word for ticket in tickets_in(" ".join(tokens)) for word in ticket.split(" ")[1:]}
+    refused = (error.unused_tokens or [""])[0]
+    if isinstance(error, UnknownOptionError):
+        refused = error.token.keyword or error.token.value
+    return len(refused) > 2 and any(word in refused for word in further)

@@ -89,6 +89,10 @@ _RELOADING = ("node", "serve")
 """The commands that SIGHUP reloads instead of ending them."""
 
 _FLAGS_ANYWHERE = ("--json", "--quiet", "-q")
+
+_TICKET_CHARS_MIN = 32
+"""A shorter command line has no key, so that `strew --help` imports nothing more."""
+
 _TRUE_WORDS = frozenset({"1", "true", "yes", "on"})
 
 
@@ -101,6 +105,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     tokens = list(sys.argv[1:] if arguments is None else arguments)
     _make_streams_safe()
     try:
+        if arguments is None:
+            _hide_tickets(tokens)
         word = next((token for token in tokens if token not in _FLAGS_ANYWHERE), "")
         if arguments is None and word in _RELOADING:
             from strew.cli.hangup import survive_hangup
@@ -142,6 +148,16 @@ def help_text() -> str:
         "variables.",
     ]
     return "\n".join(lines)
+
+
+def _hide_tickets(tokens: Sequence[str]) -> None:
+    """Take tickets out of the list of processes, before the imports that take most of the start."""
+    line = " ".join(tokens)
+    if len(line) >= _TICKET_CHARS_MIN:
+        from strew.cli.inputs.process_list import hide_arguments
+        from strew.errors import tickets_in
+
+        hide_arguments(word for ticket in tickets_in(line) for word in ticket.split(" "))
 
 
 def _dispatch(tokens: list[str]) -> int:

@@ -22,6 +22,8 @@ from strew.errors import UsageError, quoted
 LINK_PREFIX = "strew://"
 
 TICKET_PREFIX = "ticket+"
+TICKET_START = re.compile(r"[\s\ufeff\"'`<>«‘“„]*ticket(?:\+|%2B)", re.IGNORECASE)
+"""The prefix as it arrives from a chat, a mail or a URL."""
 """No name contains a plus sign, so no other reference begins like a ticket of `strew share`."""
 
 LATEST = "latest"
@@ -127,7 +129,7 @@ def parse_reference(text: str, tag: str = LATEST) -> Reference:
 
 def is_ticket(text: str) -> bool:
     """Whether a reference is meant to be a ticket; see strew.client.tickets.ticket."""
-    return text.lstrip("\ufeff").lstrip().startswith(TICKET_PREFIX)
+    return TICKET_START.match(text) is not None
 
 
 def refuse_ticket(text: str) -> None:
@@ -135,7 +137,7 @@ def refuse_ticket(text: str) -> None:
     if is_ticket(text):
         raise UsageError(
             "this takes a name in a fleet, not a ticket",
-            hint="a ticket is only for downloads: 'strew get TICKET', or strew.get in Python",
+            hint="a ticket is only for downloads: 'strew get', or strew.get in Python",
         )
 
 

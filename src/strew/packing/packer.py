@@ -55,9 +55,6 @@ WIDE_BYTES_PER_S, WIDE_FROM_SHARE = 25e6, 0.04
 """A wide dictionary packs at about this rate. It is tried if that takes less time than sending the
 narrow patch, and if the narrow patch has more than this share of the chunk."""
 
-_HUFFMAN: Options = {Parameter.compression_level: 1, Parameter.min_match: 7, Parameter.hash_log: 6}
-"""For planes, in which short matches are chance and cost more than they save."""
-
 
 class Effort(NamedTuple):
     """How much processor time a record may take: the level of zstd, and the share of its chunk from
@@ -107,7 +104,10 @@ class Packer:
 
     def __init__(self, wide: RecentRanges[WideCompressor]) -> None:
         self._wide = wide
-        self._huffman = compressor_for(_HUFFMAN)
+        # for planes, in which short matches are chance and cost more than they save
+        self._huffman = compressor_for(
+            {Parameter.compression_level: 1, Parameter.min_match: 7, Parameter.hash_log: 6}
+        )
         self._by_level = {
             level: compressor_for({Parameter.compression_level: level})
             for level in (QUICK.level, THOROUGH.level)

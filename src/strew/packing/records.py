@@ -9,17 +9,21 @@ A record needs no trust: the chunk's length bounds what is decoded, and its dige
 from __future__ import annotations
 
 import struct
-import sys
 from collections.abc import Callable
 from enum import IntEnum
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from strew.errors import IntegrityError
+from strew.packing.compression import HAS_ZSTD
 
-if sys.version_info >= (3, 14):
-    from compression import zstd
+if TYPE_CHECKING or HAS_ZSTD:
+    from strew.packing.compression import zstd
+
+    Parameter = zstd.CompressionParameter
+    Compressor = zstd.ZstdCompressor
+    Dictionary = zstd.ZstdDict
 else:
-    from backports import zstd
+    Parameter = Compressor = Dictionary = object
 
 BASE_BYTES_MIN, BASE_BYTES_MAX = 8, 10 << 20
 """The length of a range of a base. zstd takes no shorter dictionary, and the longest chunk has room
@@ -37,9 +41,6 @@ _XOR_STEP_BYTES = 256 << 10
 _HEAD = struct.Struct("!BB")
 _RANGE = struct.Struct("!QQI")
 
-Parameter = zstd.CompressionParameter
-Compressor = zstd.ZstdCompressor
-Dictionary = zstd.ZstdDict
 Options = dict[int, int]
 Data = bytes | bytearray | memoryview
 
@@ -129,6 +130,8 @@ def decode(record: Data, length_bytes: int, read_base: Callable[[BaseRange], Dic
 
     `read_base` returns all bytes of a range. Raises its errors, and IntegrityError if the record
     gives no such chunk."""
+    if not HAS_ZSTD:
+        raise _bad("this machine has not asked for records")
     recipe = recipe_of(record)
     source = recipe.source
     if source is not None and recipe.method is Method.XOR and source.length_bytes != length_bytes:

@@ -32,6 +32,7 @@ from strew.client.datafolders import is_loopback
 from strew.client.fleetkey import fleet_key
 from strew.content.reference import Address
 from strew.errors import ConfigurationError
+from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
 from strew.security.certificates.refusals import refusal
 from strew.settings.quantity import GIB, MIB, format_size
 from strew.settings.settings import Settings
@@ -149,6 +150,8 @@ def _libraries(_: Settings) -> Iterator[Finding]:
             remedy = "install a C compiler, then pip install --force-reinstall pyfastcdc"
             detail = "pyfastcdc is not compiled: 'strew push' reads a few MB/s"
             yield Finding("libraries", "warning", detail, remedy)
+    if not HAS_ZSTD:
+        yield Finding("libraries", "warning", WITHOUT_ZSTD, ZSTD_REMEDY)
 
 
 def _certificate(settings: Settings) -> Iterator[Finding]:

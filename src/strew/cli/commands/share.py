@@ -18,9 +18,10 @@ from strew.tasks import Tasks
 app = command_app(
     "share",
     "Share a file or a folder without a fleet, until SIGTERM or Ctrl-C.\n\n"
-    "It prints a ticket. 'strew get TICKET' fetches the files on any machine that reaches this "
-    "one, from all machines that have parts of them. Keep the ticket secret: whoever has it can "
-    "read the files.",
+    "It prints a ticket. On any machine that reaches this one, 'strew get -' reads the ticket from "
+    "standard input, and fetches the files from all machines that have parts of them. Keep the "
+    "ticket secret: whoever has it can read the files. As an argument, other users of that machine "
+    "can see it for a moment.",
 )
 
 
@@ -50,7 +51,8 @@ async def share(
             out.line(ticket.text)
             out.note(
                 f"sharing {manifest.name} ({format_size(manifest.size_bytes)}) at "
-                f"{ticket.addresses[0]} until stopped; to fetch it: strew get TICKET"
+                f"{ticket.addresses[0]} until stopped; to fetch it, run 'strew get -' and paste "
+                "the ticket"
             )
             async with Tasks() as tasks:
                 watch = tasks.submit(offer.watch())

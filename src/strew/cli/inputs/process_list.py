@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 from contextlib import suppress
-from pathlib import Path
 
 _ARG_START = 48
 _ARG_END = 49
@@ -19,7 +18,8 @@ def hide_arguments(secrets: Iterable[str]) -> None:
 
     with suppress(OSError, ValueError, IndexError):
         # the fields after the second, which is a name in brackets and may have spaces
-        fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
+        with open("/proc/self/stat", "rb") as status:
+            fields = status.read().rpartition(b")")[2].split()
         start, end = int(fields[_ARG_START - 3]), int(fields[_ARG_END - 3])
         shown = ctypes.string_at(start, end - start) if start else b""
         for secret in hidden:

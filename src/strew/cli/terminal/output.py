@@ -18,7 +18,7 @@ from strew.cli.terminal.screen import Screen
 from strew.cli.terminal.text import Line, rendered, wants_colour
 from strew.client.listener import Watch
 from strew.client.text import clean_lines, one_line
-from strew.errors import StrewError
+from strew.errors import StrewError, without_tickets
 
 if TYPE_CHECKING:
     from strew.api.client import NodeClient
@@ -83,6 +83,7 @@ class Output:
 
     def warn(self, text: str) -> None:
         """Print a warning; shown even with --quiet."""
+        text = without_tickets(text)
         if self.json:
             self.event("warning", message=text)
         else:
@@ -97,6 +98,7 @@ class Output:
 
     def error(self, code: str, message: str, hint: str = "") -> None:
         """Finish a failed run. After a result, nothing is added to the JSON output."""
+        message, hint = without_tickets(message), without_tickets(hint)
         if self.json:
             if not self.finished:
                 error = {"type": "error", "code": code, "message": one_line(message)}

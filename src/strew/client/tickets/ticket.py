@@ -16,15 +16,17 @@ import base64
 import binascii
 import codecs
 import ipaddress
+import re
 import struct
 import zlib
 from contextlib import suppress
 from typing import BinaryIO, Final
+from urllib.parse import unquote
 
 import msgspec
 
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
-from strew.content.reference import TICKET_PREFIX, Address, is_ticket
+from strew.content.reference import TICKET_PREFIX, TICKET_START, Address, is_ticket
 from strew.errors import UsageError, quoted
 from strew.fleet import FleetKey
 from strew.store.system.textfile import decode_text
@@ -40,6 +42,7 @@ HOSTS_MAX: Final = 8
 _VERSION: Final = 1
 _HEAD: Final = struct.Struct("!B?32s32sH")
 _CHECKSUM_BYTES: Final = 4
+_NOT_BASE64: Final = re.compile(r"[^A-Za-z0-9_-]")
 
 
 class Ticket(msgspec.Struct, frozen=True):
@@ -80,7 +83,7 @@ def read_reference(stream: BinaryIO) -> str:
             text = decode_text(raw).strip()
         except UnicodeDecodeError:
             raise UsageError("standard input is not text", hint="give a ticket or a name") from None
-        if text and (text == before or not is_ticket(text) or _is_whole(text)):
+        if text.strip("`") and (text == before or not is_ticket(text) or _is_whole(text)):
             break
         if len(raw) >= INPUT_BYTES_MAX:
             break
@@ -94,8 +97,8 @@ def _is_whole(text: str) -> bool:
 
 
 def parse_ticket(text: str) -> Ticket:
-    """Read a ticket, which may have been wrapped over several lines. Raises UsageError if it is
-    damaged, was made by a newer version, or has a path after it."""
+    """Read a ticket, which may be in quotes, wrapped over several lines or encoded as in a URL.
+    Raises UsageError if it is damaged, was made by a newer version, or has a path after it."""
     word, _, path = text.partition("/")
     ticket = _parse(word)
     if path := path.strip():
@@ -110,12 +113,14 @@ def _parse(text: str) -> Ticket:
     damaged = UsageError(
         "the ticket is incomplete or damaged", hint=f"copy all of it; it begins with {PREFIX}"
     )
+    if (start := TICKET_START.match(text)) is None:
+        raise damaged
     try:
-        whole = base64.urlsafe_b64decode("".join(text.split()).partition(PREFIX)[2] + "==")
-    except (binascii.Error, ValueError):
+        whole = base64.urlsafe_b64decode(_NOT_BASE64.sub("", unquote(text[start.end() :])) + "==")
+    except binascii.Error:
         raise damaged from None
     raw = whole[:-_CHECKSUM_BYTES]
-    if not (is_ticket(text) and raw and whole.endswith(_checksum(raw))):
+    if not (raw and whole.endswith(_checksum(raw))):
         raise damaged
     if raw[0] != _VERSION:
         raise UsageError("the ticket is from a newer version of strew", hint="update strew here")
