@@ -1,6 +1,7 @@
 """`strew gc`: what it drops, and what it says of the rest."""
 
 import json
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,12 @@ from strew.cli.main import main
 from strew.store.disk import DiskStore
 from tests.memory_store import MemoryStore
 from tests.store.makers import fetch, write_file
+
+
+@pytest.fixture(autouse=True)
+def _own_temporary_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The command also frees what other tests' killed commands have left in the common one."""
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 
 
 @pytest.fixture

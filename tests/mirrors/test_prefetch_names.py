@@ -93,6 +93,13 @@ def test_a_zone_includes_the_zones_below_it(group: Group, is_meant: bool) -> Non
     assert not any(follows(patterns, pattern.replace("*", "1")) for pattern in patterns)
 
 
+def test_all_spellings_of_a_zone_are_one_zone() -> None:
+    spellings = [Group(zone) for zone in ("eu/fra", "eu/fra/", "/EU//fra")]
+    for machine in spellings:
+        for group in (*spellings, Group("eu/")):
+            assert follows(machine.patterns_for(1), str(group.name_for(APP)))
+
+
 def test_earlier_releases_find_the_pattern_that_they_know() -> None:
     group = Group("eu/fra/rack7")
     assert group.patterns_for(421)[-1] == f"{group}.node-0421:*"

@@ -68,15 +68,21 @@ class FleetWait:
         self._replaced = ""
         """What happened to the name in the meantime, if it no longer means the artifact."""
 
-    async def run(self, facts: dict[str, Any], *, fails_if_away: bool) -> int:
+    async def run(self, facts: dict[str, Any], *, fails_if_away: bool, to_count: int = 0) -> int:
         """Wait, and finish the command with its result. Exit code 8 if a node does not have it or
-        failed to activate it, and with `fails_if_away` also if a follower is away."""
+        failed to activate it, and with `fails_if_away` also if a follower is away. `to_count`: see
+        strew.client.images.ImageName."""
         nodes, name, out = self._nodes, str(self._name), self._out
         report, sent_ratio = await self._show_transfer()
         missing = nodes.missing(self._now())
         failure, activation = self._failure(missing), self._pushing.activation
         if not self._replaced:
             self._warn_of(missing)
+        if nodes.total < to_count and not self._replaced:
+            out.warn(
+                f"only {nodes.total} of {to_count} mirrors were waited for, and the others may "
+                "still fetch: a tracker of an earlier build does not count those in narrower zones"
+            )
         if activation is not None and not self._replaced:
             # before the counts: a machine whose command fails does not have it
             self._is_activating = True

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
 from strew.api.client import NodeClient
 from strew.api.values import NodeReport
@@ -19,13 +20,23 @@ from strew.protocol.prefetches import (
     TAGS_KEPT,
     Group,
     is_image_name,
+    is_mirror_pattern,
     is_too_old,
 )
 from strew.protocol.publication import Publication
+from strew.protocol.zones import canonical
 from strew.settings.settings import Settings
 
 WITHDRAWN_MAX = 16
 """Old images that one push withdraws; the next one goes on."""
+
+
+class ImageName(NamedTuple):
+    """The name under which an image is pushed."""
+
+    name: Name
+    to_count: int
+    """How many mirrors fetch it, if a tracker of an earlier build would overlook some; else 0."""
 
 
 async def name_for(
@@ -35,7 +46,7 @@ async def name_for(
     wave: WaveRule | None,
     second_name: Name | None,
     out: Listener,
-) -> Name:
+) -> ImageName:
     """The name that is meant for the mirrors of a zone and a wave. Warns if there are none: they
     may join later. A share is one of those that are there now. Raises UsageError if it
     means no machine."""
@@ -48,14 +59,31 @@ async def name_for(
         if not (mirrors and wave.share.value):
             raise UsageError(f"--wave {wave.text} means no machine", hint="" if mirrors else nobody)
         name = Group(zone, wave.select(mirrors)[0].partition(".")[2]).name_for(image)
-    if not mirrors:
+    if missed := _missed_mirrors(nodes, zone, image):
+        out.warn(
+            f"mirrors of an earlier build know only their exact zone, so {missed} in {zone} will "
+            "not fetch the image: upgrade them, or push to their zones too"
+        )
+    elif not mirrors:
         out.warn(f"{nobody}; those that join later fetch the image")
     if count := _old_followers(nodes, [str(each) for each in (name, second_name) if each]):
         out.warn(
             f"nodes of release 0.1.0 install a small file {PREFIX}.* for this image, and run their "
             f"hook ({count} may do so): upgrade them, or let them follow fewer names"
         )
-    return name
+    meant = [node for node in mirrors if follows(node.follows, str(name))]
+    has_levels = zone and any(canonical(node.zone) != zone for node in meant)
+    return ImageName(name, len(meant) if has_levels else 0)
+
+
+def _missed_mirrors(nodes: Iterable[NodeReport], zone: str, image: Image) -> int:
+    """How many mirrors are in a zone, but do not take an image that is pushed to it."""
+    name = str(Group(zone).name_for(image))
+    return sum(
+        any(map(is_mirror_pattern, node.follows)) and not follows(node.follows, name)
+        for node in nodes
+        if f"{canonical(node.zone)}/".startswith(f"{zone}/")
+    )
 
 
 def _old_followers(nodes: Iterable[NodeReport], references: Sequence[str]) -> int:

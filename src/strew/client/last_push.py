@@ -4,6 +4,8 @@ A publisher's link is often the slowest, and its earlier version has usually bee
 push that succeeds, and was packed, leaves a copy in the data folder, one for each NAME:
 
     DATA/pushed/KEY      the length of the manifest (8 bytes), the manifest, then the content
+
+Standard input is never kept: it may be a secret that its owner has kept off all disks.
 """
 
 from __future__ import annotations
@@ -20,7 +22,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
+from strew.client.kept import PUSHED
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
+from strew.content.sizes import format_size
 from strew.errors import NotFoundError, StrewError
 from strew.settings.settings import Settings
 from strew.store.ingest.scanning import KeptAttributes, scan
@@ -30,11 +34,11 @@ from strew.tasks import Step, Tasks, in_thread, stoppable
 
 if TYPE_CHECKING:
     from strew.agent.packs.packs import Packs
+    from strew.client.listener import Listener
+    from strew.client.push import Push
     from strew.client.upload import LocalInput
     from strew.packing.bases import Base
     from strew.store.disk import DiskStore
-
-FOLDER = "pushed"
 
 KEPT_S = 14 * 86400.0
 """A push deletes the copies that are older, unless it is run with `--pack never`."""
@@ -47,10 +51,15 @@ _LENGTH_BYTES = 8
 
 class LastPush:
     """Gives a publishing process its bases, and keeps a copy of `source` at `path` for the next
-    push. Without a path nothing is kept."""
+    push. Without a path nothing is kept. `out` is told of a copy that stays."""
 
     def __init__(
-        self, source: LocalInput, path: Path | None, bases: list[Base], given: str | None
+        self,
+        source: LocalInput,
+        path: Path | None,
+        bases: list[Base],
+        given: str | None,
+        out: Listener | None = None,
     ) -> None:
         self.given = given
         """The path of `--base`."""
@@ -58,6 +67,7 @@ class LastPush:
         self._path = path
         self._part = path.with_suffix(f".{secrets.token_hex(4)}") if path is not None else None
         self._bases = bases
+        self._out = out
         self._tasks = Tasks()
         self._has_packed = asyncio.Event()
         self._copying: asyncio.Task[None] | None = None
@@ -75,8 +85,16 @@ class LastPush:
         if self._copying is not None and self._has_packed.is_set():
             assert self._part is not None and self._path is not None
             await self._copying
-            with contextlib.suppress(OSError):  # there was no room, or it is in place already
+            try:
                 await in_thread(self._part.replace, self._path)
+            except OSError:
+                return  # there was no room, or it is in place already
+            if self._out is not None:
+                self._out.note(
+                    f"kept a copy ({format_size(self._source.manifest.size_bytes)}) in "
+                    f"{self._path.parent}, to send the next version as patches; "
+                    "'strew gc' deletes it"
+                )
 
     async def aclose(self) -> None:
         """Delete the copy, unless it is kept."""
@@ -98,15 +116,17 @@ async def last_push(
     settings: Settings,
     subject: str,
     source: LocalInput,
-    base: str | None,
+    request: Push,
     kept: KeptAttributes,
+    out: Listener | None = None,
 ) -> AsyncIterator[LastPush]:
     """For the time in which an artifact is published. `subject` is what its versions have in
-    common, such as their NAME. `base` is the path of `--base`, which is read as `kept` says.
+    common, such as their NAME. The path of `--base` in `request` is read as `kept` says.
 
     Raises NotFoundError, UsageError or DiskError if that path cannot be read."""
+    base, is_piped = request.base, not isinstance(request.source, str)
     key = hashlib.sha256(subject.encode("utf-8", "surrogateescape")).hexdigest()[:32]
-    path = settings.data / FOLDER / key if settings.data is not None else None
+    path = settings.data / PUSHED / key if settings.data is not None else None
     with contextlib.ExitStack() as stack:
         bases = [await stoppable(partial(_read_base, expanded(base), kept))] if base else []
         if path is not None and settings.pack != "never":
@@ -114,7 +134,8 @@ async def last_push(
             with contextlib.suppress(OSError, StrewError):
                 bases.append(await in_thread(_kept_base, stack.enter_context(path.open("rb"))))
 
-        async with contextlib.aclosing(LastPush(source, path, bases, base)) as last:
+        last = LastPush(source, None if is_piped else path, bases, base, out)
+        async with contextlib.aclosing(last):
             yield last
             await last.keep()
 

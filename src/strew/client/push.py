@@ -36,6 +36,7 @@ from strew.errors import IntegrityError, UsageError, quoted
 from strew.protocol.prefetches import is_image_address, is_image_name
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
+from strew.protocol.zones import canonical
 from strew.security.trust.signing import Signatory
 from strew.settings.quantity import format_size
 from strew.settings.setting import parse_zone
@@ -149,7 +150,7 @@ async def _push_image(
     given = parse_name(request.name, LATEST) if request.name is not None else None
     if given is not None and (is_pointer(str(given)) or is_image_name(str(given))):
         raise UsageError(f"an image cannot be named {given}", hint="choose another name, or none")
-    zone = parse_zone(request.zone.strip()) if request.zone is not None else ""
+    zone = canonical(parse_zone(request.zone.strip())) if request.zone is not None else ""
     if request.zone is not None and not zone:
         raise UsageError("--zone is empty", hint="leave it out to reach all zones")
     wave = WaveRule.parse(request.wave) if request.wave is not None else None
@@ -164,7 +165,7 @@ async def _push_image(
         return HandedOver(artifact, await tracker.manifest(artifact), 0)
 
     async with connected(settings) as tracker:
-        name = await name_for(tracker, image, zone, wave, given, out)
+        name, to_count = await name_for(tracker, image, zone, wave, given, out)
         pushing = Pushing(tracker, settings, name, signatory, describe, out, second_name=given)
         pushing.activates, pushing.waits = False, request.waits
         published = await pushing.run()
@@ -175,7 +176,7 @@ async def _push_image(
         out.line(f"{facts['reference']} {record.artifact}")
         out.note(f"published {image}: {format_size(record.size_bytes)}, {one_line(digest)}")
         await withdraw_outdated(tracker, record, settings, out)
-        return await _finish(pushing, published, request, facts, limit)
+        return await _finish(pushing, published, request, facts, limit, to_count)
 
 
 async def _finish(
@@ -184,6 +185,7 @@ async def _finish(
     request: Push,
     facts: dict[str, Any],
     limit: Deadline,
+    to_count: int = 0,
 ) -> int:
     """Wait for the nodes, if that is requested, and give the result. Returns the exit code."""
     if not pushing.waits:
@@ -193,7 +195,7 @@ async def _finish(
 
     wait = FleetWait(pushing, published, request.expect)
     limit.reached = wait.reached
-    return await wait.run(facts, fails_if_away=request.fail_if_away)
+    return await wait.run(facts, fails_if_away=request.fail_if_away, to_count=to_count)
 
 
 async def _stored(artifact: ArtifactId, tracker: NodeClient, _notice: UploadNotice) -> HandedOver:
@@ -267,7 +269,7 @@ async def _ingested(
             kept = replace(kept, format=NEWEST_FORMAT if reads_newest else 1)
         async with (
             ingested(path, folder / "store", out, kept) as ingest,
-            last_push(settings, name.name, ingest, request.base, kept) as last,
+            last_push(settings, name.name, ingest, request, kept) as last,
         ):
             yield msgspec.structs.replace(ingest, last=last)
 

@@ -37,7 +37,7 @@ def temporary_folder(
     """A temporary folder with room for so many bytes (None: as many as there are). First deletes
     those that killed commands left. `data`: the data folder. Raises DiskError."""
     try:
-        places = _places(data)
+        places = temporary_places(data)
         for place in places:
             delete_left(place)
         roomy = _roomy(places, need_bytes, Room(keep_free))
@@ -58,7 +58,8 @@ def temporary_folder(
         os.close(lock)
 
 
-def _places(data: Path | None) -> list[Path]:
+def temporary_places(data: Path | None) -> list[Path]:
+    """The folders in which commands with this data folder make their temporary ones."""
     places = []
     with contextlib.suppress(FileNotFoundError):  # no folder can be written to
         places += [place for place in [Path(tempfile.gettempdir())] if place.is_dir()]

@@ -30,7 +30,7 @@ from strew.content.reference import NAME_MAX_CHARS, TAG_MAX_CHARS, Name
 from strew.errors import DeniedError
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.releases import applies_to, is_pointer
-from strew.protocol.zones import levels_of
+from strew.protocol.zones import canonical, levels_of
 
 PREFIX = "strew.image"
 
@@ -78,7 +78,8 @@ class Group(NamedTuple):
     wave: str = ""
 
     def __str__(self) -> str:
-        parts = (f".{key}-{_label(text)}" for key, text in self._asdict().items() if text)
+        fields = {"zone": canonical(self.zone), "wave": self.wave}
+        parts = (f".{key}-{_label(text)}" for key, text in fields.items() if text)
         return PREFIX + "".join(parts)
 
     def name_for(self, image: Image) -> Name:

@@ -6,12 +6,21 @@ from typing import Annotated, Any, NamedTuple
 from cyclopts import Parameter
 
 from strew.cli.call import command_app
-from strew.cli.inputs.flags import ConfigFlags, DataFlags, Text, configuration, flag, read_flag
+from strew.cli.inputs.flags import (
+    ConfigFlags,
+    DataFlags,
+    Text,
+    configuration,
+    flag,
+    own_configuration,
+    read_flag,
+)
 from strew.cli.inputs.packaged import unreadable_unit
 from strew.cli.inputs.stores import data_folders, names_in
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
+from strew.client.kept import KEPT, Leftover, leftovers
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_reference
 from strew.errors import ConfigurationError, NotFoundError, UsageError
@@ -29,7 +38,9 @@ app = command_app(
     "Removes artifacts whose files are gone. --limit deletes the oldest cached artifacts that are "
     "no longer published, until the rest fits; what came through mirrors goes first. "
     "Installed and published files are never deleted. A running node or serve does this by "
-    "itself: this command then only lists.",
+    "itself: this command then only lists.\n\n"
+    "Without ids, it also deletes what 'strew cp', share and push have kept of their sources, and "
+    "the temporary folders of killed commands.",
 )
 
 ARTIFACTS_MAX = 1000
@@ -69,19 +80,17 @@ def gc(
     """Delete cached artifacts over the limit and the given ones; list the rest."""
     found = configuration("node", file, store)
     configure_logs(found, quiet=True)
-    if problem := unreadable_unit(found):
-        raise ConfigurationError(problem, hint="or name a folder with --data")
+    problem = unreadable_unit(found)
+    folders = [] if problem else data_folders(found)
+    of_commands = own_configuration("client", file, store).settings.data
+    unused = [] if artifacts else leftovers(filter(None, (of_commands, *folders)))
     limit_bytes = read_flag("--limit", limit, parse_size, found.settings.store_limit_bytes)
     named = {_artifact(text) for text in artifacts[:ARTIFACTS_MAX]}
-    surveys = [StoreInspection(folder) for folder in data_folders(found)]
-    if found.origins["data"].source is not Precedence.DEFAULT and not surveys[0].exists:
-        raise NotFoundError(f"no store in {str(surveys[0].folder)!r}", hint="check --data")
-    missing = named - {row.artifact for survey in surveys for row in survey.rows}
-    if missing:
-        raise NotFoundError(
-            f"{min(missing)} is not in a store of this machine",
-            hint="give its data folder with --data",
-        )
+    surveys = [StoreInspection(folder) for folder in folders]
+    if surveys and found.origins["data"].source is not Precedence.DEFAULT:
+        _require_data_folder(surveys[0], unused)
+    if not problem:
+        _require_stored(named, surveys)
     gone: list[IndexRow] = []
     kept: list[Kept] = []
     mirrored = Mirrored()
@@ -117,7 +126,16 @@ def gc(
             if row.artifact not in going
         ]
     freed_bytes = mirrored.freed_bytes + sum(row.size_bytes for row in gone if row.kind == "held")
-    _print(gone, kept, mirrored, freed_bytes, out, dry_run=dry_run)
+    freed_bytes += sum(leftover.size_bytes for leftover in unused)
+    if not dry_run:
+        for leftover in unused:
+            leftover.delete()
+    _print(gone, kept, mirrored, unused, out)
+    if problem:  # only now, so that a user's own leftovers are deleted on such a machine too
+        raise ConfigurationError(problem, hint="or name a folder with --data")
+    verb = "would be freed" if dry_run else "freed"
+    has_deleted = gone or unused or freed_bytes
+    out.note(f"{format_size(freed_bytes)} {verb}" if has_deleted else "nothing to delete")
     out.result(
         dry_run=dry_run,
         freed_bytes=freed_bytes,
@@ -125,7 +143,27 @@ def gc(
         kept=[{**_facts(row), "why": why} for row, why in kept],
         mirrored_freed_bytes=mirrored.freed_bytes,
         mirrored_kept_bytes=mirrored.kept_bytes,
+        leftovers=[{**each._asdict(), "path": str(each.path)} for each in unused],
     )
+
+
+def _require_stored(named: set[ArtifactId], surveys: list[StoreInspection]) -> None:
+    if missing := named - {row.artifact for survey in surveys for row in survey.rows}:
+        raise NotFoundError(
+            f"{min(missing)} is not in a store of this machine",
+            hint="give its data folder with --data",
+        )
+
+
+def _require_data_folder(survey: StoreInspection, unused: list[Leftover]) -> None:
+    """Raises NotFoundError if neither a node nor a command has used the folder."""
+    folder = survey.folder.resolve()
+    if not (
+        survey.exists
+        or any((folder / name).is_dir() for name in KEPT)
+        or any(leftover.path.parent == folder for leftover in unused)
+    ):
+        raise NotFoundError(f"no store in {str(survey.folder)!r}", hint="check --data")
 
 
 def _room_for_mirrored(survey: StoreInspection, limit_bytes: int | None, own: int | None) -> int:
@@ -176,10 +214,8 @@ def _print(
     gone: list[IndexRow],
     kept: list[Kept],
     mirrored: Mirrored,
-    freed_bytes: int,
+    unused: list[Leftover],
     out: Output,
-    *,
-    dry_run: bool,
 ) -> None:
     rows: list[tuple[str, ...]] = [
         (row.name, format_size(row.size_bytes), _what(row), row.artifact) for row in gone
@@ -191,11 +227,13 @@ def _print(
     for size_bytes, what in zip(mirrored, ("deleted", f"stays: {_UNTIL_FULL}"), strict=True):
         if size_bytes:
             rows.append(("(from mirrors)", format_size(size_bytes), what, ""))
+    rows += [
+        (str(path), format_size(size_bytes), f"deleted: {what}", "")
+        for path, size_bytes, what in unused
+    ]
     if rows:
         for line in table([("NAME", "SIZE", "WHAT", "ARTIFACT"), *rows], right=frozenset({1})):
             out.line(line)
-    verb = "would be freed" if dry_run else "freed"
-    out.note(f"{format_size(freed_bytes)} {verb}" if gone or freed_bytes else "nothing to delete")
 
 
 def _what(row: IndexRow) -> str:

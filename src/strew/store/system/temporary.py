@@ -43,11 +43,19 @@ def lock_folder(folder: Path) -> int:
 
 def delete_left(beside: Path) -> None:
     """Delete unlocked folders; ignore those that cannot be accessed."""
+    for folder in left_in(beside):
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def left_in(beside: Path) -> list[Path]:
+    """The unlocked folders of this user."""
+    left = []
     for folder in beside.glob(PREFIX + "[a-z0-9_]" * _RANDOM_CHARS):
         with contextlib.suppress(OSError):
             known = folder.lstat()
             if stat.S_ISDIR(known.st_mode) and known.st_uid == os.getuid() and _is_left(folder):
-                shutil.rmtree(folder, ignore_errors=True)
+                left.append(folder)
+    return left
 
 
 def _is_left(folder: Path) -> bool:
