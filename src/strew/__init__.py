@@ -1,8 +1,8 @@
 """strew: peer-to-peer distribution of large files.
 
-The public API is what `__all__` lists here and in `strew.aio`, `strew.fleet.FleetKey`, and the
-protocol `strew://` of fsspec; see docs/python.md. **All other modules and names are internal**, and
-change without notice.
+The public API is what `__all__` lists here and in `strew.aio`, `list`, `strew.fleet.FleetKey`, and
+the protocol `strew://` of fsspec; see docs/python.md. **All other modules and names are internal**,
+and change without notice. `list` is not in `__all__`, as `import *` would replace Python's own.
 
 Names are imported when they are first used: every command imports this module.
 """
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from strew.library.functions import (
         activate,
         get,
-        list,
         open,
         push,
         remove,
@@ -47,6 +46,7 @@ if TYPE_CHECKING:
         status,
         wait_for,
     )
+    from strew.library.functions import list as list
     from strew.library.options import Options
     from strew.library.results import (
         Activated,
@@ -92,7 +92,6 @@ __all__ = [
     "activate",
     "aio",
     "get",
-    "list",
     "open",
     "push",
     "remove",
@@ -109,7 +108,7 @@ if not TYPE_CHECKING:  # type checkers would accept any name
 
         if name in ("aio", "errors", "fleet"):
             return import_module(f"strew.{name}")
-        if name not in __all__:
+        if name not in __all__ and name != "list":
             raise AttributeError(f"module 'strew' has no attribute {name!r}")
         module = {"File": "library.file", "Options": "library.options"}.get(name, "library.results")
         if name.islower() or name.endswith("Error"):
@@ -118,4 +117,4 @@ if not TYPE_CHECKING:  # type checkers would accept any name
         return value
 
     def __dir__() -> "tuple[str, ...]":
-        return (*__all__, "__version__")
+        return (*__all__, "list", "__version__")

@@ -1,5 +1,6 @@
 """The functions of `strew` for asyncio, with the same arguments. A cancelled call ends once it has
-cleaned up. `progress` is called in the caller's event loop, and may be a coroutine function."""
+cleaned up. `progress` is called in the caller's event loop, and may be a coroutine function.
+`list` is not in `__all__`, as `import *` would replace Python's own."""
 
 from collections.abc import Generator
 from typing import Any, Unpack
@@ -14,7 +15,6 @@ __all__ = [
     "AsyncFile",
     "activate",
     "get",
-    "list",
     "open",
     "push",
     "remove",

@@ -180,3 +180,11 @@ def test_type_checkers_accept_the_examples_and_find_mistakes(
     printed = python("-m", *checker, ".", code=1).stdout
     found = set(re.findall(r"(\w+)\.py:(\d+):.* error", printed))
     assert found == {("mistakes", line) for line in "3457"}, printed
+
+
+@pytest.mark.parametrize("module", ["strew", "strew.aio"])
+def test_importing_all_names_leaves_pythons_list(module: str) -> None:
+    names: dict[str, object] = {}
+    exec(f"from {module} import *", names)
+    assert "get" in names and "list" not in names
+    assert callable(sys.modules[module].list)

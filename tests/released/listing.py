@@ -155,7 +155,7 @@ def _chart() -> Iterator[tuple[str, str]]:
 def _python() -> Iterator[tuple[str, str]]:
     """The names that docs/python.md calls public, except FleetKey: see `_declared`."""
     for module in (strew, aio):
-        for name in module.__all__:
+        for name in (*module.__all__, "list"):
             yield f"python {module.__name__}", name
             yield from _described(f"python {module.__name__}.{name}", getattr(module, name))
 
