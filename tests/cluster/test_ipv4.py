@@ -15,7 +15,7 @@ from tests.cluster.guide import follow_guide
 from tests.cluster.hosts import Host
 from tests.cluster.release import APPLICATIONS, SERVE, SERVICE, TIMEOUT, Release, installed
 from tests.members import make_file
-from tests.upgrade.released import LAST, unpack
+from tests.upgrade.released import THIRD, unpack
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
 
@@ -159,7 +159,7 @@ def test_images_come_through_the_mirror_until_it_is_uninstalled(
 
 
 def test_the_last_chart_is_upgraded(cluster: Cluster, release: Release, tmp_path: Path) -> None:
-    unpack(f"chart-{LAST}.tar.xz", tmp_path)
+    unpack(f"chart-{THIRD}.tar.xz", tmp_path)
     release.install(chart=tmp_path / "strew")
     release.push("model:v7", V7, EVERYWHERE)
     key = release.key()

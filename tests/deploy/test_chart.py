@@ -32,7 +32,7 @@ from tests.cli.processes import environment, run, until
 from tests.deploy.scraping import DEPLOY
 from tests.members import Members, make_file
 from tests.programs import program
-from tests.upgrade.released import LAST, unpack
+from tests.upgrade.released import THIRD, unpack
 
 validating = pytest.importorskip("kubernetes_validate")
 
@@ -218,7 +218,7 @@ def test_serve_accepts_all_names_of_its_service_beside_the_given_ones(tmp_path: 
 
 def test_the_values_of_the_last_chart_get_the_new_defaults(tmp_path: Path) -> None:
     """`helm upgrade --reuse-values` takes no defaults from the new values.yaml."""
-    unpack(f"chart-{LAST}.tar.xz", tmp_path)
+    unpack(f"chart-{THIRD}.tar.xz", tmp_path)
     chart = shutil.copytree(CHART, tmp_path / "new")
     shutil.copy(tmp_path / "strew/values.yaml", chart)
     assert settings_of({}, tmp_path, chart) == settings_of({}, tmp_path)

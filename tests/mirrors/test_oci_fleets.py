@@ -1,4 +1,4 @@
-"""The mirror of images in profile strict, and beside processes of the last release."""
+"""The mirror of images in profile strict, and beside processes of the third release."""
 
 from __future__ import annotations
 
@@ -52,14 +52,14 @@ def test_in_profile_strict_a_runtime_needs_a_certificate(tmp_path: Path) -> None
 @pytest.mark.long
 @pytest.mark.parametrize("first", ["tracker", "released tracker", "released node"])
 def test_images_are_pulled_in_a_fleet_with_released_processes(
-    tmp_path: Path, last: tuple[str, ...], first: str
+    tmp_path: Path, third: tuple[str, ...], first: str
 ) -> None:
     """A runtime whose node is of the last release goes to the registry."""
     with site_in(tmp_path) as site, Containerd(tmp_path / "containerd") as containerd:
-        wrapped = last if first.startswith("released") else ()
+        wrapped = third if first.startswith("released") else ()
         start = site.fleet.tracker if first.endswith("tracker") else site.fleet.member
         joined = start("first", wrapped=wrapped)
-        old = site.fleet.member("old", by=[joined.at], wrapped=last)
+        old = site.fleet.member("old", by=[joined.at], wrapped=third)
         new, app = [site.node(name) for name in ("one", "two")], site.app()
         site.fleet.all_know()
         clients = (containerd, Skopeo(tmp_path / "skopeo"))

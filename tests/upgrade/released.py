@@ -4,14 +4,19 @@ An archive holds `src/strew` of a release, or of a commit that is in use, withou
 needs: simulation, laboratory, demo, and what the dashboard shows.
 """
 
+import os
 import tarfile
 from pathlib import Path
 
 HERE = Path(__file__).parent
 
+_ATTRIBUTE = "SCHILY.xattr."
+"""How the name of an extended attribute begins in the header of an archive."""
+
 FIRST = "0.1.0"
 SECOND = "49a1eb0"
-LAST = "255167a6"
+THIRD = "255167a6"
+LAST = "753d1ef8"
 
 
 def unpack(archive: str, folder: Path) -> None:
@@ -19,6 +24,20 @@ def unpack(archive: str, folder: Path) -> None:
     with tarfile.open(HERE / archive) as opened:
         opened.extraction_filter = getattr(tarfile, "data_filter", None)  # from 3.11.4 on
         opened.extractall(folder)
+
+
+def restore_attributes(archive: str, folder: Path) -> None:
+    """Give unpacked files their extended attributes and exact times, by which strew knows them."""
+    with tarfile.open(HERE / archive) as opened:
+        for member in (member for member in opened if not member.issym()):
+            path = folder / member.name
+            for name, value in member.pax_headers.items():
+                if name.startswith(_ATTRIBUTE):
+                    os.setxattr(path, name.removeprefix(_ATTRIBUTE), os.fsencode(value))
+            seconds, _, fraction = member.pax_headers.get("mtime", "").partition(".")
+            if seconds:
+                time_ns = int(seconds + fraction.ljust(9, "0"))
+                os.utime(path, ns=(time_ns, time_ns))
 
 
 def released(folder: Path, version: str = FIRST) -> tuple[str, ...]:

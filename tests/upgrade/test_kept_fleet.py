@@ -1,13 +1,16 @@
-"""The folders of a whole fleet of release 255167a6 open in today's version, and in that one again.
+"""The folders of a whole fleet of a release open in today's version, and in that release again.
 
-`data-255167a6.tar.xz` has more than `kept.py` makes: a command that failed, a revoked token,
-mirrored images, and a node that was killed before app:3. `expected.json` in it has the state.
+The archives have more than `kept.py` makes: a command that failed, a revoked token, mirrored
+images, and a node that was killed before app:3. That of 753d1ef8 also has zones, a node that joined
+with a token, the folders of `strew cp` and `strew get`, the copies that they and `strew push` keep
+for patches, and a ticket. `expected.json` in each has the state.
 """
 
 import hashlib
 import json
 import os
 import random
+import sys
 import time
 from collections.abc import Sequence
 from functools import partial
@@ -16,16 +19,19 @@ from typing import Any
 
 import pytest
 
+from strew.client.tickets.ticket import parse_ticket
 from strew.fleet import FleetKey
-from tests.cli.processes import until
+from tests.cli.processes import environment, run, until
 from tests.members import Members, Process, make_file
 from tests.mirrors.sources import Source
 from tests.upgrade.kept import LIFE, relocate
-from tests.upgrade.released import unpack
+from tests.upgrade.released import LAST, THIRD, restore_attributes, unpack
 
 SOURCE_PORT = 24209
 """Mirrored contents are known by an address with this port."""
 SOURCE = f"127.0.0.1:{SOURCE_PORT}"
+
+MADE_IN = "/srv/strew-kept"
 
 TOKENS_LIVE_S = 365 * 86_400
 
@@ -33,11 +39,14 @@ UPSTREAM = ("--mirror-upstream", f"http://{SOURCE}")
 COMMAND = 'echo "$STREW_NAME:$STREW_TAG" >> {log}; test "$STREW_NAME" != bad'
 
 IN_PLACE = {"flat": ["app:3", "tree:3"], "releases": ["rel:2", "rel:3", "rel:4"]}
+VISIBLE = (*IN_PLACE, "site", "copied", "got")
 
 
-def unpack_fleet(folder: Path) -> dict[str, Any]:
+def unpack_fleet(folder: Path, version: str) -> dict[str, Any]:
     """Put the folders where `Members` looks for them. Returns the expected state."""
-    unpack("data-255167a6.tar.xz", folder)
+    unpack(f"data-{version}.tar.xz", folder)
+    if version == LAST:
+        restore_attributes(f"data-{version}.tar.xz", folder)
     for path in list((folder / "strew-kept").iterdir()):
         path.rename(folder / path.name)
     for path in (folder / "serve", *folder.glob("*.store")):
@@ -48,13 +57,23 @@ def unpack_fleet(folder: Path) -> dict[str, Any]:
 
 def start(fleet: Members, wrapped: Sequence[str]) -> Process:
     """Start all but the node that is away. Returns `serve`."""
-    serve = fleet.tracker("serve", *UPSTREAM, wrapped=wrapped)
+    has_sites = (fleet.folder / "site.toml").exists()
+
+    def zone(name: str) -> tuple[str, ...]:
+        return ("--zone", name) if has_sites else ()
+
+    serve = fleet.tracker("serve", *UPSTREAM, *zone("eu/fra/1"), wrapped=wrapped)
     member = partial(fleet.member, by=[serve.at], wrapped=wrapped)
     member("flat", "--follow", "tree:*", follow="app:*")
     layout = ("--layout", "releases", "--keep", "3")
     command = COMMAND.format(log=fleet.folder / "hooks.log")
     member("releases", *layout, "--run", command, "--follow", "bad:*", follow="rel:*")
-    member("mirror", "--mirror", "url", "--mirror", "oci", *UPSTREAM)
+    member("mirror", "--mirror", "url", "--mirror", "oci", *UPSTREAM, *zone("eu/ams/1"))
+    if has_sites:
+        settings = (fleet.folder / "site.toml").read_text()
+        (fleet.folder / "site.toml").write_text(settings.replace(MADE_IN, str(fleet.folder)))
+        (fleet.folder / "go").touch()  # its command waits for this file
+        member("site", "--config", "site.toml")
     fleet.env["STREW_AT"] = serve.at
     fleet.all_know()
     return serve
@@ -66,7 +85,7 @@ def digest(content: bytes) -> str:
 
 def files_in(folder: Path) -> dict[str, str]:
     """The digests of the files that users see, and the targets of links."""
-    paths = (path for name in IN_PLACE for path in (folder / name).rglob("*"))
+    paths = (path for name in VISIBLE for path in (folder / name).rglob("*"))
     return {
         str(path.relative_to(folder)): (
             os.readlink(path) if path.is_symlink() else digest(path.read_bytes())
@@ -112,18 +131,76 @@ def check_tokens(fleet: Members, serve: Process, expected: dict[str, Any]) -> No
     assert [token["role"] for token in listed if token["state"] == "revoked"] == ["read"]
 
 
+def table(seed: int, version: int) -> bytes:
+    """A file of the archive: 126 kB of text, with a few changes in each chunk of each version."""
+    lines = random.Random(seed).randbytes(60_000).hex("\n", 30).split()
+    marked = (f"{line},{0 if number % 100 else version}\n" for number, line in enumerate(lines))
+    return "".join(marked).encode()
+
+
+def check_commands(fleet: Members, expected: dict[str, Any]) -> None:
+    """What 753d1ef8 stored beyond the release before it is still used."""
+    folder, mirror = fleet.folder, fleet.machines["mirror"]
+    moved = mirror.api.bytes(f"/v2/org/app/manifests/moved?ns={SOURCE}")
+    assert digest(moved) == expected["tags"]["moved"]
+    until(lambda: len((folder / "cut.log").read_text().split()) == 2, "the cut command to rerun")
+
+    (folder / "table.csv").write_bytes(table(5, 4))
+    fleet.env["STREW_DATA"] = str(folder / "client")
+    pushed = fleet.call("push", "table.csv", "table:4", "--pack", "always").final
+    assert pushed["new_bytes"] - pushed["saved_bytes"] < 10_000, "the kept copy is the base"
+    assert fleet.machines["site"].done(pushed["artifact"], within_s=90)["saved_bytes"] > 110_000
+
+    assert fleet.call("get", "tree:2", "-o", "got/tree", "--exclude", "sub/").code == 0
+    assert (folder / "got/tree/version").read_text() == "2\n"
+    assert (folder / "got/tree/notes.txt").read_text() == "mine\n"
+    assert not list((folder / "got").rglob("*.before-strew*"))
+    del fleet.env["STREW_DATA"]
+
+
+@pytest.mark.long
+def test_cp_updates_the_folder_of_the_last_release_and_keeps_the_users_files(
+    tmp_path: Path,
+) -> None:
+    unpack_fleet(tmp_path, LAST)
+    assert parse_ticket((tmp_path / "ticket").read_text()).addresses == (("127.0.0.1", 24208),)
+    for model, version in ((tmp_path / "model", 3), (tmp_path / "plain/model", 2)):
+        model.mkdir(parents=True)
+        (model / "table.csv").write_bytes(table(6, version))
+        (model / "settings").write_text(f"{version}\n")
+    (tmp_path / "model/left-out.tmp").write_text("of the source\n")
+    env = environment(tmp_path / "home", STREW_DATA=str(tmp_path / "client"))
+    env |= {"STREW_RSH": "sh -c 'exec sh'", "STREW_REMOTE_STREW": f"{sys.executable} -m strew"}
+    flags = ("--exclude", "*.tmp", "--pack", "always", "--listen", "127.0.0.1", "--json")
+
+    sent = run("cp", "model", "host:plain", *flags, env=env, cwd=tmp_path).final
+    assert sent["sent_bytes"] - sent["saved_bytes"] < 10_000, "the kept copy is the base"
+    assert run("cp", "model", "host:copied", *flags, env=env, cwd=tmp_path).code == 0
+    model = tmp_path / "copied/model"
+    assert (model / "table.csv").read_bytes() == table(6, 3)
+    assert (model / "settings").read_text() == "3\n"
+    assert (model / "results.txt").read_text() == (model / "left-out.tmp").read_text() == "mine\n"
+    aside = (path for path in (tmp_path / "copied").rglob("*") if path.is_file())
+    assert b"edited\n" in map(Path.read_bytes, aside)
+
+
 @pytest.mark.parametrize(
-    "goes_back", [False, pytest.param(True, marks=pytest.mark.long)], ids=["today", "and back"]
+    ("version", "goes_back"),
+    [
+        pytest.param(LAST, False, id="753d1ef8"),
+        pytest.param(LAST, True, id="753d1ef8 and back", marks=pytest.mark.long),
+        pytest.param(THIRD, True, id="255167a6 and back", marks=pytest.mark.long),
+    ],
 )
 def test_names_files_commands_tokens_and_images_are_as_before(
-    goes_back: bool, tmp_path: Path, last: tuple[str, ...]
+    version: str, goes_back: bool, tmp_path: Path, third: tuple[str, ...], last: tuple[str, ...]
 ) -> None:
-    expected = unpack_fleet(tmp_path)
+    expected = unpack_fleet(tmp_path, version)
     with Members(tmp_path) as fleet, Source({}, port=SOURCE_PORT) as source:
         source.limited, source.limiting = 1_000_000, (503, {})
         fleet.key = FleetKey.parse((tmp_path / "serve.data/fleet.key").read_text().strip())
         fleet.env |= {"STREW_FLEET_KEY": fleet.key.text, "STREW_NAME_LIFE": LIFE}
-        for wrapped in ((), last) if goes_back else ((),):
+        for wrapped in ((), last if version == LAST else third) if goes_back else ((),):
             for process in reversed(fleet.machines.values()):
                 assert process.running.stop() == 0
             serve = start(fleet, wrapped)
@@ -133,6 +210,8 @@ def test_names_files_commands_tokens_and_images_are_as_before(
             check_mirror(fleet.machines["mirror"])
             check_tokens(fleet, serve, expected)
             check_files(fleet, expected)
+        if version == LAST:
+            check_commands(fleet, expected)
         away = fleet.member("away", by=[serve.at], follow="app:*")
         until(lambda: away.shows(tmp_path / "flat/app.bin"), "the node to catch up")
         file = make_file(tmp_path / "source/app.bin", 100_000)

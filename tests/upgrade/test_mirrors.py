@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 
 from tests.members import Members
+from tests.mirrors.registry import image, layer
 from tests.mirrors.sources import Source
+from tests.mirrors.test_prefetch import open_site
 from tests.mirrors.test_url import SIZE_BYTES, content, opened, read, read_by_all
 
 MIRROR = ("--door", "url", "--door-upstream", "127.0.0.1")
@@ -44,13 +46,40 @@ def test_nodes_of_each_version_read_a_source_once(
         assert source.sent_bytes == 3 * SIZE_BYTES
 
 
-def test_nodes_of_the_last_release_share_a_reading(tmp_path: Path, last: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("release", ["last", pytest.param("third", marks=pytest.mark.long)])
+def test_nodes_of_later_releases_share_a_reading(
+    tmp_path: Path, release: str, request: pytest.FixtureRequest
+) -> None:
     files = {"/one": content(1), "/two": content(2)}
     with Members(tmp_path) as fleet, Source(files) as source:
         tracker = fleet.tracker("tracker")
         new = fleet.member("new", *MIRROR, by=[tracker.at])
-        old = fleet.member("old", *MIRROR, by=[tracker.at], wrapped=last)
+        old = fleet.member(
+            "old", *MIRROR, by=[tracker.at], wrapped=request.getfixturevalue(release)
+        )
         fleet.all_know()
         for path, nodes in zip(files, ((old, new), (new, old)), strict=True):
             assert [read(node, source.url(path)) for node in nodes] == [files[path]] * 2
         assert source.sent_bytes == 2 * SIZE_BYTES
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("old", "warning"),
+    [("node", "so 1 in eu will not fetch the image"), ("tracker", "only 1 of 2 mirrors")],
+)
+def test_a_push_to_a_wider_zone_says_whom_an_old_process_leaves_out(
+    tmp_path: Path, third: tuple[str, ...], old: str, warning: str
+) -> None:
+    for site in open_site(tmp_path):
+        fleet, wrapped = site.fleet, {"node": (), "tracker": ()} | {old: third}
+        at = fleet.tracker("serve", *site.upstream, wrapped=wrapped["tracker"]).at
+        mirror = ("--mirror", "oci", *site.upstream, "--zone")
+        fleet.member("wide", *mirror, "eu", by=[at])
+        fleet.member("narrow", *mirror, "eu/fra", by=[at], wrapped=wrapped["node"])
+        fleet.all_know()
+        site.registry.push("app:1", image(layer(1, 1000)))
+        done = fleet.call("push", site.address("app:1"), "--zone", "eu/", "--wait", "--at", at)
+        assert (done.code, done.final["nodes_done"]) == (0, 1)
+        (warned,) = (event["message"] for event in done.events if event["type"] == "warning")
+        assert warning in warned

@@ -11,7 +11,7 @@ from tests.cli.processes import run, until
 from tests.members import Members, Process, make_file
 from tests.packing.contents import program, rebuilt
 
-Mixed = tuple[Members, Process, Process, Process, Process]
+Mixed = tuple[Members, Process, Process, Process, Process, Process]
 
 TODAY: tuple[str, ...] = ()
 WITHIN_S = 90.0
@@ -20,6 +20,7 @@ WITHIN_S = 90.0
 @pytest.fixture(
     params=[
         "last tracker",
+        pytest.param("third tracker", marks=pytest.mark.long),
         pytest.param("second tracker", marks=pytest.mark.long),
         pytest.param("first tracker", marks=pytest.mark.long),
         pytest.param("tracker of today", marks=pytest.mark.long),
@@ -31,14 +32,16 @@ def fleet(
     tmp_path: Path,
     old: tuple[str, ...],
     second: tuple[str, ...],
+    third: tuple[str, ...],
     last: tuple[str, ...],
 ) -> Iterator[Mixed]:
-    """A fleet, and its nodes: of the first release, the second, the last, and today. All follow
-    app:*."""
+    """A fleet, and its nodes: of the first release, the second, the third, the last, and today. All
+    follow app:*."""
     with Members(tmp_path) as members:
         trackers = {
             "first tracker": old,
             "second tracker": second,
+            "third tracker": third,
             "last tracker": last,
             "tracker of today": TODAY,
         }
@@ -48,10 +51,11 @@ def fleet(
         before = members.member("before", by=by, follow="app:*", wrapped=old)
         by = by or [before.at]
         between = members.member("between", by=by, follow="app:*", wrapped=second)
+        later = members.member("later", by=by, follow="app:*", wrapped=third)
         recent = members.member("recent", by=by, follow="app:*", wrapped=last)
         after = members.member("after", by=by, follow="app:*")
         members.all_know()
-        yield members, before, between, recent, after
+        yield members, before, between, later, recent, after
 
 
 def push(
@@ -70,11 +74,12 @@ def test_all_versions_publish_and_follow(
     fleet: Mixed,
     old: tuple[str, ...],
     second: tuple[str, ...],
+    third: tuple[str, ...],
     last: tuple[str, ...],
     tmp_path: Path,
 ) -> None:
     members, *nodes = fleet
-    before, between, recent, after = nodes
+    before, between, _, recent, after = nodes
 
     def arrives(seed: int, reference: str, version: Sequence[str], receiver: Process) -> None:
         size_bytes = 300_000 if version else LARGE_BYTES  # with a notice
@@ -85,13 +90,14 @@ def test_all_versions_publish_and_follow(
     arrives(1, "app:1", second, receiver=before)
     arrives(2, "app:2", TODAY, receiver=between)
     arrives(3, "app:2", old, receiver=after)
-    arrives(4, "app:2", last, receiver=after)
-    arrives(5, "app:2", TODAY, receiver=recent)
+    arrives(4, "app:2", third, receiver=after)
+    arrives(5, "app:2", last, receiver=after)
+    arrives(6, "app:2", TODAY, receiver=recent)
     for node in (before, after):
         assert node.running.stop() == 0
         node.start()
     members.all_know()
-    arrives(6, "app:3", TODAY, receiver=after)
+    arrives(7, "app:3", TODAY, receiver=after)
 
 
 @pytest.mark.long
