@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.copy.shells import Shell, session_with, shell_for
-from strew.client.copy.ssh import Ssh
+from strew.client.copy.questions import Questions
+from strew.client.copy.shells import Shell, how_to_install, session_with, shell_for
+from strew.client.copy.ssh import Ssh, is_dropped
 from strew.errors import UnavailableError
 
 HERE = "sh -c 'exec sh'"
@@ -26,6 +27,41 @@ def test_ssh_leaves_out_what_is_set_up_for_interactive_logins(tmp_path: Path) ->
     assert "tmux" not in shown and "8888" not in shown
 
 
+@pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
+@pytest.mark.parametrize("rsh", [None, "ssh -4v"])
+@pytest.mark.parametrize(
+    ("host", "settings"),
+    [
+        ("ssh://me@corp.example@db:2222", {"user me@corp.example", "hostname db", "port 2222"}),
+        ("ssh://www@[fd00::2]:22", {"user www", "hostname fd00::2", "port 22"}),
+        ("ssh://db:2222", {"hostname db", "port 2222"}),
+    ],
+)
+def test_ssh_gets_the_user_and_the_port_of_an_inventory(
+    rsh: str | None, host: str, settings: set[str]
+) -> None:
+    ssh, *words = Ssh(rsh).command(host)
+    shown = subprocess.run([ssh, "-G", "-F", "none", *words], capture_output=True, text=True).stdout
+    assert settings | {"batchmode yes", "controlmaster false"} <= set(shown.splitlines())
+
+
+@pytest.mark.parametrize("rsh", ["sshpass -e ssh", "ssh gateway docker exec -i", "ssh --", "rsh"])
+def test_other_commands_get_no_options(rsh: str) -> None:
+    assert Ssh(rsh).command("a") == [*rsh.split(), "a", "sh"]
+
+
+def test_a_program_for_passwords_still_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SSH_ASKPASS", "answer")
+    monkeypatch.setenv("SSH_ASKPASS_REQUIRE", "force")
+    assert "-oBatchMode=yes" not in Ssh("ssh").command("a")
+
+
+def test_a_dropped_login_is_known_in_the_words_of_each_version() -> None:
+    assert is_dropped(255, "kex_exchange_identification: Connection closed by remote host")
+    assert is_dropped(255, "Connection closed by UNKNOWN port 65535")  # from OpenSSH 9.5 on
+    assert not is_dropped(1, "Connection closed")
+
+
 def test_a_folder_that_all_can_write_to_is_named_but_not_tried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -33,7 +69,7 @@ def test_a_folder_that_all_can_write_to_is_named_but_not_tried(
     monkeypatch.setattr("sysconfig.get_path", lambda _: str(tmp_path))
     shell = Shell(Ssh(None))
     assert bytes(tmp_path) not in shell.script()
-    assert f"--remote-strew {tmp_path}/strew " in shell.not_found().hint
+    assert f"--remote-strew {tmp_path}/strew " in how_to_install()
 
 
 async def test_what_is_written_arrives_in_order() -> None:
@@ -41,7 +77,7 @@ async def test_what_is_written_arrives_in_order() -> None:
     answer = """printf '{"type":"sum","of":"%s",' $(head -c 3145730 | sha256sum | cut -c-64)"""
     long = """echo noise >&2; printf '"more":"%0900000d"}\\n' 0"""
     shell = shell_for(HERE, f"""echo '{{"type":"ready"}}'; {answer}; {long}; :""", is_job=False)
-    async with session_with(shell, "a") as session:
+    async with session_with(shell, "a", shell.script(), Questions()) as session:
         await session.event()
         session.send(b"<")
         await session.write(data)

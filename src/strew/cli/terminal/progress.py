@@ -13,6 +13,7 @@ from typing import Any, TextIO
 
 from strew.cli.terminal.screen import TERMINAL_INTERVAL_S, Screen
 from strew.client.listener import TransferState
+from strew.client.terminal import LOAN
 from strew.client.text import counted
 from strew.settings.quantity import format_duration, format_rate, format_size
 
@@ -87,7 +88,7 @@ class ProgressLines:
             self._rows[key] = _Row(transfer, None, transfer.done_bytes, now_s)
         else:
             row.measure(transfer, now_s)
-        if self.on_event and now_s - self._event_s >= EVENT_INTERVAL_S:
+        if self.on_event and now_s - self._event_s >= EVENT_INTERVAL_S and not LOAN.is_lent:
             self._send_events()
         if self._screen.is_due():
             self._draw()

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import TextIO
 
 from strew.cli.terminal.text import Line, ascii_only, rendered, wants_colour
+from strew.client.terminal import LOAN
 
 TERMINAL_INTERVAL_S = 0.2
 LINE_INTERVAL_S = 30.0
@@ -31,6 +32,7 @@ class Screen:
         self._blocks = stream is None or _has_blocks(stream)
         self._drawn_s: float | None = None
         self._drawn_lines = 0
+        self._loans = LOAN.count
 
     @property
     def size(self) -> os.terminal_size:
@@ -49,7 +51,16 @@ class Screen:
         self._drawn_s = self._clock()
 
     def draw(self, lines: Sequence[Line]) -> None:
-        """Replace the lines drawn before; without a terminal, append these."""
+        """Replace the lines drawn before; without a terminal, append these. Nothing is drawn
+        while the user is asked a question, and the next drawing starts below it."""
+        with LOAN.lock:
+            if self._loans != LOAN.count:
+                self._loans = LOAN.count
+                self.leave()
+            if not LOAN.is_lent:
+                self._draw(lines)
+
+    def _draw(self, lines: Sequence[Line]) -> None:
         self._drawn_s = self._clock()
         if not self.live:
             self._write("".join(self._text(line, None) + "\n" for line in lines))

@@ -1,4 +1,4 @@
-"""Logs in at the hosts of a copy, a few at a time."""
+"""Logs in at the hosts of a copy, a few at a time, and starts a fitting strew on each."""
 
 import asyncio
 import random
@@ -6,8 +6,23 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final
 
-from strew.client.copy.shells import BusyError, Session, Shell, session_with
+from strew.client.copy.bundle.bringing import Bringing, UnfitError
+from strew.client.copy.questions import Questions
+from strew.client.copy.shells import (
+    LOOK_EVERY_S,
+    SAY_BARE,
+    BusyError,
+    Session,
+    Shell,
+    how_to_install,
+    session_with,
+)
+from strew.client.listener import Listener
+from strew.client.text import first_few
+from strew.errors import ConfigurationError, StrewError
 from strew.limits.backoff import Backoff
+from strew.settings.timetable import Rate
+from strew.tasks import Tasks
 
 LOGINS_MAX: Final = 8
 """Logins under way at once. All may pass one jump host, whose sshd drops connections from 10 on
@@ -20,33 +35,98 @@ LOGIN_TRIES: Final = 8
 LOGIN_PAUSES: Final = Backoff(0.5, 8.0)
 """How often, and after which pauses, a login is tried if sshd drops the connection."""
 
+ASKING_TRIES: Final = 2
+"""The same if the user has to answer each time. sshd drops a login that waits for too long."""
+
 
 class Logins:
-    """The logins of one copy."""
+    """The logins of one copy. `rate` limits how fast this machine sends strew itself."""
 
-    def __init__(self, shell: Shell) -> None:
+    def __init__(self, shell: Shell, rate: Rate = None) -> None:
         self._shell = shell
-        self._loop = asyncio.get_running_loop()
         self._turns = asyncio.Semaphore(LOGINS_MAX)
         self._rng = random.Random()
+        self._questions = Questions()
+        self._bringing = Bringing(rate)
+        self._broken: list[str] = []
+        """The hosts whose own strew does not start."""
 
     async def log_in(self, host: str, stack: AsyncExitStack) -> Session:
-        """Start strew on a host; `stack` ends it. Raises StrewError if that fails."""
+        """Start strew on a host: its own if that fits or --remote-strew names it, else the bundle.
+        `stack` ends it. Raises StrewError if that fails."""
+        if self._shell.strew:
+            return await self._session(host, self._shell.script(), stack)
+        async with AsyncExitStack() as first:
+            session = await self._session(host, self._shell.script(), first)
+            try:
+                event = await session.event()
+            except StrewError:
+                event = {"type": "error"}
+            is_bare = event.get("type") == "bare"
+            if is_bare or event.get("merges"):
+                stack.push_async_exit(first.pop_all())
+                if is_bare:
+                    await self._bring(host, session)
+                else:
+                    session.unread(event)
+                return session
+        # Its strew has replaced the shell, which saves the other hosts a start of Python.
+        return await self._pass_over(host, stack, is_older=event.get("type") == "ready")
+
+    async def _pass_over(self, host: str, stack: AsyncExitStack, *, is_older: bool) -> Session:
+        """Bring strew to a host whose own `is_older`, or else does not start. An older one is still
+        used if the host cannot run the bundle."""
+        async with AsyncExitStack() as second:
+            session = await self._session(host, SAY_BARE, second)
+            try:
+                if (event := await session.event()).get("type") != "bare":
+                    session.unread(event)  # a forced command, which starts strew by itself
+                else:
+                    await self._bring(host, session)
+                    if not is_older:
+                        self._broken.append(host)
+                stack.push_async_exit(second.pop_all())
+                return session
+            except ConfigurationError:
+                if not is_older:
+                    raise
+        return await self._session(host, self._shell.script(), stack)
+
+    async def _bring(self, host: str, session: Session) -> None:
+        try:
+            await self._bringing.start(host, session)
+        except UnfitError as error:
+            raise ConfigurationError(
+                f"it has no working strew, and none can be brought along: {error.message}",
+                hint=", or ".join(filter(None, (error.hint, how_to_install()))),
+            ) from None
+
+    def report(self, out: Listener) -> None:
+        """Say which hosts have not run a strew of their own."""
+        self._bringing.report(out)
+        if self._broken:
+            out.warn(
+                f"strew on {first_few(self._broken, 5)} does not start or has no 'cp', so it was "
+                "passed over ('strew doctor' there may tell why)"
+            )
+
+    async def _session(self, host: str, script: bytes, stack: AsyncExitStack) -> Session:
         failures = 0
         while True:
             try:
                 async with self._turn_to_log_in():
-                    return await stack.enter_async_context(session_with(self._shell, host))
-            except BusyError:
+                    login = session_with(self._shell, host, script, self._questions)
+                    return await stack.enter_async_context(login)
+            except BusyError as error:
                 failures += 1
-                if failures == LOGIN_TRIES:
+                if failures >= (ASKING_TRIES if error.has_asked else LOGIN_TRIES):
                     raise
             await asyncio.sleep(LOGIN_PAUSES.pause_s(failures, self._rng))
 
     @asynccontextmanager
     async def _turn_to_log_in(self) -> AsyncIterator[None]:
         await self._turns.acquire()
-        is_held = True
+        is_held, end_s = True, self._questions.clock() + LOGIN_COUNTS_S
 
         def release() -> None:
             nonlocal is_held
@@ -54,9 +134,14 @@ class Logins:
                 is_held = False
                 self._turns.release()
 
-        timer = self._loop.call_later(LOGIN_COUNTS_S, release)
+        async def release_when_late() -> None:
+            while (left_s := end_s - self._questions.clock()) > 0:
+                await asyncio.sleep(max(left_s, LOOK_EVERY_S))
+            release()
+
         try:
-            yield
+            async with Tasks() as tasks:
+                tasks.start(release_when_late())
+                yield
         finally:
-            timer.cancel()
             release()

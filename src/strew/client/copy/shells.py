@@ -2,8 +2,8 @@
 
 The remote command is the single word `sh`, which every login shell and every wrapper passes on
 unchanged. All else goes through standard input: first a line for that shell, which starts strew,
-then the order with the ticket. strew answers with the lines of `--json`. It ends when its input
-does, so it cannot outlive the command that started it.
+or the bundle for a host that has none, then the order with the ticket. strew answers with the lines
+of `--json`. It ends when its input does, so it cannot outlive the command that started it.
 """
 
 import asyncio
@@ -15,16 +15,19 @@ import signal
 import stat
 import subprocess
 import sysconfig
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager, suppress
+import time
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from strew.client.copy.questions import Line, Questions
 from strew.client.copy.slurm import Srun
-from strew.client.copy.ssh import BUSY, Ssh
+from strew.client.copy.ssh import DROPPED_REMEDY, Ssh, is_dropped
+from strew.client.text import clean_lines
 from strew.errors import ConfigurationError, StrewError, UnavailableError, quoted
-from strew.tasks import uninterrupted
+from strew.tasks import Tasks, uninterrupted
 
 SILENT_S: Final = 60.0
 """A host that says nothing for this long has failed. strew there speaks every few seconds."""
@@ -44,11 +47,22 @@ SAID_BYTES_MAX: Final = 4 << 10
 
 _EVENT: Final = '{"type":'
 
-_NOT_FOUND: Final = 127
+_SAY_SHELL: Final = b"""echo '{"type":"shell"}'; """
+
+SAY_BARE: Final = b"""echo '{"type":"bare"}'\n"""
+"""In place of `Shell.script`, it passes over the host's own strew."""
+
+RECEIVE: Final = ("cp", "--receive", "--json")
+"""The arguments of strew on a host."""
+
+_NOT_ALLOWED, _NOT_FOUND = 126, 127
 
 
 class BusyError(UnavailableError):
     """sshd has dropped the connection before the login. Another attempt may work."""
+
+    has_asked = False
+    """Whether the user has had to answer a question for that login."""
 
 
 class Launcher(Protocol):
@@ -76,27 +90,26 @@ class Shell:
     strew: str = ""
 
     def script(self) -> bytes:
-        """The line for `sh`. A login without a terminal often lacks the PATH of the user's virtual
-        environment, so the folder from which strew runs here is tried too."""
+        """The line for `sh` that starts the host's own strew. If there is none, the shell says
+        `bare` and waits for more. A login without a terminal often lacks the PATH of the user's
+        virtual environment, so the folder from which strew runs here is tried too."""
         folders = ['"$PATH"', '"$HOME/.local/bin"', *map(shlex.quote, _own_folder())]
-        begin = f"""echo '{_EVENT}"shell"}}'; PATH={":".join(folders)}"""
-        return os.fsencode(f"{begin}; {self.strew or 'exec strew'} cp --receive --json; exit\n")
-
-    def not_found(self) -> ConfigurationError:
-        """The error for a host whose shell has not found strew."""
+        path, arguments = f"PATH={':'.join(folders)}", " ".join(RECEIVE)
         if self.strew:
-            return ConfigurationError(
-                f"cannot find {quoted(self.strew)} there", hint="check --remote-strew"
-            )
-        hint = "install it there, or give its path with --remote-strew"
-        if not _own_folder():
-            program = shlex.quote(os.path.join(sysconfig.get_path("scripts"), "strew"))
-            hint = (
-                f"install it there, or give --remote-strew {program} if you trust that path "
-                "there: strew does not try it by itself, as it is below a folder that all users "
-                "can write to"
-            )
-        return ConfigurationError("strew is not on the PATH, nor in ~/.local/bin", hint=hint)
+            return os.fsencode(f"{path}; {self.strew} {arguments}; exit\n")
+        find = f'strew=$({path}; command -v strew) && [ -x "$strew" ]'
+        return os.fsencode(f'{find} && exec "$strew" {arguments}; ') + SAY_BARE
+
+
+def how_to_install() -> str:
+    """The remedy for a host that has no strew and cannot be brought one."""
+    if _own_folder():
+        return "install strew there, or give its path with --remote-strew"
+    program = shlex.quote(os.path.join(sysconfig.get_path("scripts"), "strew"))
+    return (
+        f"install strew there, or give --remote-strew {program} if you trust that path there: "
+        "strew does not try it by itself, as it is below a folder that all users can write to"
+    )
 
 
 def _own_folder() -> list[str]:
@@ -138,19 +151,20 @@ class _Input(asyncio.BaseProtocol):
 
 
 class Session:
-    """A running remote shell, which costs three descriptors. It is a plain Popen, because asyncio
-    would take a thread or another descriptor to wait for each.
+    """A running remote shell, which costs three descriptors, and one more for a `Line`. It is a
+    plain Popen, because asyncio would take a thread or another descriptor to wait for each.
 
     Its streams are pipes. One socket would not do for all: srun reads a byte from it whenever it
     writes a message."""
 
-    def __init__(self, shell: Shell, host: str) -> None:
+    def __init__(self, shell: Shell, host: str, command: Sequence[str], line: Line | None) -> None:
         """Start it. Raises UnavailableError if this machine cannot."""
         self._shell = shell
-        self._command = command = shell.launcher.command(host)
+        self._command = command
+        self._terminal = line
         try:
             self._process = subprocess.Popen(
-                command,
+                line.command(command) if line else command,
                 bufsize=0,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -170,9 +184,28 @@ class Session:
         self._input: asyncio.WriteTransport | None = None
         self._output: asyncio.BaseTransport | None = None
         self._said = b""
+        self._unread: dict[str, Any] | None = None
+        self._has_started = False
 
-    async def listen(self) -> None:
-        """Connect its streams to the event loop."""
+    @property
+    def has_ended(self) -> bool:
+        """Whether the shell takes no more input."""
+        return self._input is None or self._input.is_closing()
+
+    async def start(self, script: bytes, questions: Questions) -> None:
+        """Wait for the login, and have `sh` run a line. Raises UnavailableError, with the remedy,
+        if the login fails."""
+        await self._listen()
+        self.send(_SAY_SHELL + script)
+        async with Tasks() as tasks:
+            if self._terminal is not None:
+                tasks.start(questions.relay(self._terminal, self._news))
+            await self._event(questions.clock)
+        if self._terminal is not None:
+            self._terminal.end_login()
+        self._has_started, self._said = True, b""
+
+    async def _listen(self) -> None:
         loop = asyncio.get_running_loop()
         os.set_blocking(self._errors.fileno(), False)
         loop.add_reader(self._errors, self._read_errors)
@@ -192,7 +225,7 @@ class Session:
         if they are cancelled. Raises UnavailableError if the shell has ended; `event` tells why."""
         self.send(data)
         await self._flow.has_room.wait()
-        if self._input is None or self._input.is_closing():
+        if self.has_ended:
             raise UnavailableError("the connection has ended")
 
     def _read_errors(self) -> None:
@@ -204,66 +237,92 @@ class Session:
     def _keep(self, said: bytes) -> None:
         self._said = (self._said + said)[-SAID_BYTES_MAX:]
 
+    def _lines_said(self) -> list[str]:
+        self._read_errors()
+        return [*filter(None, map(str.strip, self._said.decode("utf-8", "replace").splitlines()))]
+
+    def _news(self) -> str:
+        """What the shell has said since the last call, for the terminal."""
+        lines, self._said = self._lines_said(), b""
+        return "".join(f"{clean_lines(line)}\n" for line in lines)
+
+    def last_words(self) -> str:
+        """The last line that was no event."""
+        return "".join(self._lines_said()[-1:])
+
+    def unread(self, event: dict[str, Any]) -> None:
+        """Have `event` return this one again."""
+        self._unread = event
+
     async def event(self) -> dict[str, Any]:
         """The next line of strew. Raises UnavailableError, with the remedy, if the shell ends or
         stays silent."""
-        try:
-            async with asyncio.timeout(SILENT_S):
-                while line := await self._line():
-                    before, begin, rest = line.partition(_EVENT)
-                    with suppress(ValueError):
-                        return dict(json.loads(begin + rest))
-                    if before.strip():
-                        self._keep(f"{before.strip()}\n".encode())
-                await self._ended()
-        except TimeoutError:
-            raise UnavailableError(
-                f"no answer for {SILENT_S:.0f} s",
-                hint="check that the host is up, and that a login there asks no question",
-            ) from None
-        raise self._failure()
+        event, self._unread = self._unread, None
+        return event or await self._event(time.monotonic)
+
+    async def _event(self, clock: Callable[[], float]) -> dict[str, Any]:
+        end_s = clock() + SILENT_S
+        while clock() < end_s:
+            had_ended = self._process.poll() is not None  # before the wait: it may write and end
+            if line := await self._line():
+                before, begin, rest = line.partition(_EVENT)
+                with suppress(ValueError):
+                    return dict(json.loads(begin + rest))
+                if before.strip():
+                    self._keep(f"{before.strip()}\n".encode())
+            elif had_ended:
+                raise self._failure()
+        raise UnavailableError(
+            f"no answer for {SILENT_S:.0f} s",
+            hint="check that the host is up, and that a login there asks no question",
+        )
 
     async def _line(self) -> str:
-        """Empty at the end."""
-        while True:
-            had_ended = self._process.poll() is not None  # before the wait: it may write and end
-            try:
-                async with asyncio.timeout(LOOK_EVERY_S):
-                    return (await self._reader.readline()).decode("utf-8", "replace")
-            except TimeoutError:
-                if had_ended:
-                    return ""
-            except ValueError:
-                pass  # too long for a line of strew; it was dropped
+        """Empty if none comes soon."""
+        if self._reader.at_eof():
+            await asyncio.sleep(END_LOOK_EVERY_S)
+        try:
+            async with asyncio.timeout(LOOK_EVERY_S):
+                return (await self._reader.readline()).decode("utf-8", "replace")
+        except TimeoutError:
+            return ""
+        except ValueError:
+            return "\n"  # too long for a line of strew; it was dropped
 
     def _failure(self) -> StrewError:
         """The error for a shell that has ended too early."""
-        self._read_errors()
-        lines = [*filter(None, map(str.strip, self._said.decode("utf-8", "replace").splitlines()))]
-        code = self._process.returncode
+        lines, code, strew = self._lines_said(), self._process.returncode, self._shell.strew
         last = lines[-1] if lines else f"{self._command[0]} ended with exit code {code}"
-        if code == _NOT_FOUND:
-            return self._shell.not_found()
+        if strew and code in (_NOT_ALLOWED, _NOT_FOUND):
+            verb = "find" if code == _NOT_FOUND else "run"
+            return ConfigurationError(
+                f"cannot {verb} {quoted(strew)} there", hint="check --remote-strew"
+            )
+        if self._has_started and code in (_NOT_ALLOWED, _NOT_FOUND):
+            return ConfigurationError(f"strew does not start: {last}", hint=how_to_install())
         for part, remedy in self._shell.launcher.remedies.items():
             for line in reversed(lines):
                 if part in line.lower():
-                    return (BusyError if part in BUSY else UnavailableError)(line, hint=remedy)
-        trial = shlex.join([*self._command[:-1], "strew", "--version"])
+                    return UnavailableError(line, hint=remedy)
+        if not self._has_started and any(is_dropped(code, line) for line in lines):
+            error = BusyError(last, hint=DROPPED_REMEDY)
+            error.has_asked = self._terminal is not None and self._terminal.has_asked
+            return error
+        trial = shlex.join([*self._command[:-1], *([strew, "--version"] if strew else ["true"])])
         return UnavailableError(last, hint=f"check that this works: {trial}")
 
     async def _ended(self) -> None:
         while self._process.poll() is None:
             await asyncio.sleep(END_LOOK_EVERY_S)
 
-    async def close(self, *, has_started: bool) -> None:
-        """End the shell. strew there is given time to clean up, if it `has_started`."""
+    async def close(self) -> None:
+        """End the shell. After the login, its host is given time to clean up."""
         if self._input is not None and not self._input.is_closing():
             self._input.abort()
         with suppress(TimeoutError):
-            async with asyncio.timeout(END_WITHIN_S if has_started else 0):
-                while await self._line():
-                    pass
-                await self._ended()
+            async with asyncio.timeout(END_WITHIN_S if self._has_started else 0):
+                while self._process.poll() is None:
+                    await self._line()
         for number in (signal.SIGTERM, signal.SIGKILL):
             if self._process.poll() is None:
                 with suppress(OSError):
@@ -278,15 +337,20 @@ class Session:
 
 
 @asynccontextmanager
-async def session_with(shell: Shell, host: str) -> AsyncIterator[Session]:
-    """Log in at a host, and start strew there. Raises UnavailableError if that fails, and
-    ConfigurationError if the host has no `sh`."""
-    session, has_started = Session(shell, host), False
-    try:
-        await session.listen()
-        session.send(shell.script())
-        await session.event()
-        has_started = True
-        yield session
-    finally:
-        await uninterrupted(session.close(has_started=has_started))
+async def session_with(
+    shell: Shell, host: str, script: bytes, questions: Questions
+) -> AsyncIterator[Session]:
+    """Log in at a host, and run a line there. Raises UnavailableError if the login fails."""
+    async with AsyncExitStack() as stack:
+        launcher, line = shell.launcher, None
+        if isinstance(launcher, Ssh) and (line := questions.new_line()) is not None:
+            stack.callback(line.close)
+            command = await launcher.asking_command(host)
+        else:
+            command = launcher.command(host)
+        session = Session(shell, host, command, line)
+        try:
+            await session.start(script, questions)
+            yield session
+        finally:
+            await uninterrupted(session.close())

@@ -1,52 +1,130 @@
 """Reaches hosts by ssh, or by the command that the user gives in its place."""
 
+import getopt
 import os
+import re
 import shlex
-from collections.abc import Mapping
+import subprocess
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 from strew.errors import UsageError
+from strew.tasks import in_thread
 
 CONNECT_WITHIN_S: Final = 15
 
-_SSH: Final = (
-    *("ssh", "-T", "-x", "-a", "-oBatchMode=yes", f"-oConnectTimeout={CONNECT_WITHIN_S}"),
+_OPTIONS: Final = (
+    *("-T", "-x", "-a"),
     *("-oRemoteCommand=none", "-oPermitLocalCommand=no", "-oClearAllForwardings=yes"),
 )
 """As scp does, it turns off what ~/.ssh/config sets up for interactive logins."""
 
-BUSY: Final = ("kex_exchange_identification", "ssh_exchange_identification", "maxstartups")
-"""What ssh says if sshd has too many connections that are not logged in yet."""
+_NO_MASTER: Final = "-oControlMaster=no"
+"""It uses a shared connection that exists. A new one would stay, and give later logins its
+options."""
+
+_TIMEOUT: Final = f"-oConnectTimeout={CONNECT_WITHIN_S}"
+
+_LETTERS: Final = "1246ab:c:e:fgi:kl:m:no:p:qstvxyAB:CD:E:F:GI:J:KL:MNO:P:Q:R:S:TVw:W:XY"
+"""The options of ssh(1), for getopt."""
+
+_WITH_PORT: Final = re.compile(r"ssh://(?:(?P<user>.+)@)?\[?(?P<name>[^@]+?)\]?:(?P<port>\d+)")
+"""How an inventory's host with a port is written. ssh reads only some of these as a URL."""
+
+_DROPPED: Final = ("connection closed", "connection reset", "_exchange_identification")
+"""What ssh says if sshd has too many connections that are not logged in yet. Other causes look
+the same, but ssh then says more."""
 
 _REMEDIES: Final = {
-    "could not resolve": "check the name of the host",
-    "host key": "log in once with ssh, to check and accept its host key",
-    "permission denied (": "ssh must log in without a prompt: use ssh-copy-id and ssh-add",
+    **dict.fromkeys(
+        ("could not resolve", "name or service not known", "in name resolution"),
+        "check the name of the host",
+    ),
+    "host key": "check its host key: at a terminal, ssh asks whether to accept a new one",
+    "permission denied (": "ssh must log in without a prompt, or at a terminal: use ssh-copy-id "
+    "and ssh-add",
+    "authentication failures": "name the right key in ~/.ssh/config, with IdentitiesOnly",
+    "access denied": "check that this user may log in there",
     "command-line and remote command": "add -o RemoteCommand=none to the ssh of --rsh",
     "connection refused": "check that sshd runs there",
     **dict.fromkeys(
         ("timed out", "no route to host", "network is unreachable"),
         "check that the host is up, and that no firewall blocks ssh",
     ),
-    **dict.fromkeys(BUSY, "sshd there refuses connections: see its log, and its MaxStartups"),
+    "open failed": "check that the jump host can reach it, and allows forwarding",
 }
+
+DROPPED_REMEDY: Final = "sshd there drops connections: see its log, and its MaxStartups"
+
+
+def is_dropped(code: int, line: str) -> bool:
+    """Whether ssh, which has ended with this code before the login, tells of a dropped one."""
+    return code == 255 and any(part in line.lower() for part in _DROPPED)
 
 
 class Ssh:
-    """The strew.client.copy.shells.Launcher for hosts that the user names."""
+    """The strew.client.copy.shells.Launcher for hosts that the user names. If `rsh` is ssh with
+    options, it gets only those that keep a copy's promises, and its own win."""
 
     remedies: Final[Mapping[str, str]] = _REMEDIES
 
     def __init__(self, rsh: str | None) -> None:
         """Raises UsageError if `rsh` is not a command."""
         try:
-            program, *self._options = _SSH if rsh is None else shlex.split(rsh)
+            program, *self._options = ("ssh", *_OPTIONS) if rsh is None else shlex.split(rsh)
         except ValueError:
             raise UsageError("--rsh is not a command", hint="such as --rsh 'ssh -p 2222'") from None
         self.program = os.path.expanduser(program)
+        self._is_own = rsh is None
+        self._is_ssh = os.path.basename(program) == "ssh" and _are_options(self._options)
 
     def command(self, host: str) -> list[str]:
-        return [self.program, *self._options, host, "sh"]
+        """It asks nothing: without a terminal, ssh would try empty passwords."""
+        options = [_TIMEOUT] if self._is_own else []
+        if self._is_own or not _has_askpass(os.environ):
+            options.append("-oBatchMode=yes")
+        return self._command(host, options)
+
+    async def asking_command(self, host: str) -> list[str]:
+        """The command for a terminal. The time to connect through a jump host would include the
+        answers to that host's questions, so ssh gets no limit there."""
+        has_limit = self._is_own and not await in_thread(_has_proxy, self._command(host, ["-G"]))
+        return self._command(host, [_TIMEOUT] if has_limit else [])
 
     def environment(self, host: str) -> Mapping[str, str]:
         return os.environ
+
+    def _command(self, host: str, options: Sequence[str]) -> list[str]:
+        if not self._is_ssh:
+            return [self.program, *self._options, host, "sh"]
+        login = [host]
+        if found := _WITH_PORT.fullmatch(host):
+            user = ["-l", found["user"]] if found["user"] else []
+            login = [*user, "-p", found["port"], found["name"]]
+        return [self.program, *self._options, *options, _NO_MASTER, *login, "sh"]
+
+
+def _are_options(words: list[str]) -> bool:
+    """False for `ssh gateway docker exec -i`, whose further words are not for ssh."""
+    try:
+        return "--" not in words and not getopt.getopt(words, _LETTERS)[1]
+    except getopt.GetoptError:
+        return False
+
+
+def _has_askpass(environ: Mapping[str, str]) -> bool:
+    """Whether the user has given ssh a program that answers in place of a terminal."""
+    needs = environ.get("SSH_ASKPASS_REQUIRE")
+    has_display = bool(environ.get("DISPLAY") or environ.get("WAYLAND_DISPLAY"))
+    return "SSH_ASKPASS" in environ and (needs == "force" or (has_display and needs != "never"))
+
+
+def _has_proxy(showing: Sequence[str]) -> bool:
+    """`showing` makes ssh print its settings for a host."""
+    with suppress(OSError, subprocess.TimeoutExpired):  # the login will tell what is wrong
+        shown = subprocess.run(
+            showing, stdin=subprocess.DEVNULL, capture_output=True, timeout=CONNECT_WITHIN_S
+        )
+        return re.search(rb"^proxy(jump|command) ", shown.stdout, re.MULTILINE) is not None
+    return False

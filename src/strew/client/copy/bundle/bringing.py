@@ -1,0 +1,276 @@
+"""Brings a bundle to hosts. Each part crosses this machine's link once: a host that has it serves
+it to a few others at a time, and so do these."""
+
+import asyncio
+import os
+import re
+import secrets
+import shlex
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
+from importlib.machinery import EXTENSION_SUFFIXES
+from importlib.util import MAGIC_NUMBER
+from typing import Any, Final, TypeVar
+
+import msgspec
+
+from strew.client.copy.bundle.parts import CODE, LIBC, PYTHON, Part, make_parts
+from strew.client.copy.bundle.script import FUNCTIONS
+from strew.client.copy.bundle.serving import ADDRESSES_MAX, FANOUT
+from strew.client.copy.shells import RECEIVE, SILENT_S, Session
+from strew.client.listener import Listener
+from strew.client.text import counted, first_few
+from strew.errors import ConfigurationError, ProtocolError, UnavailableError
+from strew.settings.quantity import format_size
+from strew.settings.timetable import Rate, rate_now
+from strew.store.system.temporary import PREFIX
+
+_T = TypeVar("_T")
+
+PIECE_BYTES: Final = 64 << 10
+
+SPARE_BYTES: Final = 8 << 20
+"""Room that the bundle leaves for the temporary files of strew."""
+
+_FITS: Final = f"""\
+import _ctypes, _sqlite3, _ssl, zlib{", _zstd" if sys.version_info >= (3, 14) else ""}
+from importlib import machinery, util
+assert util.MAGIC_NUMBER.hex() == "{MAGIC_NUMBER.hex()}"
+assert machinery.EXTENSION_SUFFIXES[0] == "{EXTENSION_SUFFIXES[0]}"
+"""
+"""Runs on a Python that can load this one's modules, and has the optional ones that strew needs."""
+
+
+class UnfitError(ConfigurationError):
+    """A host cannot run the bundle."""
+
+
+class _Host(msgspec.Struct):
+    """The event of `look`."""
+
+    system: str
+    libc: str
+    python: str
+    lacks: str
+
+
+class _Serving(msgspec.Struct):
+    """The event of strew.client.copy.bundle.serving."""
+
+    addresses: list[str]
+    ports: dict[str, int]
+
+
+@dataclass(frozen=True, slots=True)
+class _Holder:
+    """A host that serves a part."""
+
+    session: Session
+    addresses: Sequence[str]
+    port: int
+
+
+class _Seats:
+    """The places from which one part can be had. A host waits for a seat at a holder. If there is
+    none, nor one in use, a single host gets the seat None, which stands for this machine."""
+
+    def __init__(self) -> None:
+        self._free: asyncio.Queue[_Holder | None] = asyncio.Queue()
+        self._count = 0
+        self._add(None)
+
+    def _add(self, seat: _Holder | None) -> None:
+        self._count += 1
+        self._free.put_nowait(seat)
+
+    def offer(self, holder: _Holder) -> None:
+        for _ in range(FANOUT):
+            self._add(holder)
+
+    async def take(self) -> _Holder | None:
+        """Wait for a seat. It must be given back or dropped."""
+        while (seat := await self._free.get()) is not None and seat.session.has_ended:
+            self.drop()
+        return seat
+
+    def give_back(self, seat: _Holder) -> None:
+        self._free.put_nowait(seat)
+
+    def drop(self) -> None:
+        self._count -= 1
+        if not self._count:
+            self._add(None)
+
+
+class Bringing:
+    """The bundle of one copy. It is made when the first host needs it. `rate` limits what this
+    machine sends."""
+
+    def __init__(self, rate: Rate) -> None:
+        self._rate = rate
+        self._parts: dict[str, Part | ConfigurationError] = {}
+        self._making = asyncio.Lock()
+        self._sending = asyncio.Lock()
+        self._seats = {name: _Seats() for name in (CODE, PYTHON, LIBC)}
+        self._sent: set[str] = set()
+        self._sent_bytes = 0
+        self._hosts = 0
+        self._alone: dict[str, None] = {}
+        """The hosts to which a part was sent that another host had got before."""
+
+    async def start(self, host: str, session: Session) -> None:
+        """Start strew by a shell that waits for commands. Raises UnfitError if the host cannot run
+        it, and another StrewError if the connection fails."""
+        session.send(FUNCTIONS.encode())
+        name = f"python{sys.version_info.major}.{sys.version_info.minor}"
+        found = _read(await _call(session, "look", name, _FITS), _Host)
+        parts = await self._made(_parts_for(found))
+        room_bytes = SPARE_BYTES + sum(part.room_bytes for part in parts)
+        seeded: list[_Seats] = []
+        try:
+            for part in parts:
+                seats = self._seats[part.name]
+                if (seat := await seats.take()) is None:
+                    seeded.append(seats)  # the others wait until this host serves it
+                is_missed = False
+                try:
+                    if part is parts[0]:  # late, so that a host has no folder while it waits
+                        await _settle(session, room_bytes)
+                    is_missed = seat is not None and not await _fetch(session, part, seat)
+                finally:
+                    if is_missed:
+                        seats.drop()
+                    elif seat is not None:
+                        seats.give_back(seat)
+                if seat is None or is_missed:
+                    await self._send(host, session, part)
+            serving = _read(await _call(session, "start", *RECEIVE), _Serving)
+            addresses = serving.addresses[:ADDRESSES_MAX]
+            addresses = [each for each in addresses if re.fullmatch(r"[\w:][\w:.-]*", each)]
+            for part in parts:
+                if port := serving.ports.get(part.name):
+                    self._seats[part.name].offer(_Holder(session, addresses, port))
+        finally:
+            for seats in seeded:
+                seats.drop()
+        self._hosts += 1
+
+    async def _made(self, names: Sequence[str]) -> list[Part]:
+        async with self._making:
+            if missing := [name for name in names if name not in self._parts]:
+                try:
+                    self._parts.update((part.name, part) for part in await make_parts(missing))
+                except ConfigurationError as error:
+                    self._parts.update(dict.fromkeys(missing, error))
+        parts = []
+        for name in names:
+            if not isinstance(part := self._parts[name], Part):
+                raise UnfitError(part.message)
+            parts.append(part)
+        return parts
+
+    async def _send(self, host: str, session: Session, part: Part) -> None:
+        """Send a part through the host's own login."""
+        await _call(session, "take", part.name, part.sha256, len(part.archive))
+        try:
+            for start in range(0, len(part.archive), PIECE_BYTES):
+                piece = part.archive[start : start + PIECE_BYTES]
+                if bytes_per_s := rate_now(self._rate):
+                    async with self._sending:
+                        await asyncio.sleep(len(piece) / bytes_per_s)
+                async with asyncio.timeout(SILENT_S):
+                    await session.write(piece)
+                self._sent_bytes += len(piece)
+        except TimeoutError:
+            raise UnavailableError(
+                f"it has taken no data for {SILENT_S:.0f} s", hint="check that the host is up"
+            ) from None
+        except UnavailableError:
+            pass  # its last event tells why
+        await _answer(session)
+        if part.name in self._sent:
+            self._alone[host] = None
+        self._sent.add(part.name)
+
+    def report(self, out: Listener) -> None:
+        """Say what was brought along, if anything was."""
+        if not self._hosts:
+            return
+        size_bytes = sum(len(p.archive) for p in self._parts.values() if isinstance(p, Part))
+        out.event("brought", hosts=self._hosts, size_bytes=size_bytes, sent_bytes=self._sent_bytes)
+        hosts = counted(self._hosts, "host")
+        out.note(f"strew ({format_size(size_bytes)}) was brought along to {hosts} for this copy")
+        if self._alone:
+            out.warn(
+                f"{first_few(list(self._alone), 5)} could not take strew from another host, so "
+                f"this machine sent {format_size(self._sent_bytes)} of it (install strew there, or "
+                "let the hosts connect to each other)"
+            )
+
+
+def _parts_for(host: _Host) -> list[str]:
+    """Raises UnfitError if no parts will do."""
+    system = f"{os.uname().sysname} {os.uname().machine}"
+    if host.system != system:
+        raise UnfitError(f"the host runs {host.system}, and this machine {system}")
+    if host.lacks:
+        raise UnfitError(f"the host lacks {host.lacks}", hint=f"install {host.lacks} there")
+    try:
+        own = _glibc(os.confstr("CS_GNU_LIBC_VERSION") or "")
+    except (OSError, ValueError):
+        own = ()
+    if not own or _glibc(host.libc) < own:
+        return [CODE, PYTHON, LIBC]
+    return [CODE] if host.python else [CODE, PYTHON]
+
+
+def _glibc(text: str) -> tuple[int, ...]:
+    """Empty for another C library."""
+    found = re.match(r"glibc (\d+)\.(\d+)", text)
+    return tuple(map(int, found.groups())) if found else ()
+
+
+async def _settle(session: Session, room_bytes: int) -> None:
+    try:
+        await _call(session, "settle", PREFIX + secrets.token_hex(4), room_bytes >> 10)
+    except UnfitError:
+        raise UnfitError(
+            f"no temporary folder there has {format_size(room_bytes)} free, lets programs run, and "
+            "is safe from other users",
+            hint="set TMPDIR there to such a folder",
+        ) from None
+
+
+async def _fetch(session: Session, part: Part, holder: _Holder) -> bool:
+    """Whether the host has got the part from the holder."""
+    for address in holder.addresses:
+        words = (part.name, part.sha256, len(part.archive), address, holder.port)
+        if (await _call(session, "fetch", *words))["type"] == "unpacked":
+            return True
+    return False
+
+
+async def _call(session: Session, *words: str | int) -> dict[str, Any]:
+    """Call a function of the script, and return its event."""
+    session.send(shlex.join(map(str, words)).encode() + b"\n")
+    return await _answer(session)
+
+
+async def _answer(session: Session) -> dict[str, Any]:
+    match event := await session.event():
+        case {"type": "unfit", "reason": "digest"}:
+            raise UnfitError("it has arrived damaged", hint="use a shell that passes all bytes on")
+        case {"type": "unfit"}:
+            raise UnfitError(
+                f"the host cannot unpack it: {session.last_words()}",
+                hint="set TMPDIR there to a folder with more room",
+            )
+    return event
+
+
+def _read(event: dict[str, Any], kind: type[_T]) -> _T:
+    try:
+        return msgspec.convert(event, kind)
+    except msgspec.ValidationError:
+        raise ProtocolError("cannot read what its shell says", hint="install strew there") from None
