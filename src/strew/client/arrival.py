@@ -36,6 +36,7 @@ from strew.errors import InputChangedError, NotFoundError, UnavailableError
 from strew.fleet import FleetKey
 from strew.limits.backoff import Backoff
 from strew.settings.settings import Settings
+from strew.store.merge.rules import MergeRules
 from strew.store.system.posix import as_disk_errors
 from strew.store.target.changes import mark_at
 from strew.tasks import in_thread
@@ -140,7 +141,10 @@ def _link(held: HeldVersion, installed: OnDisk) -> bool:
 
 async def _download(held: HeldVersion, found: Found, settings: Settings, out: Listener) -> None:
     output = str(held.working_copy)
-    request = Get(reference=found.artifact, output=output, replace=True, is_embedded=True)
+    rules = MergeRules(deletes="all", reads_all=True)  # the folder is strew's own
+    request = Get(
+        reference=found.artifact, output=output, replace=True, rules=rules, is_embedded=True
+    )
     async with getting(request, settings, out):
         mark = await in_thread(mark_at, output)
         if mark is None or not await in_thread(held.link, output, mark, may_copy=True):

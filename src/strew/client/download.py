@@ -5,7 +5,6 @@ The node is imported when the download begins: the help does not need it."""
 from __future__ import annotations
 
 import asyncio
-import math
 import os
 from collections.abc import AsyncIterator
 from contextlib import (
@@ -16,8 +15,9 @@ from contextlib import (
     suppress,
 )
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -31,13 +31,12 @@ from strew.client.remote_sources import Import
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
-from strew.content.selection import EVERYTHING, Selection
 from strew.errors import IntegrityError, InUseError, StrewError, UnavailableError
 from strew.fleet import FleetKey
 from strew.settings.settings import Settings
-from strew.store.system.usage import is_used
-from strew.store.target import hidden
-from strew.tasks import Tasks, in_thread, together, uninterrupted
+from strew.store.merge.rules import MERGING, Merged, MergeRules
+from strew.store.system.posix import as_disk_errors
+from strew.tasks import Tasks, in_thread, stoppable, together, uninterrupted
 
 if TYPE_CHECKING:
     from strew.agent.artifacts.holds import Wish
@@ -46,6 +45,7 @@ if TYPE_CHECKING:
     from strew.client.excerpts import ExcerptSupply
     from strew.client.tickets.fleet import TicketFleet
     from strew.store.disk import DiskStore
+    from strew.store.merge.place import Place
 
 POLL_S = 0.1
 """Interval between progress updates."""
@@ -73,6 +73,12 @@ class Downloaded(msgspec.Struct, frozen=True):
     """Messages about files that were moved aside, or replaced under a running program."""
     saved_bytes: int = 0
     """The part of `fetched_bytes` that packing kept off the links."""
+    merged: Merged | None = None
+    """What was done at the target; None if a released version has made this result."""
+
+    def facts(self) -> dict[str, Any]:
+        """The fields for --json."""
+        return dict(msgspec.to_builtins(self))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,12 +101,10 @@ class Job:
     model: Import | None = None
     excerpt: ExcerptSupply | None = None
     """Gives the chunks if `manifest` has only the selected files of an artifact."""
-    selection: Selection = EVERYTHING
-    """Files at the target that it leaves out stay there."""
+    rules: MergeRules = MERGING
+    """What happens to the files that are at the target."""
     fleet: TicketFleet | None = None
     """The fleet of a ticket, of which the download's node is a member."""
-    resumes: bool = True
-    """Whether a download that fails or is cancelled leaves its data for the next attempt."""
     is_recorded: bool = False
     """Whether it writes and believes the records of strew.client.downloads."""
     idle_s: float | None = None
@@ -115,34 +119,39 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
     DiskError."""
     with without_collection():
         from strew.store.disk import DiskStore
+        from strew.store.merge.store import MergingStore
 
     place = place_for(job.settings, job.target, job.manifest.id)
     async with AsyncExitStack() as stack:
         renewals = await stack.enter_async_context(Tasks())
         if job.model is not None:
             renewals.start(job.model.hold())
-        turn = await stack.enter_async_context(turn_at(place, job.target, out))
+        at = await in_thread(target_of, job) if job.target is not None else None
+        shared = Path(os.path.dirname(at.anchor), at.name) if at is not None else None
+        turn = await stack.enter_async_context(turn_at(place, shared, out))
         if (outcome := await found_at_target(job)) is not None:
             yield outcome
             return
         need_bytes = job.manifest.size_bytes if job.target is None else 0
-        keep_free = job.settings.keep_free
-        own = place if turn.is_ours else None
+        own, settings = place if turn.is_ours else None, job.settings
         folder = stack.enter_context(
-            download_folder(
-                own, job.settings.data, need_bytes, resumes=job.resumes, keep_free=keep_free
-            )
+            download_folder(own, settings.data, need_bytes, keep_free=settings.keep_free)
         )
-        # not in a thread: a cancellation would leave it open
-        store = DiskStore(folder, keep_free=keep_free, selection=job.selection)
+        # again, as the one whose turn it was may have created the target
+        at = await in_thread(target_of, job) if job.target is not None else None
+        store = (  # not in a thread: a cancellation would leave it open
+            DiskStore(folder, keep_free=settings.keep_free)
+            if at is None
+            else MergingStore(folder, at, job.rules, settings.keep_free)
+        )
         try:
-            former = await in_thread(_folder_inode, job.target)
-            await in_thread(_abandon_others, store, job.manifest.id)
+            if isinstance(store, MergingStore) and not job.manifest.is_provisional:
+                await stoppable(partial(store.compare, job.manifest))
             if job.key is None:
                 from strew.client.token_download import download_by_token
 
                 outcome = await download_by_token(job, store, out)
-                outcome = await in_thread(_with_note_on_use, outcome, former)
+                outcome = _with_merge(outcome, store)
                 await _remember(job, job.manifest, outcome)
                 yield outcome
                 return
@@ -157,13 +166,13 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
                     await together([_watch(agent, transfer, job, progress, out), *feeding])
                 await renewals.aclose()
                 outcome = _outcome(transfer, job, manifest, store.notes(manifest.id))
-                outcome = await in_thread(_with_note_on_use, outcome, former)
+                outcome = _with_merge(outcome, store)
                 await _remember(job, manifest, outcome)
                 if job.stays:
                     turn.end()
                 yield outcome
         finally:
-            await uninterrupted(_close(store, job))
+            await uninterrupted(_close(store))
 
 
 async def found_at_target(job: Job) -> Downloaded | None:
@@ -175,35 +184,25 @@ async def found_at_target(job: Job) -> Downloaded | None:
     if not await in_thread(is_downloaded, job.settings.data, manifest, target):
         return None
     size_bytes = manifest.size_bytes
-    return Downloaded(manifest.id, installed_path(target), size_bytes, 0, size_bytes, 0.0, 0.0)
+    path = installed_path(target)
+    return Downloaded(manifest.id, path, size_bytes, 0, size_bytes, 0.0, 0.0, merged=Merged())
 
 
-def _folder_inode(target: Path | None) -> int | None:
-    """None if the target is no folder."""
-    with suppress(OSError):
-        if target is not None and target.is_dir():
-            return target.stat().st_ino
-    return None
+def target_of(job: Job) -> Place:
+    """Where the files of a job with a target go. Raises UsageError or DiskError."""
+    with without_collection():
+        from strew.store.merge.place import Place
+
+    assert job.target is not None
+    with as_disk_errors("prepare", job.target):
+        return Place.of(job.target, is_tree=job.manifest.is_tree)
 
 
-def _with_note_on_use(outcome: Downloaded, former_inode: int | None) -> Downloaded:
-    """Add a note if a program still uses the folder that the download has replaced."""
-    if former_inode in (None, _folder_inode(Path(outcome.path))):
-        return outcome
-    folder, name = os.path.split(outcome.path)
-    with suppress(OSError):
-        for other in os.listdir(folder):
-            path = Path(folder, other)
-            is_former = hidden.is_old(other) or hidden.is_aside(other, name)
-            # with an endless idle time, only a program that is seen counts
-            if is_former and _folder_inode(path) == former_inode and is_used(str(path), math.inf):
-                note = (
-                    f"a running program still uses the previous {outcome.path!r}, which is now "
-                    f"{other!r} next to it: restart the program, as its writes to relative paths "
-                    "go there or fail"
-                )
-                return msgspec.structs.replace(outcome, notes=(*outcome.notes, note))
-    return outcome
+def _with_merge(outcome: Downloaded, store: DiskStore) -> Downloaded:
+    from strew.store.merge.store import MergingStore
+
+    merged = store.merged if isinstance(store, MergingStore) else Merged()
+    return msgspec.structs.replace(outcome, merged=merged)
 
 
 async def _remember(job: Job, manifest: Manifest, outcome: Downloaded) -> None:
@@ -239,13 +238,16 @@ async def _node_for(job: Job, store: DiskStore) -> AbstractAsyncContextManager[P
     )
 
 
-async def _close(store: DiskStore, job: Job) -> None:
-    """Close the store of a download, and delete what will not be resumed."""
+async def _close(store: DiskStore) -> None:
+    """Close the store of a download, and delete what cannot be resumed, or has no chunk."""
+
+    def abandon_useless() -> None:
+        for stored in store.artifacts():
+            if stored.state == "partial" and (stored.provisional or not stored.have_chunks):
+                store.abandon(stored.artifact)
+
     with suppress(StrewError):
-        if not job.resumes:
-            await in_thread(_abandon_others, store, None)
-        if job.manifest.is_provisional:
-            await in_thread(store.abandon, job.manifest.id)
+        await in_thread(abandon_useless)
     await in_thread(store.close)
 
 
@@ -304,13 +306,6 @@ async def _speaks_openly(job: Job) -> bool:
             return (await client.node()).dht_open
     except StrewError:
         return job.settings.dht_open  # a tracker without a node, or no answer
-
-
-def _abandon_others(store: DiskStore, artifact: ArtifactId | None) -> None:
-    """Delete partial downloads of other versions, left by earlier attempts."""
-    for stored in store.artifacts():
-        if stored.artifact != artifact and stored.state == "partial":
-            store.abandon(stored.artifact)
 
 
 async def _watch(

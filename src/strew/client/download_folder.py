@@ -61,12 +61,11 @@ def download_folder(
     data: Path | None = None,
     need_bytes: int = 0,
     *,
-    resumes: bool = True,
     keep_free: KeepFree = None,
 ) -> Iterator[Path]:
     """The store of one download: at its place, or else a temporary one with so much room.
 
-    It is removed after success. After a failure it stays if the next attempt `resumes`: it records
+    It is removed after success. After a failure it stays for the next attempt: it records
     what was written beside the target, or contains it if there is no target. That of attempts that
     nobody resumed is deleted.
     """
@@ -83,12 +82,7 @@ def download_folder(
             f"cannot make {str(place)!r}: {error.strerror}",
             hint="set STREW_DATA to a writable folder",
         ) from None
-    try:
-        yield place
-    except BaseException:
-        if not resumes:
-            shutil.rmtree(place, ignore_errors=True)
-        raise
+    yield place
     shutil.rmtree(place, ignore_errors=True)
     _clear(place.parent)
 

@@ -179,7 +179,8 @@ def _marks(folder: Path, only: str | None = None) -> Iterator[tuple[str, Mark]]:
             mark = _mark_of(root, inode, changed_ns)
         except (OSError, ValueError, msgspec.DecodeError):
             continue
-        if mark is not None:
+        # a folder keeps its inode if its files are replaced one at a time
+        if mark is not None and mark.record.artifact in ("", ARTIFACT_ID_PREFIX + folder.name):
             yield root, mark
 
 

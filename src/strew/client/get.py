@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmana
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -25,9 +25,10 @@ from strew.client.downloads import remember_name, remembered_manifest
 from strew.client.finding import find_manifest, find_version, patiently
 from strew.client.fleetkey import fleet_key
 from strew.client.listener import Listener
-from strew.client.remote_sources import Import
+from strew.client.remote_sources import Import, is_address, unversioned
+from strew.client.state_folder import short_digest
 from strew.client.this_machine import node_with
-from strew.client.tickets.ticket import parse_ticket
+from strew.client.tickets.ticket import Ticket, parse_ticket
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import (
@@ -48,10 +49,12 @@ from strew.errors import (
 )
 from strew.fleet import FleetKey
 from strew.settings.settings import Settings
-from strew.store.merge.rules import MERGING, MergeRules
+from strew.store.merge.rules import MergeRules
 from strew.store.system.textfile import expanded
-from strew.store.target.changes import mark_at
 from strew.tasks import in_thread
+
+if TYPE_CHECKING:
+    from strew.client.tickets.fleet import TicketFleet
 
 STANDARD_OUTPUT = "-"
 
@@ -65,15 +68,17 @@ that are left may all lack the same chunks."""
 
 
 class Wording(NamedTuple):
-    """How messages name the arguments of the command or function that downloads. `inside` is the
-    other remedy for a folder that is in the way, with {} for its path."""
+    """How messages name the arguments of the command or function that downloads."""
 
     output: str
     replace: str
-    inside: str
+    inside: str = ""
 
 
-FLAGS = Wording("--output", "--replace", "--output {!r} puts it inside")
+FLAGS = Wording("--output", "--replace")
+
+REPAIRING = MergeRules(reads_all=True)
+"""A download reads all that is at its target, so that it also repairs damaged files."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -84,7 +89,7 @@ class Get:
     """It may be a ticket, which is secret."""
     output: str | None = None
     replace: bool = False
-    rules: MergeRules = MERGING
+    rules: MergeRules = REPAIRING
     hf_cache: bool = False
     selection: Selection = EVERYTHING
     is_selected: bool = False
@@ -92,9 +97,10 @@ class Get:
     sources: tuple[Address, ...] = ()
     stays: bool = False
     port: int = 0
-    """The port of the node that fetches a ticket; 0 for any."""
+    joined: "tuple[TicketFleet, Manifest] | None" = None
+    """The fleet and the manifest of the ticket, if the caller has them already."""
     leaves_nothing: bool = False
-    """If it fails, it keeps nothing for the next attempt."""
+    """If it fails, the empty folders that it has made on the way to the target are removed."""
     is_embedded: bool = False
     """It is for a program: it outlasts an outage of the tracker, copies from this machine's node if
     that has it, and its files are recorded (strew.client.downloads)."""
@@ -130,9 +136,12 @@ async def getting(
         if ticket is not None:
             from strew.client.tickets.fleet import joined
 
-            fleet, manifest = await running.enter_async_context(
-                joined(ticket, settings, request.port)
-            )
+            if request.joined is not None:
+                fleet, manifest = request.joined
+            else:
+                fleet, manifest = await running.enter_async_context(
+                    joined(ticket, settings, request.port)
+                )
             settings = msgspec.structs.replace(fleet.settings, data=settings.data)
             what = Found(manifest.id, manifest.name, None)
         elif wanted is None:
@@ -140,7 +149,7 @@ async def getting(
             model = Import(
                 origin, request.reference, hf_cache=request.hf_cache, selection=request.selection
             )
-            manifest = await _begin_model(model, request.output, out, waits=bool(request.sources))
+            manifest = await _begin_model(model, request, out)
             model.warn(out)
             what = Found(manifest.id, request.reference, None)
         elif request.is_embedded:
@@ -148,26 +157,18 @@ async def getting(
             what, manifest = await patiently(finding, trackers_of(settings, wanted), limit)
         else:
             what, manifest = await _locate(settings, key, wanted, request.sources)
-        left_out = model.report.left_out if model is not None else ()
         job = Job(
             settings=settings,
             key=key,
             manifest=manifest,
             shown=what.shown,
-            target=_target(
-                request.output,
-                manifest,
-                replace=request.replace,
-                left_out=left_out,
-                wording=request.wording,
-            ),
+            target=_target(request, manifest),
             trackers=trackers_of(settings, wanted),
             sources=request.sources,
             stays=request.stays,
             model=model,
-            selection=EVERYTHING if request.hf_cache else request.selection,  # other paths
+            rules=_rules_for(request, what, ticket),
             fleet=fleet,
-            resumes=not request.leaves_nothing,
             is_recorded=request.is_embedded,
             idle_s=TICKET_IDLE_S if ticket else None,
         )
@@ -175,7 +176,12 @@ async def getting(
             from strew.client.excerpts import narrowed
 
             job = await running.enter_async_context(narrowed(job, request.selection, out))
-        outcome = await found_at_target(job)
+        if job.rules.is_dry_run:
+            from strew.client.dry_run import dry_run
+
+            outcome: Downloaded | None = await dry_run(job)
+        else:
+            outcome = await found_at_target(job)
         if outcome is None and request.is_embedded and wanted:
             outcome = await _from_own_node(job, out)
         if outcome is None:
@@ -186,7 +192,7 @@ async def getting(
         if job.excerpt is not None:  # the excerpt's own id is known to no tracker
             outcome = msgspec.structs.replace(outcome, artifact=manifest.id)
         reference = what.reference if wanted else ""
-        yield Got(job, outcome, {"reference": reference, **msgspec.structs.asdict(outcome)})
+        yield Got(job, outcome, {"reference": reference, **outcome.facts()})
 
 
 async def _downloaded_earlier(request: Get, settings: Settings, artifact: ArtifactId) -> Got | None:
@@ -202,14 +208,32 @@ async def _downloaded_earlier(request: Get, settings: Settings, artifact: Artifa
         key=None,
         manifest=manifest,
         shown=manifest.name,
-        target=_target(request.output, manifest, replace=request.replace, wording=request.wording),
+        target=_target(request, manifest),
         trackers=(),
         stays=request.stays,
         is_recorded=True,
     )
     if (outcome := await found_at_target(job)) is None:
         return None
-    return Got(job, outcome, {"reference": "", **msgspec.structs.asdict(outcome)})
+    return Got(job, outcome, {"reference": "", **outcome.facts()})
+
+
+def _rules_for(request: Get, what: Found, ticket: Ticket | None) -> MergeRules:
+    """The rules of a request, with its source. An id says nothing of that, nor does the ticket that
+    a program gets for each version."""
+    source = ""
+    if is_address(request.reference):
+        source = unversioned(request.reference)
+    elif ticket is None:
+        source = what.reference.partition(":")[0]
+    elif not (request.is_embedded or request.joined):
+        source = ticket.key.fingerprint()
+    return msgspec.structs.replace(
+        request.rules,
+        source=request.rules.source or (source and short_digest(source)),
+        replaces=request.replace,
+        selection=EVERYTHING if request.hf_cache else request.selection,  # a cache has other paths
+    )
 
 
 def _key_for(request: Get, settings: Settings, wanted: Reference | None) -> FleetKey | None:
@@ -255,17 +279,16 @@ def _without_new_folders(output: str | None) -> Iterator[None]:
         raise
 
 
-async def _begin_model(
-    model: Import, output: str | None, out: Listener, *, waits: bool
-) -> Manifest:
-    """The provisional manifest of a model, unless the command `waits` for the final one. It also
-    does where an earlier version may be, since only that one says which chunks are the same."""
+async def _begin_model(model: Import, request: Get, out: Listener) -> Manifest:
+    """The provisional manifest of a model, unless the command needs the final one. It also does
+    where an earlier version may be, since only that one says which chunks are the same."""
+    waits = bool(request.sources) or request.rules.is_dry_run
     with closing(out.progress()) as progress:
         while model.artifact is None and not waits:
             await model.poll(progress)
             manifest = await model.provisional()
             if manifest is not None:
-                waits = _has_content(_target(output, manifest, replace=True))
+                waits = _has_content(_target(replace(request, replace=True), manifest))
                 if not waits:
                     return manifest
         artifact = await model.finish(progress)
@@ -321,15 +344,9 @@ async def _locate(
     raise failure
 
 
-def _target(
-    output: str | None,
-    manifest: Manifest,
-    *,
-    replace: bool,
-    left_out: tuple[str, ...] = (),
-    wording: Wording = FLAGS,
-) -> Path | None:
+def _target(request: Get, manifest: Manifest) -> Path | None:
     """The target path; None for standard output. Raises UsageError if it cannot be replaced."""
+    output, wording = request.output, request.wording
     if output == STANDARD_OUTPUT:
         if manifest.is_tree:
             raise UsageError(
@@ -339,7 +356,7 @@ def _target(
         return None
     path = expanded(output) if output else Path()
     try:
-        if output and output.endswith("/"):
+        if output and output.endswith("/") and not request.rules.is_dry_run:
             path.mkdir(parents=True, exist_ok=True)
         inside = not output or output.endswith("/") or (path.is_dir() and not manifest.is_tree)
         target = path / manifest.root.path if inside else path
@@ -348,8 +365,9 @@ def _target(
         raise UsageError(
             f"{wording.output} {str(path)[:80]!r}: {error.strerror}", hint="choose another path"
         ) from None
-    if not replace:
-        _require_own(target, manifest, left_out, wording)
+    is_file = os.path.lexists(target) and not target.is_dir()
+    if manifest.is_tree and is_file and not request.replace:
+        raise UsageError(f"{str(target)!r} is not a folder", hint=f"{wording.replace} replaces it")
     return target
 
 
@@ -361,32 +379,3 @@ def _require_replaceable(target: Path) -> None:
         f"{str(target)!r} is neither a file nor a folder",
         hint="to write into it: strew get REF -o - > PATH",
     )
-
-
-def _require_own(
-    target: Path, manifest: Manifest, left_out: tuple[str, ...], wording: Wording
-) -> None:
-    """Reject a folder whose content is unrelated to the artifact.
-
-    It is considered an older version if strew has installed an artifact of the same file name
-    there. It is also if at least half of its entries have names of the new one, or of files that
-    were `left_out` of it.
-    """
-    if not target.is_dir():
-        if manifest.is_tree and os.path.lexists(target):
-            raise UsageError(
-                f"{str(target)!r} is not a folder", hint=f"{wording.replace} replaces it"
-            )
-        return
-    mark = mark_at(os.path.realpath(target)) if manifest.is_tree else None
-    if mark and mark.has_name(manifest.name):
-        return
-    present = os.listdir(target)
-    names = {entry.path.partition("/")[0] for entry in manifest.entries if manifest.is_tree}
-    names.update(left_out)
-    if 2 * sum(name in names for name in present) < len(present):
-        inside = wording.inside.format(f"{target}/")
-        raise UsageError(
-            f"{str(target)!r} is a folder with other content",
-            hint=f"{inside}; {wording.replace} replaces the folder and keeps your files",
-        )

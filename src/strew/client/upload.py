@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from strew.agent.process import Process
     from strew.security.trust.signing import Signatory
     from strew.store.disk import DiskStore
+    from strew.store.ingest.known import KnownDigests
 
 PAUSES = Backoff(0.01, 0.1)
 """Between two questions to the origin about its progress; short at first, for small files."""
@@ -93,7 +94,11 @@ async def check(
 
 @asynccontextmanager
 async def ingested(
-    path: Path, folder: Path, out: Listener, kept: KeptAttributes = PLAIN
+    path: Path,
+    folder: Path,
+    out: Listener,
+    kept: KeptAttributes = PLAIN,
+    known: KnownDigests | None = None,
 ) -> AsyncIterator[LocalInput]:
     """Cut and hash a file or folder, into a store in `folder`. Raises UsageError,
     InputChangedError, NotFoundError or DiskError."""
@@ -104,7 +109,7 @@ async def ingested(
     progress = out.progress()
     try:
         manifest = await run_with_progress(
-            lambda step: store.ingest(path, on_progress=step, kept=kept),
+            lambda step: store.ingest(path, on_progress=step, kept=kept, known=known),
             progress,
             path.name,
             "reading",
@@ -116,7 +121,17 @@ async def ingested(
         if kept.selection:
             for warning in await in_thread(pattern_warnings, path, manifest.name, kept):
                 out.warn(warning)
+        if known is not None and known.failure:
+            out.warn(f"cannot write {str(known.path)!r}: {known.failure}; the next copy reads all")
+        elif known is not None and known.is_new:
+            out.note(
+                f"kept the digests of {manifest.name} in {known.path}; 'strew gc' deletes them"
+            )
         yield LocalInput(manifest, store)
+    except InputChangedError:
+        if known is not None:
+            known.forget()
+        raise
     finally:
         progress.close()
         await in_thread(store.close)

@@ -35,6 +35,20 @@ _SURROGATE = re.compile("[\ud800-\udfff]")
 _USUAL_PATH = re.compile(r"[\w-][\w.-]{0,200}(?:/[\w-][\w.-]{0,200}){0,31}", re.ASCII)
 """Most paths. They break no rule if they are short enough, which saves checking each rule."""
 
+ASIDE_FOLDER = ".before-strew"
+"""The folder in which `strew get` and `strew cp` keep the files that they replace."""
+
+_STREWS = re.compile(
+    r"\.strew-.+-[0-9a-f]+\.(part|have|mark|old|kept)|\.strew-[0-9]+\.new|\..+\.strew-turn"
+    r"|\.before-strew(-[0-9]+)?",
+    re.DOTALL,
+)
+
+
+def is_strews(name: str) -> bool:
+    """Whether a name is one of the hidden ones that strew makes beside or inside a target."""
+    return name.startswith(".") and _STREWS.fullmatch(name) is not None
+
 
 def broken_name_rule(name: str) -> str:
     """Check one component: a file's, folder's or artifact's own name."""

@@ -94,7 +94,7 @@ def get(
     return Operation(work, progress, timeout)
 
 
-_WORDING = Wording(output="into", replace="replace=True", inside="into={!r} puts it inside")
+_WORDING = Wording(output="into", replace="replace=True")
 
 
 def fetching(

@@ -15,6 +15,7 @@ Each folder or module imports only those above it in this list, also for type na
     ranges      reading an artifact by offset while it arrives
     inspection  reading a data folder without changing it
     disk        `DiskStore`, which joins all of these
+    merge       the store of a command, which merges a download into a user's folder
 
 An artifact is the store's *own* if it lies in the data folder. On disk and in JSON that is spelled
 "held"; in the code a hold is only a lease that keeps an artifact from deletion.

@@ -22,7 +22,6 @@ from pathlib import Path
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.content.selection import EVERYTHING, Selection
 from strew.errors import DiskError, InUseError, NotFoundError, StrewError, UsageError
 from strew.store.cache.cache import Cache, promote
 from strew.store.cache.records import RecordFiles
@@ -38,6 +37,7 @@ from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.index.database import IndexRow
 from strew.store.ingest.ingest import read_manifest
+from strew.store.ingest.known import KnownDigests
 from strew.store.ingest.scanning import PLAIN, KeptAttributes, ScannedInput, scan
 from strew.store.install import installing, recovery
 from strew.store.ranges import Ranges
@@ -77,17 +77,14 @@ class DiskStore:
         *,
         keeps_owners: bool = False,
         keep_free: KeepFree = None,
-        selection: Selection = EVERYTHING,
     ) -> None:
         """With `keeps_owners`, installed files get the owners and attributes that were published,
         which only root may give. `keep_free` is the space that stays free on each disk: a method
-        that would write into it raises NoRoomError, whose `need_bytes` includes that space. An
-        update of a folder does not delete the files that `selection` leaves out.
+        that would write into it raises NoRoomError, whose `need_bytes` includes that space.
 
         Raises InUseError if another store has the folder open, and DiskError if the folder cannot
         be used."""
         self._keeps_owners = keeps_owners
-        self._selection = selection
         self.folder = Path(os.path.realpath(folder))
         with _as_folder_errors(self.folder):
             for below in (self.folder, self.folder / "held", self.folder / "manifests"):
@@ -119,16 +116,19 @@ class DiskStore:
         name: str | None = None,
         on_progress: ProgressCallback | None = None,
         kept: KeptAttributes = PLAIN,
+        known: KnownDigests | None = None,
     ) -> Manifest:
         """Read, cut and hash a file or folder. It is then complete, pinned, and served from its
         path. `kept` says what is published of the files beside names, content, permissions and
-        links.
+        links. `known` has the digests of its last reading, and gets the new ones.
 
         Raises UsageError if the content cannot be published (FIFOs, sockets, devices, links that
         leave the folder, invalid names), InputChangedError if it changed in the meantime,
         NotFoundError if the path does not exist, and DiskError if it cannot be read."""
         source = scan(path, name, kept)
-        manifest = read_manifest(source, on_progress)
+        manifest = read_manifest(source, on_progress, known)
+        if known is not None:
+            known.save(source, manifest)
         with self._catalogue.lock_for(manifest.id):
             self._add(source, manifest, "external")
         return manifest
@@ -412,7 +412,7 @@ class DiskStore:
                     self._catalogue,
                     copy,
                     keeps_owners=self._keeps_owners,
-                    selection=self._selection,
+                    put=self._take_place,
                 )
             elif not kind_at(copy.root):
                 raise DiskError(f"{copy.root!r} was removed", hint="it is downloaded again")
@@ -421,6 +421,11 @@ class DiskStore:
             if copy.is_cached and self._catalogue.row(artifact).stays:
                 promote(self._catalogue, artifact)
             return Path(copy.root)
+
+    def _take_place(
+        self, copy: LocalCopy, former: LocalCopy | None, keep: Callable[[str], None] | None
+    ) -> OldVersion | None:
+        return swap.take_place(copy, former, keep)
 
     @contextlib.contextmanager
     def _changing(self, artifact: ArtifactId, doing: str) -> Iterator[None]:
@@ -791,9 +796,7 @@ class DiskStore:
             return False
         copy = catalogue.open_complete(manifest, placement, kind, placement.signatures(manifest))
         is_good = all(good for _, good in copy.check(manifest, range(manifest.chunk_count)))
-        if not is_good or user_files.has_other_version(
-            root, manifest, catalogue.manifest_at(root), self._selection
-        ):
+        if not is_good or user_files.has_other_version(root, manifest, catalogue.manifest_at(root)):
             copy.close()
             return False
         row = catalogue.index.get(manifest.id)

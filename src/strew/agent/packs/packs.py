@@ -13,7 +13,9 @@ from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.limits.bounded import BoundedMap
+from strew.logs import Logger
 from strew.packing.bases import Base, RecentRanges
+from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
 from strew.packing.packer import Earlier, Packer, WideCompressor
 from strew.packing.records import Dictionary
 from strew.protocol.messages import swarm_key_of
@@ -21,6 +23,8 @@ from strew.protocol.packing import BASES_MAX, REFUSED_MAX, OfferedBase, PackMode
 from strew.store.cache.records import RecordFiles
 from strew.transfer.limits import ByteRate
 from strew.transfer.peer import PeerLink
+
+_log = Logger(__name__)
 
 KEPT_S = 600.0
 """How long records are kept. Lower: more of them are made again for machines that come late, and
@@ -77,7 +81,9 @@ class Packs:
         running: Mapping[ArtifactId, Transfer],
         downlink: ByteRate,
     ) -> None:
-        self.mode = mode
+        self.mode: PackMode = mode if HAS_ZSTD else "never"
+        if self.mode != mode:
+            _log.warning(WITHOUT_ZSTD, hint=ZSTD_REMEDY)
         self._driver = driver
         self.records = records
         self._running = running

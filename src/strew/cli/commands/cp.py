@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Annotated
 
 from cyclopts import Parameter
+from msgspec import structs
 
 from strew.cli.call import command_app
 from strew.cli.commands.push import STDIN
@@ -18,6 +19,7 @@ from strew.cli.inputs.flags import (
     deadline_in,
     flag,
 )
+from strew.cli.inputs.merging import CAREFULLY, MergeFlags, switch
 from strew.cli.inputs.sharing import AS_IT_IS, SOURCE, ShareFlags
 from strew.cli.signals import end_with_terminal, interruptible
 from strew.cli.terminal.logs import configure_logs
@@ -35,11 +37,17 @@ from strew.store.system.textfile import expanded
 app = command_app(
     "cp",
     "Copy a file or a folder into a folder on many hosts, in about the time of one copy.\n\n"
-    "It starts strew on each host by ssh; the hosts then pass the chunks on to each other, "
-    "encrypted. Nothing has to be set up, and nothing but the files remains. Another run sends "
-    "only what has changed. The exit code is 8 if some hosts fail.\n\n"
+    "It needs only ssh: it brings strew along, and the hosts pass the chunks on to each other, "
+    "encrypted. The exit code is 8 if some hosts fail.\n\n"
+    "Other files in the folder stay, and one of yours that is replaced is kept in .before-strew. "
+    "Another run sends only what has changed, and deletes the files that have left the source. "
+    "For that, hosts keep a hidden list beside a large folder, and the parts of an interrupted "
+    "copy. 'strew gc' lists what this machine keeps.\n\n"
     "Inside a Slurm job, :FOLDER without hosts means all hosts of the job, by srun.",
 )
+
+LISTED_MAX = 1000
+"""The paths that a dry run lists for each host. They must fit into one line of its answer."""
 
 _DESTINATION = Parameter(
     name="HOSTS:FOLDER", help="Hosts, such as gpu[01-16],me@db, and the folder that gets it."
@@ -50,6 +58,9 @@ _HOSTS = Parameter(  # not by `flag`: a variable must not add hosts unnoticed
 )
 _RSH = flag("--rsh", "Use this instead of ssh; it gets the host, then the remote command.")
 _REMOTE = flag("--remote-strew", "Command that runs strew on the hosts. [default: strew]")
+_CHECKSUM = switch(
+    "--checksum", "Read all files at both ends, even if their sizes and times are known."
+)
 _RECEIVE = Parameter(name="--receive", show=False, negative="")
 
 
@@ -62,14 +73,8 @@ async def cp(
     hosts: Annotated[Text, _HOSTS] = None,
     rsh: Annotated[Text, _RSH] = None,
     remote_strew: Annotated[Text, _REMOTE] = None,
-    replace: Annotated[
-        bool,
-        flag(
-            "--replace",
-            "Replace a folder even if it has other content. Files that strew did not install are "
-            "kept: in the folder, or next to it in NAME.before-strew.",
-        ),
-    ] = False,
+    merge: MergeFlags = CAREFULLY,
+    checksum: Annotated[bool, _CHECKSUM] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     how: ShareFlags = AS_IT_IS,
     rates: RateFlags = RateFlags(),
@@ -94,6 +99,7 @@ async def cp(
         )
     _refuse_more(source, destination, more)
     share = how.share(source)
+    rules = merge.rules(reads_all=checksum)
     named, folder = parse_destination(destination)
     _check_folder(source, how.file_name, folder, out)
     named = unique([*named, *(read_hosts(expanded(hosts)) if hosts is not None else ())])
@@ -102,7 +108,8 @@ async def cp(
         hosts=tuple(named or _hosts_of_job()),
         folder=folder,
         shell=shell_for(rsh, remote_strew, is_job=not named),
-        replace=replace,
+        replace=merge.replace,
+        rules=structs.replace(rules, keeps_manifest=True, listed_max=LISTED_MAX),
     )
     async with (
         interruptible(),

@@ -26,19 +26,19 @@ from strew.cli.inputs.flags import (
     read_flag,
     setting,
 )
-from strew.cli.inputs.process_list import hide_arguments
+from strew.cli.inputs.merging import CAREFULLY, MergeFlags
 from strew.cli.signals import EXIT_BY_SIGNAL, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
 from strew.client.download import Downloaded, Job
 from strew.client.get import STANDARD_OUTPUT, Get, getting
-from strew.client.text import travelled
+from strew.client.plans import deletion_note, plan_lines
+from strew.client.text import clean, travelled
 from strew.client.tickets.ticket import read_reference
 from strew.content.reference import (
     NODE_PORT,
     Address,
-    is_ticket,
     parse_address,
 )
 from strew.errors import UsageError, quoted
@@ -50,7 +50,9 @@ app = command_app(
     "Download an artifact from all nodes that have parts of it, or a model from Hugging Face: "
     "hf://ORG/MODEL@REVISION, which the tracker (--at) reads once for all.\n\n"
     "Run the same command again to resume an interrupted download, or to repair damaged files: "
-    "only missing chunks are downloaded. Files appear at the target once all of them are verified.",
+    "only missing chunks are downloaded. Files appear at the target once all of them are verified. "
+    "In a folder that exists, your other files stay. Files that an earlier version had, and this "
+    "one lacks, are deleted.",
 )
 
 
@@ -76,21 +78,14 @@ async def get(
         Text,
         flag(
             "--output",
-            "Target path; an existing folder gets the artifact inside it. '-' is standard "
+            "Target path; with a slash at its end, the folder to put it in. '-' is standard "
             "output. [default: the published file name, in the current folder]",
             short="-o",
         ),
     ] = None,
     files: SelectionFlags = ALL_FILES,
     stay: Annotated[bool, flag("--stay", "Keep serving it to other nodes until stopped.")] = False,
-    replace: Annotated[
-        bool,
-        flag(
-            "--replace",
-            "Replace a folder even if it has other content. Files that strew did not install are "
-            "kept: in the folder, or next to it in NAME.before-strew.",
-        ),
-    ] = False,
+    merge: MergeFlags = CAREFULLY,
     hf_cache: Annotated[
         bool,
         flag("--hf-cache", "Arrange a model (hf://) as Hugging Face's clients keep it."),
@@ -115,15 +110,19 @@ async def get(
     configure_logs(found, quiet=True)
     named = _addresses(sources or [])
     output = STANDARD_OUTPUT if output in _ITS_FILES else output
-    if output == STANDARD_OUTPUT and (out.json or stay):
+    rules = merge.rules(reads_all=True)  # so that a second run repairs
+    other = "--json" if out.json else "--stay" if stay else rules.flag
+    if output == STANDARD_OUTPUT and other:
         raise UsageError(
-            f"--output - does not go with {'--json' if out.json else '--stay'}",
-            hint="the file is written to standard output",
+            f"--output - does not go with {other}", hint="the file is written to standard output"
         )
+    if stay and rules.is_dry_run:
+        raise UsageError("--dry-run does not go with --stay", hint="it downloads nothing")
     request = Get(
         reference=_reference_in(reference),
         output=output,
-        replace=replace,
+        replace=merge.replace,
+        rules=rules,
         hf_cache=hf_cache,
         selection=files.selection(),
         sources=named,
@@ -134,13 +133,9 @@ async def get(
             job, outcome, facts = await running.enter_async_context(
                 getting(request, found.settings, out)
             )
-        out.note(_summary(job, outcome))
-        for note in outcome.notes:
-            out.warn(note)
+        _report(job, outcome, out)
         if job.target is None:
             await _copy_out(outcome)
-        else:
-            out.line(outcome.path)
         if stay:
             with stop_signal() as stopped:
                 out.event("fetched", **facts)
@@ -151,13 +146,11 @@ async def get(
 
 
 def _reference_in(argument: str) -> str:
-    """The reference that an argument gives. Other users of the machine must not see a ticket."""
+    """The reference that an argument gives."""
     if argument == "-":
         return read_reference(sys.stdin.buffer)
     if argument.startswith("-"):
         raise UsageError(f"unknown flag {quoted(argument)}", hint="'strew get --help' lists all")
-    if is_ticket(argument):
-        hide_arguments([argument])
     return argument
 
 
@@ -184,11 +177,24 @@ async def _copy_out(outcome: Downloaded) -> None:
     await in_detached_thread(copy)  # a pipe that nobody reads must not delay the cleanup
 
 
+def _report(job: Job, outcome: Downloaded, out: Output) -> None:
+    if not job.rules.is_dry_run:
+        out.note(_summary(job, outcome))
+        if deleted := deletion_note(outcome.merged):
+            out.note(deleted)
+    for note in outcome.notes:
+        out.warn(note)
+    if job.rules.is_dry_run and outcome.merged is not None:
+        out.lines(plan_lines(outcome.path, outcome.merged))
+    elif job.target is not None:
+        out.line(clean(outcome.path))
+
+
 def _summary(job: Job, outcome: Downloaded) -> str:
     path = outcome.path if job.target is not None else "standard output"
     origin = f", {100 * outcome.from_origin_ratio:.0f} % from the origin"
     fetched = travelled(outcome.fetched_bytes, outcome.saved_bytes, outcome.reused_bytes)
     return (
-        f"{job.shown} -> {path}: fetched {fetched} "
+        f"{clean(job.shown)} -> {clean(path)}: fetched {fetched} "
         f"in {format_duration(outcome.seconds)}{origin if outcome.fetched_bytes else ''}"
     )

@@ -51,6 +51,7 @@ from strew.protocol.publication import Publication, Signature
 from strew.settings.config import Configuration, Precedence
 from strew.settings.quantity import format_size
 from strew.store.inspection import Damage, inspect
+from strew.store.merge.rules import MergeRules
 
 app = command_app(
     "verify",
@@ -233,9 +234,12 @@ async def _repair(found: Configuration, subject: _Subject, out: Output) -> dict[
         shown=str(subject.path),
         target=subject.path,
         trackers=trackers,
+        rules=MergeRules(deletes="none", reads_all=True, replaces=True),
     )
     async with download(job, out) as outcome:
         pass
+    for note in outcome.notes:
+        out.warn(note)
     sent = format_size(outcome.fetched_bytes - outcome.saved_bytes)
     out.line(f"repaired: {sent} downloaded")
     return {"repaired": True, "fetched_bytes": outcome.fetched_bytes}

@@ -1,19 +1,25 @@
 """How the hosts of a copy have ended, and what the user is told about that."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
+
+import msgspec
 
 from strew.client.connection import Reached
 from strew.client.download import Downloaded
 from strew.client.listener import Listener
+from strew.client.plans import deletion_note, plan_lines
 from strew.client.text import counted, first_few, one_line, travelled
 from strew.content.manifest import Manifest
 from strew.errors import PartialError, ProtocolError, StrewError
 from strew.settings.quantity import format_duration, format_size
-from strew.store.merge.rules import MergeRules
+from strew.store.merge.rules import Merged, MergeRules
 
 HOSTS_NAMED: Final = 5
+
+HOSTS_LISTED: Final = 50
+"""Hosts that are named before a text that holds for them all. --json has each host's own."""
 
 
 class Sent(NamedTuple):
@@ -35,9 +41,11 @@ class Host:
     after_s: float = 0.0
     notes: tuple[str, ...] = ()
     """Warnings about the host that this machine has, beside those in its `outcome`."""
+    is_dry_run: bool = False
 
     def greet(self, ready: Mapping[str, Any], rules: MergeRules) -> None:
         """Take the first event of strew there. Raises ProtocolError if it would ignore a flag."""
+        self.is_dry_run = rules.is_dry_run
         if ready.get("merges"):
             return
         if flag := rules.flag:
@@ -46,6 +54,10 @@ class Host:
             "strew there is older: it moves a folder aside that it did not install, and deletes "
             "without a count (update it there)",
         )
+
+    def warnings(self) -> list[str]:
+        """What the user is told about this host."""
+        return [*self.notes, *self.outcome.notes] if self.outcome else [str(self.error)]
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""
@@ -64,6 +76,8 @@ class Host:
             "saved_bytes": self.outcome.saved_bytes,
             "reused_bytes": self.outcome.reused_bytes,
             "seconds": self.after_s,
+            "notes": self.warnings(),
+            "merged": msgspec.to_builtins(self.outcome.merged),
         }
 
 
@@ -79,11 +93,16 @@ def report(hosts: Sequence[Host], sent: Sent, out: Listener) -> int:
     manifest, sent_bytes, saved_bytes = sent
     copied = [host for host in hosts if host.outcome is not None]
     failed = [host for host in hosts if host.outcome is None]
-    for host in hosts:
-        for note in (*host.notes, *host.outcome.notes) if host.outcome else [str(host.error)]:
-            out.warn(f"{host.name}: {one_line(note)}")
+    for text, names in _by_text(hosts, Host.warnings).items():
+        out.warn(f"{_named(names)}: {one_line(text)}")
+    is_dry_run = any(host.is_dry_run for host in copied)
     seconds = max((host.after_s for host in copied), default=0.0)
-    if copied and manifest is not None:
+    if is_dry_run:
+        for text, names in _by_text(copied, _plan_of).items():
+            out.line(f"{_named(names)}: {text}")
+    elif copied and manifest is not None:
+        for text, names in _by_text(copied, _deletion_on).items():
+            out.line(f"{_named(names)}: {text}")
         out.line(
             f"{manifest.name} ({format_size(manifest.size_bytes)}) is on {len(copied)} of "
             f"{counted(len(hosts), 'host')} after {format_duration(seconds)}; "
@@ -108,3 +127,27 @@ def report(hosts: Sequence[Host], sent: Sent, out: Listener) -> int:
         )
     )
     return PartialError.exit_code
+
+
+def _by_text(hosts: Iterable[Host], texts_of: Callable[[Host], list[str]]) -> dict[str, list[str]]:
+    """The names of the hosts for each text, so that what holds for a thousand is said once."""
+    names: dict[str, list[str]] = {}
+    for host in hosts:
+        for text in texts_of(host):
+            names.setdefault(text, []).append(host.name)
+    return names
+
+
+def _named(names: Sequence[str]) -> str:
+    return first_few(names, HOSTS_LISTED)
+
+
+def _plan_of(host: Host) -> list[str]:
+    """A host that is the source has no plan."""
+    assert host.outcome is not None
+    return ["\n".join(plan_lines(host.outcome.path, host.outcome.merged or Merged()))]
+
+
+def _deletion_on(host: Host) -> list[str]:
+    note = deletion_note(host.outcome.merged) if host.outcome else ""
+    return [note] if note else []

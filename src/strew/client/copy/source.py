@@ -119,8 +119,7 @@ def origin_of(push: Push) -> str:
 
 
 def _machine() -> str:
-    """A text that only this machine has, also after a restart."""
+    """A text that only this machine has, also after a restart. Clones may have the same id."""
     with suppress(OSError, ValueError):
-        if number := Path("/etc/machine-id").read_text().strip():
-            return number
+        return f"{socket.gethostname()} {Path('/etc/machine-id').read_text().strip()}"
     return socket.gethostname()

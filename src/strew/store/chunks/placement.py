@@ -150,6 +150,15 @@ class Placement:
             lambda: self._open(manifest.entries[entry_index].path, _WRITE if writing else _READ),
         )
 
+    @contextlib.contextmanager
+    def opened(self, manifest: Manifest, entry_index: int) -> Iterator[int]:
+        """The descriptor of a regular file of the manifest, for reading."""
+        file = self.acquire(manifest, entry_index)
+        try:
+            yield file.fd
+        finally:
+            self._pool.release(file)
+
     def acquire_lender(self, number: int) -> OpenFile:
         """Open a link of `loans`. Must be followed by `release`."""
         assert self.loans is not None
@@ -323,11 +332,8 @@ class Placement:
         self, manifest: Manifest, entry_index: int, piece: memoryview, inside_bytes: int
     ) -> bool:
         """Whether a shared file has this content already."""
-        file = self.acquire(manifest, entry_index)
-        try:
-            return os.pread(file.fd, len(piece), inside_bytes) == piece
-        finally:
-            self._pool.release(file)
+        with self.opened(manifest, entry_index) as fd:
+            return os.pread(fd, len(piece), inside_bytes) == piece
 
     def copy_shared(self, manifest: Manifest, entry_index: int) -> None:
         """Replace a shared file by a copy. One that was edited still counts as shared, so that
@@ -426,7 +432,7 @@ class Placement:
     def signatures(self, manifest: Manifest) -> "array[int]":
         """The current signatures of all files, to detect later changes."""
         if not self.is_tree:
-            return array("Q", _signature_of(self.stat_root()))
+            return array("Q", signature_of(self.stat_root()))
         words = array("Q")
         root_fd = self.open_folder("")
         folders = OpenFolders(root_fd)
@@ -436,7 +442,7 @@ class Placement:
                     folder, _, name = entry.path.rpartition("/")
                     folder_fd = folders.open(folder)
                     status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-                    words.extend(_signature_of(status))
+                    words.extend(signature_of(status))
                 else:
                     words.extend(_NO_SIGNATURE)
         finally:
@@ -492,14 +498,15 @@ class _Parents:
             self._folder = None
 
 
-def _signature_of(status: os.stat_result) -> tuple[int, int, int]:
+def signature_of(status: os.stat_result) -> tuple[int, int, int]:
+    """What changes when a file is written to or replaced."""
     return status.st_mtime_ns & _WORD, status.st_ino, status.st_size
 
 
 def sign(words: "array[int]", entry_index: int, status: os.stat_result) -> None:
     """Store the signature of a file."""
     start = entry_index * SIGNATURE_WORDS
-    words[start : start + SIGNATURE_WORDS] = array("Q", _signature_of(status))
+    words[start : start + SIGNATURE_WORDS] = array("Q", signature_of(status))
 
 
 def unsign(words: "array[int]", entry_index: int) -> None:

@@ -47,7 +47,7 @@ from strew.store.system.room import Room
 from strew.store.target import hidden, parts
 from strew.store.target.deletion import Deletion
 from strew.store.target.leftovers import Leftovers
-from strew.store.target.sharing import FileLinker
+from strew.store.target.sharing import Sharing
 from strew.store.values import Kind, StoredArtifact
 
 OPEN_CACHED_MAX = 1024
@@ -122,7 +122,7 @@ class Catalogue:
         return copy
 
     def open_part(
-        self, manifest: Manifest, root: str, kind: Kind, sharing: FileLinker | None = None
+        self, manifest: Manifest, root: str, kind: Kind, sharing: Sharing | None = None
     ) -> LocalCopy:
         """Open or resume a `.part`; it is not recorded yet. Chunks claimed by an earlier run are
         verified first, those of files that are shared were."""
@@ -142,7 +142,7 @@ class Catalogue:
         part: parts.Part,
         root: str,
         kind: Kind,
-        sharing: FileLinker | None,
+        sharing: Sharing | None,
         verified: Iterable[int] = (),
     ) -> LocalCopy:
         """The copy in an open `.part`. `verified`: chunks that the caller has compared there."""

@@ -9,7 +9,7 @@ from the last right end until one ends where the second part has an end too.
 import threading
 from array import array
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, closing
 from functools import partial
 
@@ -69,16 +69,25 @@ class Cutting:
         self._lock = threading.Lock()
         self._stopped = False
 
-    def run(self) -> Chunks:
-        """All chunks of the content."""
+    def run(self, known: Iterable[Chunks] = ()) -> Chunks:
+        """All chunks of the content. The `known` ones, in order, are taken without reading them
+        from where one of them begins at the end of another chunk."""
         found = Chunks(0)
+        for chunks in known:
+            self._extend(found, chunks.ends[0])
+            self._mend(found, chunks)
+        self._extend(found, self._size_bytes)
+        return found
+
+    def _extend(self, found: Chunks, until_bytes: int) -> None:
+        """Add chunks until one ends at an offset, or after it."""
         threads = readers_for(2 * self._params.max_bytes)
-        part_bytes = self._part_bytes(threads)
-        while found.ends[-1] < self._size_bytes:
+        part_bytes = self._part_bytes(threads, until_bytes - found.ends[-1])
+        while found.ends[-1] < until_bytes:
             # In content without natural ends, such as zeros, all chunks are of the longest length.
             # Parts that begin at a multiple of it from the last right end are right there too.
-            starts = range(found.ends[-1], self._size_bytes, part_bytes)
-            cut_part = partial(self._cut, part_bytes)
+            starts = range(found.ends[-1], until_bytes, part_bytes)
+            cut_part = partial(self._cut, part_bytes, until_bytes)
             self._stopped = False
             with closing(in_order(cut_part, starts, min(threads, len(starts)))) as parts:
                 try:
@@ -87,26 +96,25 @@ class Cutting:
                             break
                 finally:
                     self._stopped = True
-        return found
 
-    def _part_bytes(self, threads: int) -> int:
-        """A length that divides the content into about equal parts, whose number is a multiple of
+    def _part_bytes(self, threads: int, size_bytes: int) -> int:
+        """A length that divides so many bytes into about equal parts, whose number is a multiple of
         the threads."""
         if threads == 1:
-            return self._size_bytes
+            return size_bytes
         longest = self._params.max_bytes
-        turns = max(1, -(-self._size_bytes // (threads * PART_MAX * longest)))
-        part_bytes = -(-self._size_bytes // (threads * turns))
+        turns = max(1, -(-size_bytes // (threads * PART_MAX * longest)))
+        part_bytes = -(-size_bytes // (threads * turns))
         return longest * max(PART_MIN, -(-part_bytes // longest))
 
-    def _cut(self, part_bytes: int, start_bytes: int) -> Chunks:
+    def _cut(self, part_bytes: int, until_bytes: int, start_bytes: int) -> Chunks:
         """Cut chunks from an offset until one ends in the next part."""
         part = Chunks(start_bytes)
         for end_bytes, digest in self._chunks_from(start_bytes):
             part.add(end_bytes, digest)
             with self._lock:
                 self._on_bytes(end_bytes - part.ends[-2])
-            if end_bytes >= start_bytes + part_bytes or self._stopped:
+            if end_bytes >= min(start_bytes + part_bytes, until_bytes) or self._stopped:
                 break
         return part
 

@@ -9,6 +9,7 @@ from strew.content.chunker import ChunkerParams, params_for
 from strew.content.listing import Span
 from strew.content.manifest import Manifest
 from strew.store.ingest.cutting import Cutting
+from strew.store.ingest.known import KnownDigests
 from strew.store.ingest.scanning import ScannedInput, changed
 from strew.store.system.folders import OPEN_SAFELY, OpenFolders, open_folder
 from strew.store.system.posix import disk_error
@@ -24,8 +25,10 @@ _LOOK_AHEAD_BYTES = 16 * 1024 * 1024
 """The files of so many bytes of content are looked up at once: some thousand small files."""
 
 
-def read_manifest(source: ScannedInput, on_progress: ProgressCallback | None) -> Manifest:
-    """Read, cut and hash everything that `scan` saw.
+def read_manifest(
+    source: ScannedInput, on_progress: ProgressCallback | None, known: KnownDigests | None = None
+) -> Manifest:
+    """Read, cut and hash everything that `scan` saw, except the chunks that are `known`.
 
     Raises InputChangedError if a file changed before, while or after it was read."""
     params = params_for(source.size_bytes)
@@ -39,7 +42,8 @@ def read_manifest(source: ScannedInput, on_progress: ProgressCallback | None) ->
             # where two parts of the content meet, some chunks are read twice
             on_progress(min(done_bytes, source.size_bytes), source.size_bytes)
 
-    chunks = Cutting(partial(_reading, source), source.size_bytes, params, on_bytes).run()
+    cutting = Cutting(partial(_reading, source), source.size_bytes, params, on_bytes)
+    chunks = cutting.run(known.chunks(source, params) if known is not None else ())
     source.check_unchanged()
     if on_progress is not None:
         on_progress(source.size_bytes, source.size_bytes)

@@ -9,7 +9,7 @@ import errno
 import os
 import stat
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain, islice, pairwise
 from pathlib import Path
@@ -50,8 +50,9 @@ saves."""
 LISTED_MAX = 20
 """The most paths that one error names."""
 
-_WORDS = 4
-"""The number of words in a file's identity: its times of change, inode and size."""
+IDENTITY_WORDS = 4
+"""The number of words in a file's identity: the time of its last modification, its inode,
+its size, and the time of its last change."""
 
 _WORD = (1 << 64) - 1
 
@@ -76,6 +77,9 @@ class KeptAttributes:
 
 
 PLAIN = KeptAttributes()
+
+IsWanted = Callable[[str, os.stat_result], bool]
+"""Says by its path and status whether something in a folder is looked at."""
 
 
 class ScannedInput:
@@ -104,7 +108,7 @@ class ScannedInput:
             self.notes.append(
                 f"set-uid bits and capabilities are not kept ({special} files): see --keep-owners"
             )
-        self._identities = identities
+        self.identities = identities
         self.listing: BlockListing | MemoryListing
         self.listing = BlockListing(blocks if self.is_tree else list(pack([root])))
         self.format: Format = 2
@@ -140,8 +144,13 @@ class ScannedInput:
                 "of version 0.1.0"
             )
         order = sorted(range(len(entries)), key=lambda index: entries[index].path)
-        self._identities = array(
-            "Q", (w for i in order for w in self._identities[i * _WORDS : (i + 1) * _WORDS])
+        self.identities = array(
+            "Q",
+            (
+                w
+                for i in order
+                for w in self.identities[i * IDENTITY_WORDS : (i + 1) * IDENTITY_WORDS]
+            ),
         )
         self.listing = MemoryListing(entries[index] for index in order)
         self.format = 1
@@ -150,13 +159,13 @@ class ScannedInput:
         """The files as they were read, for Placement's later comparison."""
         words = array("Q", bytes(8 * SIGNATURE_WORDS * len(self.entries)))
         for word in range(SIGNATURE_WORDS):
-            words[word::SIGNATURE_WORDS] = self._identities[word::_WORDS]
+            words[word::SIGNATURE_WORDS] = self.identities[word::IDENTITY_WORDS]
         return words
 
     def is_unchanged(self, entry_index: int, status: os.stat_result) -> bool:
         """Whether a file is as `scan` saw it."""
-        start = entry_index * _WORDS
-        return self._identities[start : start + _WORDS] == array("Q", _identity(status))
+        start = entry_index * IDENTITY_WORDS
+        return self.identities[start : start + IDENTITY_WORDS] == array("Q", _identity(status))
 
     def check_unchanged(self) -> None:
         """Compare all files once more: the first may have changed while the last was read. Raises
@@ -169,9 +178,9 @@ class ScannedInput:
                 status = os.stat(path, follow_symlinks=follows)
             except OSError:
                 raise changed(path) from None
-            start = index * _WORDS
+            start = index * IDENTITY_WORDS
             if entry.kind == "dir":
-                known = self._identities[start], self._identities[start + 1]
+                known = self.identities[start], self.identities[start + 1]
                 same = known == (status.st_mtime_ns & _WORD, status.st_ino)
             else:
                 same = self.is_unchanged(index, status)
@@ -179,7 +188,9 @@ class ScannedInput:
                 raise changed(path)
 
 
-def scan(path: Path, name: str | None, kept: KeptAttributes = PLAIN) -> ScannedInput:
+def scan(
+    path: Path, name: str | None, kept: KeptAttributes = PLAIN, is_wanted: IsWanted | None = None
+) -> ScannedInput:
     """Look at all that would be published, before anything is read.
 
     A link given as `path` itself is followed; links below are entries. Raises UsageError if
@@ -199,7 +210,7 @@ def scan(path: Path, name: str | None, kept: KeptAttributes = PLAIN) -> ScannedI
                 f"cannot publish {name!r}: {_HIDES}",
                 hint="rename it, or publish it all the same with --any-name",
             )
-        looking = _Looking(real, kept)
+        looking = _Looking(real, kept, is_wanted)
         root = looking.entry_of(name, real, status)
         blocks = list(pack(looking.entries())) if root.kind == "dir" else []
         looking.refuse()
@@ -225,6 +236,7 @@ class _Looking:
 
     root: str
     kept: KeptAttributes
+    is_wanted: IsWanted | None
     identities: "array[int]" = field(default_factory=lambda: array("Q"))
     refused: dict[str, list[str]] = field(default_factory=dict)
     """Paths that cannot be published, by the reason."""
@@ -237,7 +249,7 @@ class _Looking:
         """All that is in the folder, in order."""
         rules = EntryRules()
         for entry, status in self._walk("", self.root, (), self.kept.selection.top()):
-            if len(self.identities) // _WORDS == ENTRIES_MAX:
+            if len(self.identities) // IDENTITY_WORDS == ENTRIES_MAX:
                 raise UsageError(
                     f"cannot publish {self.root!r}: more than {ENTRIES_MAX} files",
                     hint="publish an archive of them, or parts",
@@ -258,7 +270,7 @@ class _Looking:
             + (f" and {len(found) - LISTED_MAX} more" if len(found) > LISTED_MAX else "")
             for rule, found in self.refused.items()
         ]
-        hint = "remove it, or publish a folder without it"
+        hint = "remove it, or leave it out with --exclude"
         if _LEADS_OUT in self.refused:
             hint = "--follow-links publishes what links lead to"
         elif _HIDES in self.refused:
@@ -293,10 +305,12 @@ class _Looking:
     ) -> Iterator[tuple[Entry, os.stat_result]]:
         for name, inner in _selected_in(real, match, follows_links=self.kept.follows_links):
             below, real_below = f"{path}/{name}" if path else name, f"{real}/{name}"
+            status = os.lstat(real_below)
+            if self.is_wanted is not None and not self.is_wanted(below, status):
+                continue
             if not self.kept.any_name and paths.hides_something(name):
                 self._refuse(_HIDES, below)
                 continue
-            status = os.lstat(real_below)
             if stat.S_ISLNK(status.st_mode):
                 if self.kept.follows_links:
                     status = self._followed(below, real_below, status)
@@ -313,7 +327,9 @@ class _Looking:
                     continue
                 inside = self._walk(below, real_below, (*above, key), inner)
                 first = list(islice(inside, 1))
-                if first or (inner.is_selected and not os.listdir(real_below)):
+                if first or (
+                    inner.is_selected and all(map(paths.is_strews, os.listdir(real_below)))
+                ):
                     yield self.entry_of(below, real_below, status), status
                     yield from chain(first, inside)
             elif not stat.S_ISREG(status.st_mode) and not stat.S_ISLNK(status.st_mode):
@@ -339,10 +355,13 @@ class _Looking:
 
 
 def _selected_in(folder: str, match: Match, *, follows_links: bool) -> list[tuple[str, Match]]:
-    """The names in a folder that are selected or may contain something selected, in order."""
+    """The names in a folder that are selected or may contain something selected, in order. What
+    strew has put there for an earlier download is never selected."""
     selected = []
     with os.scandir(folder) as found:
         for entry in found:
+            if paths.is_strews(entry.name):
+                continue
             is_folder = _is_folder(entry, follows_links=follows_links)
             inner = match.below(entry.name, is_folder=is_folder)
             if inner.may_contain if is_folder else inner.is_selected:

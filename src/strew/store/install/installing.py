@@ -10,9 +10,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 
 from strew.content.digest import ArtifactId
-from strew.content.selection import EVERYTHING, Selection
 from strew.errors import DiskError, NotFoundError, StrewError, UsageError
-from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.copy import LocalCopy, OldVersion
 from strew.store.chunks.placement import signature, unsign
 from strew.store.chunks.states import CopyEvent, CopyState
 from strew.store.index.catalogue import Catalogue
@@ -24,16 +23,19 @@ from strew.store.target.mark import Mark
 from strew.store.target.swap import take_place
 from strew.store.target.user_files import delete_links_in_part
 
+TakePlace = Callable[[LocalCopy, LocalCopy | None, Callable[[str], None] | None], OldVersion | None]
+"""Does what `take_place` does."""
+
 
 def install(
     catalogue: Catalogue,
     copy: LocalCopy,
     *,
     keeps_owners: bool = False,
-    selection: Selection = EVERYTHING,
+    put: TakePlace = take_place,
 ) -> None:
-    """Make a copy that has all its chunks complete. Raises DiskError if it cannot be written or put
-    in its place."""
+    """Make a copy that has all its chunks complete; `put` gives it its place. Raises DiskError if
+    it cannot be written or put there."""
     if copy.state is not CopyState.PLACED:
         verify(copy, keeps_owners=keeps_owners)
     is_repair = copy.state is CopyState.REPAIRING
@@ -41,7 +43,7 @@ def install(
     waiting = contextlib.nullcontext() if has_lock else repair.excluded(copy.root, repair.WAIT_S)
     with waiting, catalogue.placing:
         if copy.is_hidden:
-            _swap(catalogue, copy, selection, keeps_owners=keeps_owners)
+            _swap(catalogue, copy, put, keeps_owners=keeps_owners)
         with _as_disk_errors(copy, "install"):
             settle_at(catalogue, copy.root)
             _flush_folder(copy)
@@ -152,9 +154,7 @@ def _verify_from_disk(copy: LocalCopy) -> None:
     copy.recheck_all(list(copy.have))
 
 
-def _swap(
-    catalogue: Catalogue, copy: LocalCopy, selection: Selection, *, keeps_owners: bool
-) -> None:
+def _swap(catalogue: Catalogue, copy: LocalCopy, put: TakePlace, *, keeps_owners: bool) -> None:
     """Give a verified copy its place. Raises DiskError if the swap fails."""
     with _as_disk_errors(copy, "install"):
         settle_at(catalogue, copy.root)
@@ -165,12 +165,12 @@ def _swap(
             shape.unshare(copy.placement, copy.manifest, range(len(copy.manifest.entries)))
         verify(copy, keeps_owners=keeps_owners)  # finds what was edited before it was copied
     if row is None or former is None or not row.stays:
-        _place(catalogue, copy, former, None, selection)
+        _place(catalogue, copy, former, None, put)
         return
     with former.placement.moving():
         try:
             keep = partial(catalogue.index.set_kept_name, row.artifact)
-            _place(catalogue, copy, former, keep, selection)
+            _place(catalogue, copy, former, keep, put)
         except StrewError:
             with contextlib.suppress(OSError, StrewError):  # otherwise at the next attempt
                 settle_at(catalogue, copy.root)
@@ -196,12 +196,12 @@ def _place(
     copy: LocalCopy,
     former: LocalCopy | None,
     keep: Callable[[str], None] | None,
-    selection: Selection,
+    put: TakePlace,
 ) -> None:
     # a file that is open for writing cannot be executed ("text file busy")
     copy.placement.close_files()
     with _as_disk_errors(copy, "install"), copy.placement.moving():
-        copy.replaced = take_place(copy, former, keep, selection)
+        copy.replaced = put(copy, former, keep)
         copy.placement.root = copy.root
         copy.placement.shared = copy.placement.awaited = None
         copy.advance(CopyEvent.SWAPPED)

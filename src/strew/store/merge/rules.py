@@ -1,11 +1,17 @@
-"""What a user asks of a merge."""
+"""What a user asks of a merge, and what the user is told about it."""
 
 from typing import Final, Literal
 
 import msgspec
 
+from strew.content.selection import EVERYTHING, Selection
+
 Deletes = Literal["own", "all", "none"]
 """Which files go if the artifact lacks them: those that strew installed, all, or none."""
+
+Action = Literal["add", "replace", "replace and keep", "adjust", "delete", "keep aside", "unknown"]
+"""What happens to one path. `adjust` changes permissions or times. Only a dry run has `unknown`,
+for a file whose content could not be compared."""
 
 
 class MergeRules(msgspec.Struct, frozen=True):
@@ -17,6 +23,14 @@ class MergeRules(msgspec.Struct, frozen=True):
     reads_all: bool = False
     """Whether files are compared by their content even if their lengths and times are known."""
     is_dry_run: bool = False
+    listed_max: int | None = None
+    """The most paths that a dry run lists."""
+    keeps_manifest: bool = False
+    """Whether a folder's mark gets its manifest, with which an update reads only changed files."""
+    replaces: bool = False
+    """Whether the artifact may take the place of another source, and of a folder in its way."""
+    selection: Selection = EVERYTHING
+    """Files at the target that it leaves out stay there."""
 
     @property
     def flag(self) -> str:
@@ -27,3 +41,18 @@ class MergeRules(msgspec.Struct, frozen=True):
 
 
 MERGING: Final = MergeRules()
+
+
+class Merged(msgspec.Struct, frozen=True):
+    """What a merge has done to files and links, or would do. `kept_files` are those of the replaced
+    ones, and of those that have left the source, that are kept aside."""
+
+    added_files: int = 0
+    replaced_files: int = 0
+    adjusted_files: int = 0
+    deleted_files: int = 0
+    kept_files: int = 0
+    in_one_step: bool = False
+    plan: tuple[tuple[Action, str], ...] = ()
+    """Only of a dry run: each action with its path, those that take something away first."""
+    unlisted_files: int = 0

@@ -18,7 +18,7 @@ from strew.store.chunks.states import CopyState
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.target import parts
-from strew.store.target.sharing import FileLinker
+from strew.store.target.sharing import Sharing
 from strew.store.values import Kind
 
 
@@ -57,7 +57,7 @@ class Conversion:
             return written
         return [index for index, good in compare(provisional.placement, final, written) if good]
 
-    def move(self, root: str, kind: Kind, sharing: FileLinker | None) -> LocalCopy | None:
+    def move(self, root: str, kind: Kind, sharing: Sharing | None) -> LocalCopy | None:
         """Make the provisional `.part` that of a download to `root`; None if it cannot be. Raises
         OSError if the moved `.part` cannot be opened."""
         catalogue, provisional, final = self._catalogue, self._provisional, self._final

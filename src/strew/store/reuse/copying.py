@@ -7,7 +7,7 @@ not copy them: a file that has rotted keeps its signature, and nobody else would
 
 from array import array
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from itertools import chain, groupby
 from pathlib import Path
@@ -19,9 +19,10 @@ from strew.content.manifest import Manifest
 from strew.errors import CallerError, DiskError, NotFoundError, PeerError
 from strew.store.chunks.comparing import runs_of
 from strew.store.chunks.copy import LocalCopy
+from strew.store.chunks.placement import Placement
 from strew.store.index.database import Index, prefix_of
 from strew.store.ingest.ingest import SourceStream, manifest_of
-from strew.store.ingest.scanning import scan
+from strew.store.ingest.scanning import IsWanted, scan
 from strew.store.reuse.borrowing import Borrower, can_borrow
 from strew.store.system.cores import in_order, readers_for
 from strew.store.system.folders import kind_at
@@ -57,7 +58,7 @@ def reuse(
 ) -> int:
     """Fill a download from other artifacts and from the old content of its target. Returns the
     number of bytes; see `DiskStore.reuse`."""
-    filling = _Filling(copy, on_chunk)
+    filling = Filling(copy, on_chunk)
     if not copy.have.complete:
         filling.from_index(
             index, open_copy, Borrower(copy) if borrows and can_borrow(copy) else None
@@ -69,7 +70,7 @@ def reuse(
     return filling.filled_bytes
 
 
-class _Filling:
+class Filling:
     """Finds and copies the missing chunks of one download, which it looks up by digest."""
 
     def __init__(self, copy: LocalCopy, on_chunk: OnChunk) -> None:
@@ -162,11 +163,30 @@ class _Filling:
                 copy.lose(indexes)
         return added
 
-    def from_content(self, root: str) -> Manifest | None:
-        """Cut a file or folder with the manifest's parameters, and copy matching chunks. Returns
-        its own manifest, if all of it was read."""
+    def from_listed(self, old: Manifest, placement: Placement, indexes: Iterable[int]) -> None:
+        """Copy those of the given chunks of a version that are missing, and still in its files."""
+        buffer = memoryview(bytearray(max(old.lengths, default=0)))
         try:
-            source = scan(Path(root), None)
+            for index in indexes:
+                digest, data = old.digest(index), buffer[: old.lengths[index]]
+                if not self._is_wanted(prefix_of(digest)):
+                    continue
+                try:
+                    is_whole = placement.read_into(old, index, data)
+                except OSError:
+                    continue
+                if is_whole and digest_of(data) == digest:
+                    self._fill(digest, data)
+        finally:
+            placement.close_files()
+
+    def from_content(self, root: str, is_wanted: IsWanted | None = None) -> Manifest | None:
+        """Cut a file or folder with the manifest's parameters, and copy matching chunks. Returns
+        its own manifest, if all of it was read. `is_wanted` selects the files of a folder."""
+        if self._copy.have.count == self._manifest.chunk_count:
+            return None
+        try:
+            source = scan(Path(root), None, is_wanted=is_wanted)
         except (CallerError, DiskError):
             return None
         stream, lengths, digests = SourceStream(source), array("I"), bytearray()

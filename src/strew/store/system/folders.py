@@ -166,6 +166,16 @@ def folder_of(path: str) -> Iterator[tuple[int, str]]:
         os.close(fd)
 
 
+def inherited(folder_fd: int) -> tuple[int | None, bytes]:
+    """The group and the access control list that new files get from a folder."""
+    status = os.fstat(folder_fd)
+    try:
+        access = os.getxattr(folder_fd, "system.posix_acl_default")
+    except OSError:
+        access = b""
+    return status.st_gid if status.st_mode & stat.S_ISGID else None, access
+
+
 def kind_in(folder_fd: int, name: str) -> str:
     """'file', 'dir', 'other', or '' if nothing exists."""
     try:

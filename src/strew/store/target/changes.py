@@ -15,7 +15,6 @@ from enum import Enum, auto
 from functools import cached_property
 
 from strew.content.bitfield import Bitfield
-from strew.content.selection import Selection
 from strew.store.chunks.copy import LocalCopy
 from strew.store.chunks.placement import is_signed
 from strew.store.system.folders import folder_of, kind_in, opened_folder, walk
@@ -89,15 +88,9 @@ class Changes:
 
     def judge(self, path: str, status: os.stat_result, link_target: str = "") -> Ownership:
         """The verdict on a file, folder or link."""
-        if stat.S_ISREG(status.st_mode):
-            if self.mark.has_file(path, status):
-                return Ownership.OURS
-            return self.judge_content(path, status)
-        if stat.S_ISDIR(status.st_mode):
-            is_ours = self.mark.has_folder(path)
-        else:
-            is_ours = stat.S_ISLNK(status.st_mode) and self.mark.has_link(path, link_target)
-        return Ownership.OURS if is_ours else Ownership.USERS
+        if self.mark.has(path, status, link_target):
+            return Ownership.OURS
+        return self.judge_content(path, status)
 
     def judge_content(self, path: str, status: os.stat_result) -> Ownership:
         """The verdict on a file by its content. If that is the published one, the mark gets the
@@ -157,56 +150,6 @@ class Changes:
                     if not self.is_ours(parent_fd, entry.name, path):
                         paths.append(path)
         return sorted(paths)
-
-
-class SelectedChanges(Changes):
-    """The comparison for an update of selected files. strew may not delete the others."""
-
-    def __init__(self, changes: Changes, selection: Selection) -> None:
-        super().__init__(changes.mark)
-        self._changes = changes
-        self._selection = selection
-        self._is_selected = selection.matcher()
-
-    def by_mark_only(self) -> "SelectedChanges":
-        return SelectedChanges(self._changes.by_mark_only(), self._selection)
-
-    def is_ours(self, folder_fd: int, name: str, path: str) -> bool:
-        is_left_out = self._is_left_out(folder_fd, name, path)
-        return not is_left_out and self._changes.is_ours(folder_fd, name, path)
-
-    def hand_over(self, root_fd: int, mark: Mark) -> None:
-        """Add to the next version's mark what strew installed in an open folder and is left out
-        now, so that a later update may replace it. Raises OSError if the folder cannot be read."""
-        for folder_fd, entry, path in walk(root_fd, on_error=lambda _: None):
-            with contextlib.suppress(OSError):  # then it counts as a user's
-                if not self._is_left_out(folder_fd, entry.name, path):
-                    continue
-                status = entry.stat(follow_symlinks=False)
-                target = os.readlink(entry.name, dir_fd=folder_fd) if entry.is_symlink() else ""
-                if self._changes.judge(path, status, target) is not Ownership.OURS:
-                    continue
-                if target:
-                    mark.accept_link(path, target)
-                elif stat.S_ISDIR(status.st_mode):
-                    mark.accept_folder(path)
-                else:
-                    mark.accept(path, status)
-                while (path := path.rpartition("/")[0]) and not mark.has_folder(path):
-                    mark.accept_folder(path)
-
-    def _is_left_out(self, folder_fd: int, name: str, path: str) -> bool:
-        """A folder that is not empty stays only with what is left out in it."""
-        is_folder = kind_in(folder_fd, name) == "dir"
-        return not (self._is_selected(path, is_folder) or is_filled(folder_fd, name))
-
-
-def is_filled(folder_fd: int, name: str) -> bool:
-    """Whether something is a folder that is not empty. Raises OSError if it cannot be read."""
-    if kind_in(folder_fd, name) != "dir":
-        return False
-    with opened_folder(folder_fd, name) as fd, os.scandir(fd) as entries:
-        return next(entries, None) is not None
 
 
 def mark_at(root: str) -> Mark | None:

@@ -71,6 +71,7 @@ class Deletion:
         try:
             with os.scandir(folder) as entries:
                 found = {entry.name: entry.inode() for entry in entries}
+            found["."] = os.lstat(folder).st_ino  # its own mark may be inside it
         except OSError:
             return  # the folder does not exist now
         inodes = {

@@ -52,6 +52,11 @@ def of_inode(name: str, inode: int, suffix: str) -> str:
     return f"{PREFIX}{cut(name, NAME_BYTES_MAX)}-{inode:x}{suffix}"
 
 
+def probe_name() -> str:
+    """A name for a file of this process that exists only for a moment."""
+    return f"{PREFIX}{os.getpid()}.new"
+
+
 def inode_in(hidden_name: str) -> int:
     """The inode in a hidden name; 0 if there is none."""
     digits = hidden_name.rpartition(".")[0].rpartition("-")[2]

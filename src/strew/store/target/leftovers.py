@@ -74,6 +74,11 @@ class Leftovers:
             if hidden.is_part(name) and hidden.is_of(name, target):
                 self._remove(folder, target, name, 0.0)
 
+    def remove_part(self, path: str) -> None:
+        """Delete a download at once, unless a process uses it. Raises OSError if that fails."""
+        folder, name = os.path.split(path)
+        self._remove_part(folder, hidden.stem_of(name), name, 0.0)
+
     def _names_in(self, folder: str) -> list[str]:
         """Names of downloads, probes and old versions in a folder."""
         now = time.monotonic()
@@ -116,6 +121,16 @@ class Leftovers:
             self._deletion.remove(
                 os.path.join(folder, hidden.target_in(old, (target,))), OldVersion(old)
             )
+
+
+def parts_for(root: str) -> list[str]:
+    """The paths of the downloads to a target."""
+    folder, target = os.path.split(root)
+    try:
+        names = sorted(filter(hidden.is_part, os.listdir(folder)))
+    except OSError:
+        return []
+    return [os.path.join(folder, name) for name in names if hidden.is_of(name, target)]
 
 
 def _remove_unused(folder_fd: int, target: str, name: str, idle_s: float) -> str:

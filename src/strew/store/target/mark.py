@@ -12,11 +12,15 @@ If times were published, other files may have the same. Then a mark also has has
 A mark also has a hash of the name with which the artifact was published, unless it is from a
 version before 0.2.0.
 
+The mark of a command (strew.store.merge) also has hashes of the files and folders that were there
+already, and ends with a `Record`. Released versions take that for more hashes, which match nothing.
+
 Copying a file with its times and attributes copies the mark as well, which is correct: the content
 is the same. The inodes are others then, also that of the target, so they are not compared."""
 
 import contextlib
 import errno
+import itertools
 import os
 import stat
 import sys
@@ -24,6 +28,8 @@ from array import array
 from bisect import bisect_left
 from collections.abc import Iterable
 from hashlib import blake2b
+
+import msgspec
 
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
@@ -40,11 +46,25 @@ _MARK_BYTES_MAX = 32 << 20
 """Two million entries take 16 MB."""
 
 
+_RECORD_END = b"\x00strew\x00r"
+"""The last word of a mark with a record. The word before it has the length of the record."""
+
+_MANIFEST_BYTES_MAX = 16 << 20
+
+
+class Record(msgspec.Struct, frozen=True, array_like=True):
+    """Where the files of a target came from. Each field is empty if it is not known."""
+
+    source: str = ""
+    artifact: str = ""
+    manifest: bytes = b""
+
+
 class Mark:
     """The entries that strew installed. An empty mark means: found at its path, not installed by
     strew, so nothing may be deleted."""
 
-    __slots__ = ("_accepted", "_stamps", "needs_inodes")
+    __slots__ = ("_accepted", "_stamps", "needs_inodes", "record")
 
     def __init__(self, stamps: Iterable[int] = (), *, needs_inodes: bool = False) -> None:
         self.needs_inodes = needs_inodes
@@ -52,6 +72,7 @@ class Mark:
         # A set would take eight times as much memory: trees have millions of files.
         self._stamps = array("Q", sorted(array("Q", stamps)))
         self._accepted: set[int] = set()
+        self.record = Record()
 
     @classmethod
     def from_signatures(
@@ -80,10 +101,27 @@ class Mark:
         return cls(stamps, needs_inodes=has_times)
 
     def __bool__(self) -> bool:
-        return bool(self._stamps)
+        return bool(self._stamps or self._accepted)
 
     def __len__(self) -> int:
         return len(self._stamps)
+
+    def is_in(self, other: "Mark") -> bool:
+        """Whether another mark has the same record, and all entries of this one."""
+        is_alike = (self.record, self.needs_inodes) == (other.record, other.needs_inodes)
+        return is_alike and all(map(other._has, self._all()))
+
+    def copy(self) -> "Mark":
+        """A mark with the same entries, and without a record."""
+        return Mark(self._all(), needs_inodes=self.needs_inodes)
+
+    def has(self, path: str, status: os.stat_result, link_target: str) -> bool:
+        """Whether strew put this file, folder or link there, and nobody changed it since."""
+        if stat.S_ISREG(status.st_mode):
+            return self.has_file(path, status)
+        if stat.S_ISDIR(status.st_mode):
+            return self.has_folder(path)
+        return stat.S_ISLNK(status.st_mode) and self.has_link(path, link_target)
 
     def has_file(self, path: str, status: os.stat_result) -> bool:
         """Whether strew put this regular file there, and nobody wrote to it since."""
@@ -107,23 +145,49 @@ class Mark:
         """Whether strew put a folder there."""
         return self._has(_stamp("dir", path))
 
-    def has_name(self, name: str) -> bool:
-        """Whether the artifact that strew installed was published with this file name."""
-        return self._has(_stamp("name", name))
+    def has_root(self) -> bool:
+        """Whether strew created the file or folder itself."""
+        return self._has(_stamp("root", ""))
 
-    def accept_link(self, path: str, target: str) -> None:
-        """Take a link of an earlier version for ours."""
-        self._accepted.add(_stamp("link", path, target))
+    def knows_file(self, path: str, status: os.stat_result) -> bool:
+        """Whether a regular file is as strew left it, whoever put it there."""
+        return self.has_file(path, status) or self._has(_found_stamp(path, status))
 
-    def accept_folder(self, path: str) -> None:
-        """Take a folder of an earlier version for ours."""
-        self._accepted.add(_stamp("dir", path))
+    def knows_folder(self, path: str) -> bool:
+        """Whether an artifact had this folder, whoever created it."""
+        return self.has_folder(path) or self._has(_stamp("found", path))
+
+    def add(self, path: str, status: os.stat_result, link_target: str) -> None:
+        """Add a file, folder or link of strew's."""
+        if stat.S_ISDIR(status.st_mode):
+            self.add_folder(path, is_own=True)
+        elif stat.S_ISLNK(status.st_mode):
+            self._accepted.add(_stamp("link", path, link_target))
+        else:
+            for inode in {0, status.st_ino if self.needs_inodes else 0}:
+                time_ns = status.st_mtime_ns & _WORD
+                self._accepted.add(_file_stamp(path, status.st_size, time_ns, inode))
+
+    def add_found(self, path: str, status: os.stat_result) -> None:
+        """Add a user's file that has the content of the artifact."""
+        self._accepted.add(_found_stamp(path, status))
+
+    def add_folder(self, path: str, *, is_own: bool) -> None:
+        """Add a folder that strew has created, or found."""
+        self._accepted.add(_stamp("dir" if is_own else "found", path))
+
+    def add_root(self, name: str) -> None:
+        """Add the file or folder itself, which was published with this name."""
+        self._accepted |= {_stamp("root", ""), _stamp("name", name)}
 
     def accept(self, path: str, status: os.stat_result) -> None:
         """Take a file for ours although its time changed: its content did not."""
         for inode in (0, status.st_ino):
             time_ns = status.st_mtime_ns & _WORD
             self._accepted.add(_file_stamp(path, status.st_size, time_ns, inode))
+
+    def _all(self) -> Iterable[int]:
+        return itertools.chain(self._stamps, self._accepted)
 
     def _has(self, stamp: int) -> bool:
         return stamp in self._accepted or self._is_written(stamp)
@@ -141,14 +205,20 @@ class Mark:
         words.extend(stamp for stamp in added if not self._is_written(stamp))
         if sys.byteorder == "big":
             words.byteswap()
-        content = _HEADER + words.tobytes()
+        record = self.record
+        short = msgspec.structs.replace(record, manifest=b"")
+        if len(record.manifest) > _MANIFEST_BYTES_MAX:
+            record = short
+        content = _HEADER + words.tobytes() + _encoded(record)
         beside = hidden.of_inode(target_name, status.st_ino, hidden.MARK)
-        if _set_attribute(folder_fd, name, status, content):
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(beside, dir_fd=folder_fd)
-            return
+        is_attribute = _set_attribute(folder_fd, name, status, content)
         with contextlib.suppress(FileNotFoundError):
             os.unlink(beside, dir_fd=folder_fd)
+        if is_attribute:
+            return
+        if record != short:  # the attribute goes with a folder that is moved
+            without_manifest = _HEADER + words.tobytes() + _encoded(short)
+            _set_attribute(folder_fd, name, status, without_manifest)
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | OPEN_SAFELY
         with open(os.open(beside, flags, 0o600, dir_fd=folder_fd), "wb") as file:
             file.write(content)
@@ -174,13 +244,33 @@ class Mark:
             os.close(fd)
         if not content.startswith(_HEADER) or (len(content) - len(_HEADER)) % 8:
             return None
+        content, record = _split(content)
         words = array("Q")
         words.frombytes(content[len(_HEADER) :])
         if sys.byteorder == "big":
             words.byteswap()
         mark = cls(words)
+        mark.record = record
         mark.needs_inodes = mark._has(_root_stamp(status))
         return mark
+
+
+def _encoded(record: Record) -> bytes:
+    """The end of a mark with this record, in whole words."""
+    if record == Record():
+        return b""
+    raw = msgspec.msgpack.encode(record)
+    return bytes(-len(raw) % 8) + raw + len(raw).to_bytes(8, "little") + _RECORD_END
+
+
+def _split(content: bytes) -> tuple[bytes, Record]:
+    """The content of a mark without its record, and that."""
+    if content.endswith(_RECORD_END):
+        length_bytes = int.from_bytes(content[-16:-8], "little")
+        with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
+            record = msgspec.msgpack.decode(content[-16 - length_bytes : -16], type=Record)
+            return content[: -16 - length_bytes - -length_bytes % 8], record
+    return content, Record()
 
 
 def _set_attribute(folder_fd: int, name: str, status: os.stat_result, content: bytes) -> bool:
@@ -233,6 +323,10 @@ def _root_stamp(status: os.stat_result) -> int:
 def _file_stamp(path: str, size_bytes: int, mtime_ns: int, inode: int = 0) -> int:
     """The stamp of a file. `inode` is 0 if the mark has no inodes."""
     return _stamp("file", path, f"{size_bytes}/{mtime_ns}" + (f"/{inode}" if inode else ""))
+
+
+def _found_stamp(path: str, status: os.stat_result) -> int:
+    return _stamp("found", path, f"{status.st_size}/{status.st_mtime_ns}/{status.st_ino}")
 
 
 def _stamp(kind: str, path: str, more: str = "") -> int:

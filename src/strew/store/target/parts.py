@@ -23,6 +23,7 @@ from strew.store.system.folders import (
     folder_of,
     give_mode,
     give_open_mode,
+    inherited,
     kind_at,
     kind_in,
     opened_folder,
@@ -40,7 +41,7 @@ from strew.store.system.posix import (
 from strew.store.system.room import Room
 from strew.store.target import hidden, shape
 from strew.store.target.mark import Mark
-from strew.store.target.sharing import FileLinker
+from strew.store.target.sharing import Sharing
 
 _OWNER_FILE = 0o600
 
@@ -69,7 +70,7 @@ def open_part(
     room: Room,
     manifest: Manifest,
     root: str,
-    sharing: FileLinker | None = None,
+    sharing: Sharing | None = None,
     *,
     is_cached: bool = False,
 ) -> Part:
@@ -136,7 +137,7 @@ def move_part(download: LocalCopy, root: str, artifact: ArtifactId) -> bool:
             folder_of(placement.root) as (from_fd, old_name),
             folder_of(path) as (to_fd, name),
         ):
-            if kind_in(to_fd, name) or _inherited(from_fd) != _inherited(to_fd):
+            if kind_in(to_fd, name) or inherited(from_fd) != inherited(to_fd):
                 return False
             remove_in(to_fd, claims_name(root, artifact))
             os.rename(old_name, name, src_dir_fd=from_fd, dst_dir_fd=to_fd)
@@ -146,18 +147,8 @@ def move_part(download: LocalCopy, root: str, artifact: ArtifactId) -> bool:
     return True
 
 
-def _inherited(folder_fd: int) -> tuple[int | None, bytes]:
-    """The group and the access control list that new files get from a folder."""
-    status = os.fstat(folder_fd)
-    try:
-        access = os.getxattr(folder_fd, "system.posix_acl_default")
-    except OSError:
-        access = b""
-    return status.st_gid if status.st_mode & stat.S_ISGID else None, access
-
-
 def take_over(
-    pool: FilePool, moved: LocalCopy, manifest: Manifest, root: str, sharing: FileLinker | None
+    pool: FilePool, moved: LocalCopy, manifest: Manifest, root: str, sharing: Sharing | None
 ) -> Part:
     """Open a `.part` after `move_part`, and replace files by those of `sharing`. Its list of chunks
     is created last: a folder without one is begun anew. Raises OSError if the `.part` cannot be
@@ -218,7 +209,7 @@ def _open_in(
     name: str,
     claims: str,
     manifest: Manifest,
-    sharing: FileLinker | None,
+    sharing: Sharing | None,
     awaited: bytearray | None,
     is_cached: bool,
 ) -> tuple[int, ClaimList, bytes]:
@@ -385,7 +376,7 @@ def _is_own(folder_fd: int, status: os.stat_result) -> bool:
     user who mounted it."""
     if status.st_uid == os.geteuid():
         return True
-    probe = f"{hidden.PREFIX}{os.getpid()}.new"
+    probe = hidden.probe_name()
     flags = os.O_CREAT | os.O_EXCL | OPEN_SAFELY
     fd = os.open(probe, flags, _OWNER_FILE, dir_fd=folder_fd)
     try:

@@ -10,9 +10,12 @@ shared file. If one is edited before the new version is in place, that gets a fi
 import os
 import stat
 from array import array
+from collections.abc import Iterable
+from typing import Protocol
 
 from strew.content.bitfield import Bitfield
 from strew.content.comparison import Comparison
+from strew.content.digest import ArtifactId
 from strew.content.listing import Entry
 from strew.content.manifest import MODE_MASK, Manifest
 from strew.store.chunks.copy import LocalCopy
@@ -27,10 +30,32 @@ time: comparing one with what arrives is cheaper than creating one."""
 _NEW_NAME = ".strew-link"
 
 
-class FileLinker:
-    """Links files of an old version into the folder of a new one; must be closed.
+class Sharing(Protocol):
+    """Links files that are on this machine into a `.part`.
 
-    `signatures`: those of the shared files, and zeros for all others."""
+    `signatures`: those of the shared files, and zeros for all others. `old_artifact`: the version
+    that has these files, if the store knows it."""
+
+    signatures: "array[int]"
+    old_artifact: ArtifactId | None
+
+    def link(self, index: int, entry: Entry, folder_fd: int, *, replaces: bool = False) -> bool:
+        """Link a file into an open folder of the new version; False if it must be created.
+        `replaces`: a file with verified content may be there, which gives way to an equal one."""
+
+    def expects(self, index: int) -> bool:
+        """Whether a file will be linked, unless it was edited or the disk refuses that."""
+
+    @property
+    def size_bytes(self) -> int:
+        """The bytes that need not be written again."""
+
+    def chunks(self) -> Bitfield:
+        """Chunks that are in the shared files."""
+
+
+class FileLinker(Sharing):
+    """Links files of an old version into the folder of a new one; must be closed."""
 
     def __init__(self, old: LocalCopy, new: Manifest) -> None:
         """`old` must have all its chunks for sure. Raises OSError if its folder cannot be
@@ -48,8 +73,6 @@ class FileLinker:
         self._user = os.geteuid()
 
     def link(self, index: int, entry: Entry, folder_fd: int, *, replaces: bool = False) -> bool:
-        """Link a file into an open folder of the new version; False if it must be created.
-        `replaces`: a file with verified content may be there, which gives way to an equal one."""
         known = abs(self._compared.files[index]) - 1
         is_same = self._compared.files[index] > 0
         if (
@@ -65,7 +88,7 @@ class FileLinker:
                     self._changes.is_known_intact(known, entry.size_bytes, status)
                     and stat.S_IMODE(status.st_mode) == entry.mode & MODE_MASK
                     and status.st_uid == self._user
-                    and (_replace if replaces else _link)(old_fd, name, folder_fd, status)
+                    and (_replace if replaces else link_same)(old_fd, name, folder_fd, status)
                 ):
                     sign(self.signatures, index, status)
                     return True
@@ -76,12 +99,10 @@ class FileLinker:
         return False
 
     def expects(self, index: int) -> bool:
-        """Whether a file will be linked, unless it was edited or the disk refuses that."""
         return bool(self._changes) and self._compared.files[index] > 0
 
     @property
     def size_bytes(self) -> int:
-        """The bytes that need not be written again."""
         chunks = self._compared.chunks if self._changes else ()
         return sum(self._manifest.lengths[index] for index in chunks)
 
@@ -102,16 +123,19 @@ class FileLinker:
         return False
 
     def chunks(self) -> Bitfield:
-        """Chunks that are in the shared files."""
-        chunks = self._compared.chunks
-        missing = Bitfield(chunks.size)
-        missing.update(i for index in self._missing for i in self._manifest.chunks_of_file(index))
-        return Bitfield(chunks.size, chunks.bits & ~missing.bits)
+        return chunks_without(self._compared.chunks, self._manifest, self._missing)
 
     def close(self) -> None:
         """Close the folders of the old version."""
         self._folders.close()
         os.close(self._root_fd)
+
+
+def chunks_without(chunks: Bitfield, manifest: Manifest, files: Iterable[int]) -> Bitfield:
+    """Those of the chunks that have no data of these files."""
+    missing = Bitfield(chunks.size)
+    missing.update(chunk for index in files for chunk in manifest.chunks_of_file(index))
+    return Bitfield(chunks.size, chunks.bits & ~missing.bits)
 
 
 def _replace(old_fd: int, name: str, folder_fd: int, status: os.stat_result) -> bool:
@@ -125,7 +149,8 @@ def _replace(old_fd: int, name: str, folder_fd: int, status: os.stat_result) -> 
     return True
 
 
-def _link(old_fd: int, name: str, folder_fd: int, status: os.stat_result) -> bool:
+def link_same(old_fd: int, name: str, folder_fd: int, status: os.stat_result) -> bool:
+    """Link a file into another folder; False if another file has its name there."""
     try:
         os.link(name, name, src_dir_fd=old_fd, dst_dir_fd=folder_fd, follow_symlinks=False)
     except FileExistsError:  # from an earlier run

@@ -7,8 +7,6 @@ Only files that strew installed are deleted (`changes`):
     a folder of strew's with user files  the same, and user files are transferred to the new version
     anything else, also a link           renamed to NAME.before-strew
 
-If the download has only selected files, those that the selection leaves out are transferred too.
-
 The new version always appears with one rename, or one exchange of names. Files that are moved aside
 get their new name in the same step, so hidden names only contain what strew wrote and what was
 added to it.
@@ -22,7 +20,6 @@ import os
 import stat
 from collections.abc import Callable, Collection
 
-from strew.content.selection import EVERYTHING, Selection
 from strew.errors import DiskError
 from strew.store.chunks.copy import LocalCopy, OldVersion
 from strew.store.system import mounts
@@ -38,7 +35,7 @@ from strew.store.system.folders import (
 )
 from strew.store.system.usage import is_used
 from strew.store.target import hidden
-from strew.store.target.changes import Changes, SelectedChanges, mark_at
+from strew.store.target.changes import Changes, mark_at
 from strew.store.target.mark import Mark
 from strew.store.target.user_files import UserFiles, delete_ours, delete_ours_at, remove_empty
 
@@ -47,7 +44,6 @@ def take_place(
     copy: LocalCopy,
     former: LocalCopy | None,
     keep: Callable[[str], None] | None = None,
-    selection: Selection = EVERYTHING,
 ) -> OldVersion | None:
     """Give a finished download the name of its place, and note what was moved aside. Returns the
     old version if it has a hidden name now. Raises OSError if the swap fails.
@@ -64,7 +60,7 @@ def take_place(
             return None
         changes = Changes(Mark.read(folder_fd, name, name), former)
         if changes and kind == "dir" and copy.placement.is_tree:
-            return _replace_folder(copy, folder_fd, changes, keep, selection)
+            return _replace_folder(copy, folder_fd, changes, keep)
         if not changes or changes.users_paths(folder_fd, name):
             aside = _set_aside(folder_fd, name, part_name)
         else:
@@ -88,7 +84,6 @@ def _replace_folder(
     folder_fd: int,
     changes: Changes,
     keep: Callable[[str], None] | None,
-    selection: Selection,
 ) -> OldVersion | None:
     """Replace a folder of strew's by its next version, and transfer user files. Those that appear
     meanwhile are found when the old version is deleted, or here if it is kept."""
@@ -96,19 +91,13 @@ def _replace_folder(
     shared = copy.placement.shared_inodes()
     with opened_folder(folder_fd, name) as old_fd, opened_folder(folder_fd, part_name) as new_fd:
         user_files = UserFiles(old_fd, new_fd)
-        selected = changes
-        if selection:
-            selected = SelectedChanges(changes, selection)
-            if mark := Mark.read(folder_fd, part_name, name):
-                selected.hand_over(old_fd, mark)
-                mark.write(folder_fd, part_name, name)
-        user_files.link(selected, has_shared=bool(shared))
+        user_files.link(changes, has_shared=bool(shared))
         changes.save(folder_fd, name)
         old = _swap(folder_fd, part_name, name, keep)
         if user_files.left or keep is not None:
-            user_files.move(selected.by_mark_only())
+            user_files.move(changes.by_mark_only())
         else:
-            user_files.unlink_transferred(selected)
+            user_files.unlink_transferred(changes)
     for line in _edited_notes(name, user_files.asides):
         copy.note(line)
     if not user_files.left:

@@ -16,7 +16,6 @@ from bisect import bisect_left
 from collections.abc import Callable
 
 from strew.content.manifest import Manifest
-from strew.content.selection import Selection
 from strew.store.system.folders import (
     OWNER_FOLDER,
     chmod_in,
@@ -28,7 +27,7 @@ from strew.store.system.folders import (
     walk,
 )
 from strew.store.target import hidden
-from strew.store.target.changes import Changes, SelectedChanges, is_filled, mark_at
+from strew.store.target.changes import Changes, mark_at
 from strew.store.target.mark import Mark
 
 
@@ -239,25 +238,19 @@ def delete_links_in_part(part_fd: int, manifest: Manifest) -> None:
             remove(entry.name, dir_fd=parent_fd)
 
 
-def has_other_version(
-    root: str, manifest: Manifest, former: Manifest | None, selection: Selection
-) -> bool:
-    """Whether strew installed something in the folder at `root` that is selected and not in this
-    artifact. `former`: what is installed there according to the index. Raises OSError if the folder
-    cannot be read."""
+def has_other_version(root: str, manifest: Manifest, former: Manifest | None) -> bool:
+    """Whether strew installed something in the folder at `root` that is not in this artifact.
+    `former`: what is installed there according to the index. Raises OSError if the folder cannot be
+    read."""
     changes = Changes(mark_at(root))
     if not changes or not manifest.is_tree:
         return False
-    if selection:
-        changes = SelectedChanges(changes, selection)
     with folder_of(root) as (folder_fd, name), opened_folder(folder_fd, name) as root_fd:
         return any(
             (former is not None and _has_path(former, path))
             or changes.is_ours(parent_fd, entry.name, path)
             for parent_fd, entry, path in walk(root_fd)
             if not _has_path(manifest, path)
-            # what is in a folder decides: it may all be left out
-            if not (selection and is_filled(parent_fd, entry.name))
         )
 
 

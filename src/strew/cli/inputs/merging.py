@@ -1,0 +1,53 @@
+"""The flags with which `strew get` and `strew cp` treat the files that are at their target."""
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from cyclopts import Parameter
+
+from strew.cli.inputs.flags import flag
+from strew.errors import UsageError
+from strew.store.merge.rules import MergeRules
+
+
+def switch(name: str, about: str) -> Parameter:
+    """A flag that no variable can set unnoticed, unlike one of `flag`."""
+    return Parameter(name=name, help=about, negative="", show_default=False)
+
+
+_DELETE = switch(
+    "--delete",
+    "Make the target equal to the source: delete all its other files, also yours, and keep nothing "
+    "aside. Files that the patterns leave out stay.",
+)
+_NO_DELETE = switch("--no-delete", "Leave the files in place that have left the source.")
+_DRY_RUN = switch("--dry-run", "Show what would be added, replaced and deleted; change nothing.")
+_REPLACE = flag(
+    "--replace",
+    "Replace the files of another source without keeping them. A file of yours where a folder "
+    "goes, or the reverse, is kept aside.",
+)
+
+
+@Parameter(name="*")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MergeFlags:
+    """What may happen to the files at a target."""
+
+    delete: Annotated[bool, _DELETE] = False
+    no_delete: Annotated[bool, _NO_DELETE] = False
+    dry_run: Annotated[bool, _DRY_RUN] = False
+    replace: Annotated[bool, _REPLACE] = False
+
+    def rules(self, *, reads_all: bool) -> MergeRules:
+        """Raises UsageError if the flags contradict each other."""
+        if self.delete and self.no_delete:
+            raise UsageError("--delete does not go with --no-delete", hint="give one of them")
+        return MergeRules(
+            deletes="all" if self.delete else "none" if self.no_delete else "own",
+            reads_all=reads_all,
+            is_dry_run=self.dry_run,
+        )
+
+
+CAREFULLY = MergeFlags()

@@ -1,0 +1,92 @@
+"""The warnings of a merge and of a dry run, a line each."""
+
+import os
+from collections.abc import Sequence
+
+from strew.content.paths import ASIDE_FOLDER
+from strew.errors import NoRoomError
+from strew.store.merge.aside import Aside
+from strew.store.merge.place import Place
+from strew.store.merge.plan import Plan
+from strew.store.system.usage import is_working_folder
+
+PATHS_NAMED = 3
+
+
+def of_merge(plan: Plan, aside: Aside | None, *, in_one_step: bool) -> list[str]:
+    """What the user must know of a plan that was carried out. Without `aside` it is a dry run."""
+    place, lines = plan.survey.place, []
+    changes = list(plan.changes())
+    where = aside.shown if aside else f"{place.aside_parent}/{ASIDE_FOLDER}"
+    if gone := [path for action, path in changes if action == "keep aside"]:
+        reason = "none of the files that strew installed would be left"
+        if not plan.is_same_source:
+            reason = (
+                f"{place.root!r} {'has' if plan.is_other_source else 'may have'} another source"
+            )
+        lines.append(
+            f"{_files(gone)} {_was(gone, aside)} moved to {where!r} and not deleted, as {reason} "
+            "(--no-delete leaves such files in place, and --delete deletes them)"
+        )
+    if kept := [path for action, path in changes if action == "replace and keep"]:
+        lines.append(
+            f"{_files(kept)} {_was(kept, aside)} replaced, and kept in {where!r}, as strew keeps "
+            "what it has not installed from this source"
+        )
+    if aside is not None and aside.has_dropped:
+        lines.append(f"{where!r} keeps only the first and the latest file of each path")
+    if plan.spared_files:
+        lines.append(
+            f"the source has no files, so nothing is removed from {place.root!r} (if it is on a "
+            "disk, check that this is mounted; --delete empties the folder)"
+        )
+    is_changed = plan.has_new_entries or plan.leaving
+    if is_changed and not in_one_step and is_working_folder(place.root, of_this_process=False):
+        lines.append(
+            f"a program runs in {place.root!r}, whose files {'were' if aside else 'would be'} "
+            "replaced one at a time: restart it if it must not mix two versions"
+        )
+    return lines
+
+
+def of_refusals(paths: Sequence[str], place: Place) -> list[str]:
+    """A line if some folders have kept their permissions or times."""
+    if not paths:
+        return []
+    named = _named([os.path.normpath(f"{place.root}/{path}") for path in paths])
+    return [f"cannot set the permissions or times of what belongs to another user: {named}"]
+
+
+def of_lost_mark(error: OSError, place: Place) -> str:
+    """The line for a mark that could not be written."""
+    return (
+        f"cannot record which files of {place.root!r} strew installed: {error.strerror}; the next "
+        "copy takes them for yours"
+    )
+
+
+def with_way_on(error: NoRoomError, plan: Plan) -> NoRoomError:
+    """The error for a download that does not fit, with the remedies if it is an update."""
+    if not plan.leaving and set(plan.actions.values()) <= {"add", "adjust"}:
+        return error
+    ways = "delete the old file there first"
+    if plan.survey.manifest.is_tree:
+        ways = "update a part at a time with --include, or delete the old files there first"
+    return NoRoomError(
+        error.message,
+        hint=f"the old files stay until all new ones are verified: free some space, or {ways}",
+        need_bytes=error.need_bytes,
+        folder=error.folder,
+    )
+
+
+def _files(paths: Sequence[str]) -> str:
+    return f"{len(paths)} file{'s' * (len(paths) != 1)} ({_named(paths)})"
+
+
+def _named(paths: Sequence[str]) -> str:
+    return ", ".join(map(repr, paths[:PATHS_NAMED])) + ", …" * (len(paths) > PATHS_NAMED)
+
+
+def _was(paths: Sequence[str], aside: Aside | None) -> str:
+    return "would be" if aside is None else "was" if len(paths) == 1 else "were"

@@ -1,0 +1,86 @@
+"""Where the files of a target are, and where strew puts its hidden files for them.
+
+Hidden files lie beside the target, as those of a node do. They lie inside a folder if a file cannot
+move into it from beside it: the folder is a mount point, its parent is not writable, or it gives
+new files another group or ACL. The store then knows the folder as `ROOT/.`, beside which is its
+inside."""
+
+import contextlib
+import os
+from pathlib import Path
+from typing import NamedTuple, Self
+
+from strew.errors import UsageError
+from strew.store.system import mounts
+from strew.store.system.folders import folder_of, inherited, kind_at, opened_folder, remove_in
+from strew.store.target import hidden
+from strew.store.target.changes import mark_at
+from strew.store.target.mark import Mark
+from strew.store.target.swap import followed
+
+
+class Place(NamedTuple):
+    """A target. `root` is its path without links, and `anchor` is that or `ROOT/.`. Files that are
+    kept aside go into `aside_parent`."""
+
+    root: str
+    anchor: str
+    aside_parent: str
+
+    @classmethod
+    def of(cls, target: Path, *, is_tree: bool) -> Self:
+        """Raises UsageError if the target has no name, or is another user's link to a folder.
+        Raises OSError if it cannot be examined."""
+        if target.name in ("", ".."):
+            raise UsageError(f"not a file or folder name: {str(target)!r}", hint="name one")
+        root = os.path.join(os.path.realpath(target.parent), target.name)
+        if is_tree and os.path.islink(root) and os.path.isdir(root):
+            if os.lstat(root).st_uid not in (0, os.geteuid()):
+                raise UsageError(
+                    f"{root!r} is another user's link to {os.path.realpath(root)!r}",
+                    hint="if you mean that folder, name it",
+                )
+            root = os.path.realpath(root)
+        root = followed(root, is_tree=is_tree)
+        parent = os.path.dirname(root)
+        if not is_tree or kind_at(root) != "dir" or not os.access(root, os.W_OK | os.X_OK):
+            return cls(root, root, parent)
+        if not os.access(parent, os.R_OK | os.W_OK | os.X_OK) or _is_mount_point(root):
+            return cls(root, f"{root}/.", root)
+        with folder_of(root) as (parent_fd, name), opened_folder(parent_fd, name) as root_fd:
+            is_alike = inherited(parent_fd) == inherited(root_fd)
+        return cls(root, root if is_alike else f"{root}/.", parent)
+
+    @property
+    def name(self) -> str:
+        """The name of the target."""
+        return os.path.basename(self.root)
+
+    @property
+    def is_inside(self) -> bool:
+        """Whether the hidden files are inside the target."""
+        return self.anchor != self.root
+
+    @property
+    def anchors(self) -> tuple[str, ...]:
+        """The anchor, and the other one, which an earlier copy may have had."""
+        if self.is_inside:
+            return self.anchor, self.root
+        return (self.root, f"{self.root}/.") if kind_at(self.root) == "dir" else (self.root,)
+
+    def read_mark(self) -> Mark:
+        """The mark of the target; an empty one if it has none."""
+        return next(filter(None, map(mark_at, self.anchors)), Mark())
+
+    def write_mark(self, mark: Mark) -> None:
+        """Give the target this mark, and no other. Raises OSError if it cannot be written."""
+        with folder_of(self.anchor) as (folder_fd, name):
+            mark.write(folder_fd, name, name)
+        for other in self.anchors[1:]:
+            with contextlib.suppress(OSError), folder_of(other) as (folder_fd, name):
+                remove_in(folder_fd, hidden.of_inode(name, os.lstat(other).st_ino, hidden.MARK))
+
+
+def _is_mount_point(path: str) -> bool:
+    """`ismount` finds subvolumes too, but no bind mount within one file system."""
+    return os.path.ismount(path) or any(mount.point == path for mount in mounts.mounts())

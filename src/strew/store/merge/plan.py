@@ -1,0 +1,294 @@
+"""Decides what a merge does to each path of a target. It changes nothing.
+
+    at the target                      in the artifact      not in the artifact
+    strew's, unchanged                 replaced             removed
+    the same, from another source      replaced and kept    kept aside
+    a user's, or edited                replaced and kept    stays
+    left out by the patterns                                stays
+
+A file that has the right content stays, whoever put it there. If none of strew's files would be
+left, they are kept aside too, and an artifact without files removes nothing. With `deletes="all"`
+everything goes that the patterns select, and nothing is kept."""
+
+import os
+import stat
+from collections import Counter
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from strew.content.listing import Entry, order_of
+from strew.content.paths import is_strews
+from strew.content.selection import Match
+from strew.errors import DiskError, UsageError
+from strew.store.chunks.placement import is_signed, signature_of
+from strew.store.merge.rules import Action, Merged, MergeRules
+from strew.store.merge.survey import Content, Survey
+from strew.store.system import mounts
+from strew.store.system.folders import join, kind_at, opened_folder
+from strew.store.system.usage import is_working_folder
+from strew.store.target.mark import Mark
+
+_ORDER: tuple[Action, ...] = (
+    *("delete", "keep aside", "replace and keep"),
+    *("replace", "unknown", "add", "adjust"),
+)
+
+
+class Leaving(NamedTuple):
+    """A path that the artifact does not have, and that goes from the target."""
+
+    path: str
+    is_folder: bool
+
+
+class Plan:
+    """The changes that give a target the files of an artifact. Raises UsageError if a folder is in
+    the way, DiskError if one cannot be changed, and OSError if the target cannot be read.
+
+    `actions` has what happens to the entries that change, by their index. `leaving` has each folder
+    after all that is in it. `staying` is the beginning of the next mark: the files of earlier
+    versions that stay."""
+
+    def __init__(self, survey: Survey, rules: MergeRules) -> None:
+        self.survey, self.rules = survey, rules
+        self._manifest, self._mark = manifest, mark = survey.manifest, survey.mark
+        self.actions: dict[int, Action] = {}
+        self.leaving: list[Leaving] = []
+        self.staying = Mark(needs_inodes=manifest.root.time_ns is not None)
+        self.is_own = bytearray(len(manifest.entries))
+        """1 for each entry that is strew's afterwards."""
+        before, is_same_artifact = mark.record.source, mark.record.artifact == manifest.id
+        self.source = rules.source or (before if is_same_artifact else "")
+        self.is_same_source = rules.replaces or bool(before and before == self.source)
+        self.is_other_source = not self.is_same_source and bool(before and self.source)
+        has_files = any(entry.kind != "dir" for entry in manifest.entries)
+        self._deletes = "none" if rules.deletes == "own" and not has_files else rules.deletes
+        self.spared_files = 0
+        """Files of strew's that stay only because the artifact has none."""
+        self._has_own_left = False
+        self._judged: set[tuple[int, int, int]] = set()
+        self._is_alone = True
+        """Whether all at the target is strew's, and either goes or is in the artifact."""
+        self._kind = kind_at(survey.place.root)
+        self._mounts = {mount.point for mount in mounts.mounts()}
+        try:
+            self._plan()
+        finally:
+            survey.placement.close_files()
+        self.keeps_leaving = self._deletes == "own" and not (
+            self.is_same_source and self._has_own_left
+        )
+
+    @property
+    def has_new_entries(self) -> bool:
+        """Whether anything is added or replaced."""
+        is_missing = self._manifest.is_tree and self._kind != "dir"
+        return is_missing or any(action != "adjust" for action in self.actions.values())
+
+    def is_one_step(self) -> bool:
+        """Whether the target is replaced by one rename. A folder must be empty or strew's alone,
+        and no program may work in it."""
+        place = self.survey.place
+        if not self._manifest.is_tree or self._kind != "dir":
+            return True
+        is_kept = self.keeps_leaving and any(not each.is_folder for each in self.leaving)
+        return (
+            self._is_alone
+            and not (is_kept or "replace and keep" in self.actions.values())
+            and not place.is_inside
+            and (self._mark.has_root() or not os.listdir(place.root))
+            and os.lstat(place.root).st_uid == os.geteuid()
+            and not any(mounts.is_below(point, place.root) for point in self._mounts)
+            and not is_working_folder(place.root)
+        )
+
+    def has_judged(self, status: os.stat_result) -> bool:
+        """Whether a file that is to be replaced or removed is still as it was."""
+        return signature_of(status) in self._judged
+
+    def summary(self, *, in_one_step: bool) -> Merged:
+        """The plan as the user is told of it."""
+        changes = list(self.changes())
+        counts = Counter(action for action, _ in changes)
+        ordered = sorted(changes, key=lambda change: _ORDER.index(change[0]))
+        ordered = ordered if self.rules.is_dry_run else []
+        listed = ordered[: self.rules.listed_max]
+        return Merged(
+            added_files=counts["add"],
+            replaced_files=counts["replace"] + counts["replace and keep"] + counts["unknown"],
+            adjusted_files=counts["adjust"],
+            deleted_files=counts["delete"],
+            kept_files=counts["keep aside"] + counts["replace and keep"],
+            in_one_step=in_one_step,
+            plan=tuple(listed),
+            unlisted_files=len(ordered) - len(listed),
+        )
+
+    def changes(self) -> Iterator[tuple[Action, str]]:
+        """Each action on a file or a link, with its path."""
+        for path, is_folder in self.leaving:
+            if not is_folder:
+                yield "keep aside" if self.keeps_leaving else "delete", path
+        if self._manifest.is_tree and self._kind not in ("", "dir"):
+            yield "replace and keep", self.survey.place.name
+        for index, action in self.actions.items():
+            entry = self._manifest.entries[index]
+            if entry.kind != "dir" or action.startswith("replace"):
+                yield action, entry.path if self._manifest.is_tree else self.survey.place.name
+
+    def _plan(self) -> None:
+        if self._manifest.is_tree and self._kind == "dir":
+            root_fd = self.survey.placement.open_folder("")
+            try:
+                self._look_into(root_fd, "", self.rules.selection.top())
+            finally:
+                os.close(root_fd)
+        emptied = {each.path for each in self.leaving if each.is_folder}
+        for index, entry in enumerate(self._manifest.entries):
+            status = None if entry.path in emptied else self.survey.status(entry.path)
+            if action := self._action_for(index, entry, status):
+                self.actions[index] = action
+                if status is not None:
+                    self._judged.add(signature_of(status))
+            self.is_own[index] |= action not in (None, "adjust")
+            self._is_alone &= bool(self.is_own[index])
+        paths = [self._manifest.entries[i].path for i, a in self.actions.items() if a != "adjust"]
+        paths += (each.path for each in self.leaving)
+        if self._manifest.is_tree:
+            for folder in {path.rpartition("/")[0] for path in paths}:
+                self._require_writable(folder)
+
+    def _action_for(self, index: int, entry: Entry, status: os.stat_result | None) -> Action | None:
+        """None if the entry is there as it should be."""
+        if status is None:
+            return "add"
+        survey, is_folder = self.survey, stat.S_ISDIR(status.st_mode)
+        link = survey.placement.link_target(entry.path) if stat.S_ISLNK(status.st_mode) else ""
+        is_own = self._mark.has(survey.path_in_mark(entry), status, link)
+        self.is_own[index] = is_own
+        self._has_own_left |= is_own and not is_folder
+        content = self._content_of(index, entry, status, link)
+        if content == Content.SAME and (entry.kind != "file" or survey.may_stay(index, status)):
+            if entry.kind != "hard":
+                return None if survey.has_metadata(entry, status) else "adjust"
+            first = self._manifest.find(entry.target)
+            is_linked = self.actions.get(first, "adjust") == "adjust"
+            if is_linked and is_signed(survey.signatures, first, status):
+                return None
+        if content == Content.UNDECIDED:
+            return "unknown"
+        if is_folder and not self._manifest.is_tree and not os.listdir(survey.place.root):
+            return "add"
+        if is_folder and not self.rules.replaces:
+            raise UsageError(
+                f"{self._shown(entry.path)!r} is a folder with other files, where a file should go",
+                hint="move it away, or have it kept aside with --replace",
+            )
+        is_lost = content != Content.SAME and (self.is_other_source or not is_own)
+        return (
+            "replace and keep" if is_folder or (is_lost and self._deletes != "all") else "replace"
+        )
+
+    def _content_of(self, index: int, entry: Entry, status: os.stat_result, link: str) -> Content:
+        survey = self.survey
+        if entry.kind == "file":
+            is_surveyed = is_signed(survey.signatures, index, status)
+            return Content(survey.contents[index]) if is_surveyed else Content.DIFFERS
+        if entry.kind == "hard":
+            first = self._manifest.find(entry.target)
+            if survey.contents[first] != Content.SAME or not stat.S_ISREG(status.st_mode):
+                return Content.DIFFERS
+            is_same = survey.placement.is_same_file(entry.path, entry.target)
+        else:
+            is_same = stat.S_ISDIR(status.st_mode) if entry.kind == "dir" else link == entry.target
+        return Content.SAME if is_same else Content.DIFFERS
+
+    def _look_into(self, folder_fd: int, path: str, match: Match) -> bool:
+        """Decide on what is in a folder and not in the artifact. Returns whether all in it goes."""
+        with os.scandir(folder_fd) as listing:
+            found = sorted(listing, key=lambda each: order_of(each.name))
+        is_emptied = True
+        for each in found:
+            below, is_folder = join(path, each.name), each.is_dir(follow_symlinks=False)
+            kind, inner = self._kind_in_artifact(below), match.below(each.name, is_folder=is_folder)
+            goes = False
+            if not kind and is_strews(each.name):
+                self._is_alone = False
+            elif is_folder and kind == "dir":
+                with opened_folder(folder_fd, each.name) as below_fd:
+                    self._look_into(below_fd, below, inner)
+            elif is_folder:
+                goes = self._folder_goes(folder_fd, below, inner, is_in_the_way=bool(kind))
+            elif not kind:
+                goes = self._file_goes(folder_fd, below, inner)
+            if goes:
+                self.leaving.append(Leaving(below, is_folder))
+            is_emptied &= goes
+        return is_emptied
+
+    def _folder_goes(self, parent_fd: int, path: str, match: Match, *, is_in_the_way: bool) -> bool:
+        """A folder in which strew has put nothing is not entered without need: it may be huge."""
+        is_own, is_known = self._mark.has_folder(path), self._mark.knows_folder(path)
+        takes_all = self._deletes == "all" and match.may_contain
+        is_mounted = f"{self.survey.place.root}/{path}" in self._mounts
+        if takes_all and is_mounted:
+            raise UsageError(
+                f"cannot delete {self._shown(path)!r}: it is a mount point",
+                hint="leave it out with --exclude",
+            )
+        goes, count = False, len(self.leaving)
+        if is_known or takes_all or is_in_the_way:
+            try:
+                with opened_folder(parent_fd, path.rpartition("/")[2]) as folder_fd:
+                    goes = self._look_into(folder_fd, path, match) and not is_mounted
+            except PermissionError:
+                if takes_all:
+                    raise
+        is_selected = match.is_selected or len(self.leaving) > count
+        may_go = takes_all or (is_own and self._deletes == "own")
+        if goes and (is_in_the_way or (may_go and is_selected)):
+            self._is_alone &= is_own
+            return True
+        self._is_alone = False
+        if is_known and self.is_same_source:
+            self.staying.add_folder(path, is_own=is_own)
+        return False
+
+    def _file_goes(self, folder_fd: int, path: str, match: Match) -> bool:
+        name = path.rpartition("/")[2]
+        try:
+            status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
+            link = os.readlink(name, dir_fd=folder_fd) if stat.S_ISLNK(status.st_mode) else ""
+        except FileNotFoundError:
+            return False
+        is_own = self._mark.has(path, status, link)
+        if match.is_selected and (self._deletes == "all" or (is_own and self._deletes == "own")):
+            self._is_alone &= is_own
+            self._judged.add(signature_of(status))
+            return True
+        self._is_alone = False
+        self._has_own_left |= is_own
+        self.spared_files += is_own and match.is_selected and self._deletes != self.rules.deletes
+        # the file of another source becomes the user's, so that no later version removes it
+        if is_own and self.is_same_source:
+            self.staying.add(path, status, link)
+        return False
+
+    def _kind_in_artifact(self, path: str) -> str:
+        index = self.survey.index_of(path)
+        return "" if index is None else self._manifest.entries[index].kind
+
+    def _require_writable(self, folder: str) -> None:
+        """A folder of this user is made writable for the time of the merge."""
+        status = self.survey.status(folder or ".")
+        if status is None or not stat.S_ISDIR(status.st_mode) or status.st_uid == os.geteuid():
+            return
+        if not os.access(self._shown(folder), os.W_OK | os.X_OK):
+            raise DiskError(
+                f"cannot change {self._shown(folder)!r}: it belongs to another user",
+                hint="check owner and permissions of the folder",
+            )
+
+    def _shown(self, path: str) -> str:
+        root = self.survey.place.root
+        return f"{root}/{path}" if path and self._manifest.is_tree else root

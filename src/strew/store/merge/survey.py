@@ -1,0 +1,258 @@
+"""Finds out which files of an artifact are at a target already, and reads as little as it can.
+
+A manifest has digests of chunks, which may span files. A chunk is known to be there if the mark
+says that strew left the same chunk in the same files, and these have their lengths and times. Other
+chunks are hashed. A file stays undecided if it shares a chunk with one that is missing or differs.
+It is compared when that chunk arrives."""
+
+import contextlib
+import errno
+import os
+import stat
+from array import array
+from collections.abc import Callable, Iterator
+from enum import IntEnum
+
+from blake3 import blake3
+
+from strew.content.bitfield import Bitfield
+from strew.content.listing import Entry
+from strew.content.manifest import MODE_MASK, Manifest
+from strew.errors import IntegrityError
+from strew.store.chunks.comparing import GONE, compare
+from strew.store.chunks.placement import SIGNATURE_WORDS, Placement, is_signed, sign
+from strew.store.merge.place import Place
+from strew.store.system.folders import kind_at
+from strew.store.system.linux import SEEK_DATA
+from strew.store.system.pool import FilePool
+from strew.store.system.posix import keeps_modes
+from strew.store.target.mark import Mark
+
+_BATCH_BYTES = 64 << 20
+"""Chunks are hashed in batches of this size. A file that differs in one is left out of the next."""
+
+_BLOCK_BYTES = 1 << 20
+
+
+class Content(IntEnum):
+    """How a file at the target compares with its entry."""
+
+    DIFFERS = 0
+    UNDECIDED = 1
+    SAME = 2
+
+
+class Survey:
+    """The comparison of one target with an artifact. Its methods raise OSError if the disk fails.
+
+    `contents` has a `Content` for each entry. `signatures` are those of the files before they were
+    compared. `former` is the manifest in the target's mark, and `chunks` are there for sure."""
+
+    def __init__(self, place: Place, manifest: Manifest, mark: Mark, pool: FilePool) -> None:
+        self.place, self.manifest, self.mark = place, manifest, mark
+        self.placement = Placement(pool, place.anchor, manifest.is_tree)
+        self.contents = bytearray(len(manifest.entries))
+        self.signatures = array("Q", bytes(8 * SIGNATURE_WORDS * len(manifest.entries)))
+        self.chunks = Bitfield(manifest.chunk_count)
+        self.former = manifest if mark.record.artifact == manifest.id else _recorded(mark, manifest)
+        self._has_modes = keeps_modes(place.root)
+        self._is_fixed = bytearray(len(manifest.entries))
+        """1 for each file that has other permissions or times, which may not be changed."""
+
+    def run(self, *, reads_all: bool, step: Callable[[], None] = lambda: None) -> None:
+        """Compare all files. `step` is called regularly; what it raises ends the work."""
+        if kind_at(self.place.root) != ("dir" if self.manifest.is_tree else "file"):
+            return
+        try:
+            is_known = self._look(reads_all=reads_all)
+            self._hash(self._unknown_chunks(is_known), step)
+            self.conclude()
+        finally:
+            self.placement.close_files()
+
+    def status(self, path: str) -> os.stat_result | None:
+        """lstat(2) of a path at the target; None if nothing is there, or a link is on the way."""
+        try:
+            return self.placement.stat(path)
+        except OSError as error:
+            if error.errno not in GONE:
+                raise
+            return None
+
+    def path_in_mark(self, entry: Entry) -> str:
+        """The path by which the mark knows an entry."""
+        return entry.path if self.manifest.is_tree else ""
+
+    def may_stay(self, index: int, status: os.stat_result) -> bool:
+        """Whether a file can stay at the target if it has the right content."""
+        return is_signed(self.signatures, index, status) and not self._is_fixed[index]
+
+    def has_metadata(self, entry: Entry, status: os.stat_result) -> bool:
+        """Whether something has the permissions and the time of its entry."""
+        has_mode = entry.kind == "link" or not (status.st_mode ^ entry.mode) & MODE_MASK
+        return (has_mode or not self._has_modes) and entry.time_ns in (None, status.st_mtime_ns)
+
+    def is_earlier_content(self, path: str, status: os.stat_result) -> bool:
+        """Whether a file or folder at the target belongs to the earlier version: the mark or the
+        artifact has its path. The files that users have added do not."""
+        if stat.S_ISDIR(status.st_mode):
+            is_known = self.mark.knows_folder(path)
+        elif stat.S_ISREG(status.st_mode):
+            is_known = self.mark.knows_file(path, status)
+        else:
+            return False
+        return is_known or self.index_of(path) is not None
+
+    def is_unlisted_content(self, path: str, status: os.stat_result) -> bool:
+        """Whether it may also have missing chunks that `former` does not find: it was edited, or
+        was cut with other parameters."""
+        if (index := self.index_of(path)) is not None and self.contents[index]:
+            return False
+        is_cut_alike = self.former is not None and self.former.params == self.manifest.params
+        is_listed = is_cut_alike and self.mark.knows_file(path, status)
+        return not is_listed and self.is_earlier_content(path, status)
+
+    def index_of(self, path: str) -> int | None:
+        """The index of the artifact's entry with a path, if it has one."""
+        try:
+            return self.manifest.find(path)
+        except KeyError:
+            return None
+
+    def undecided_chunks(self) -> list[int]:
+        """The chunks with which all files could be decided."""
+        undecided = (i for i, content in enumerate(self.contents) if content == Content.UNDECIDED)
+        wanted = {chunk for index in undecided for chunk in self.manifest.chunks_of_file(index)}
+        return sorted(chunk for chunk in wanted if chunk not in self.chunks)
+
+    def compare_with(self, chunk: int, data: bytes) -> None:
+        """Compare the undecided files with a verified chunk. `conclude` must follow."""
+        position = 0
+        for index, offset_bytes, length_bytes in self.manifest.spans(chunk):
+            if self.contents[index] == Content.UNDECIDED:
+                with self.placement.opened(self.manifest, index) as fd:
+                    found = os.pread(fd, length_bytes, offset_bytes)
+                if found != data[position : position + length_bytes]:
+                    self.contents[index] = Content.DIFFERS
+            position += length_bytes
+
+    def conclude(self, compared: frozenset[int] = frozenset()) -> None:
+        """Decide the files whose chunks are all there, or were `compared`."""
+        for index, content in enumerate(self.contents):
+            if content == Content.UNDECIDED and all(
+                chunk in self.chunks or chunk in compared
+                for chunk in self.manifest.chunks_of_file(index)
+            ):
+                self.contents[index] = Content.SAME
+
+    def _look(self, *, reads_all: bool) -> bytearray:
+        """Find the files of the right length. Returns 1 for each that is as strew left it."""
+        is_known = bytearray(len(self.contents))
+        for index, entry in enumerate(self.manifest.entries):
+            status = self.status(entry.path) if entry.kind == "file" else None
+            if status is None or not stat.S_ISREG(status.st_mode):
+                continue
+            if status.st_size != entry.size_bytes:
+                continue
+            is_known[index] = not reads_all and self._is_as_before(entry, status)
+            if not is_known[index] and not self._has_holes(index, entry):
+                continue
+            sign(self.signatures, index, status)
+            self.contents[index] = Content.UNDECIDED
+            if not self.has_metadata(entry, status):  # other names of the file would change too
+                self._is_fixed[index] = status.st_nlink > 1 or status.st_uid != os.geteuid()
+        return is_known
+
+    def _is_as_before(self, entry: Entry, status: os.stat_result) -> bool:
+        """Whether a file is unchanged since it was that of the former manifest, with the same
+        length and holes."""
+        former, path = self.former, self.path_in_mark(entry)
+        if former is None or not self.mark.knows_file(path, status):
+            return False
+        try:
+            old = entry if former is self.manifest else former.entries[former.find(path)]
+        except KeyError:
+            return False
+        return (old.kind, old.size_bytes, old.extents) == ("file", entry.size_bytes, entry.extents)
+
+    def _unknown_chunks(self, is_known: bytearray) -> Iterator[int]:
+        """Add the chunks that are known to be there, and yield those that are worth hashing."""
+        manifest, former = self.manifest, self.former
+        before: set[bytes] = set()
+        if former is not None and former is not manifest and any(is_known):
+            before = {_position(former, chunk) for chunk in range(former.chunk_count)}
+        for chunk in range(manifest.chunk_count):
+            files = [span.entry_index for span in manifest.spans(chunk)]
+            if not all(self.contents[index] for index in files):
+                continue
+            if all(is_known[index] for index in files) and (
+                former is manifest or _position(manifest, chunk) in before
+            ):
+                self.chunks.add(chunk)
+            else:
+                yield chunk
+
+    def _hash(self, chunks: Iterator[int], step: Callable[[], None]) -> None:
+        while batch := self._batch_of(chunks):
+            for chunk, is_there in compare(self.placement, self.manifest, batch):
+                step()
+                if is_there:
+                    self.chunks.add(chunk)
+                elif len(files := {span.entry_index for span in self.manifest.spans(chunk)}) == 1:
+                    self.contents[files.pop()] = Content.DIFFERS
+
+    def _batch_of(self, chunks: Iterator[int]) -> list[int]:
+        batch, size_bytes = [], 0
+        for chunk in chunks:
+            batch.append(chunk)
+            size_bytes += self.manifest.lengths[chunk]
+            if size_bytes >= _BATCH_BYTES:
+                break
+        return batch
+
+    def _has_holes(self, index: int, entry: Entry) -> bool:
+        """Whether a file can be read, and has only zeros where its entry has holes. No chunk covers
+        these."""
+        try:
+            with self.placement.opened(self.manifest, index) as fd:
+                start_bytes = 0
+                for offset, length in self.manifest.pieces_of(index, 0, entry.size_bytes):
+                    if offset is None and not _is_zero(fd, start_bytes, start_bytes + length):
+                        return False
+                    start_bytes += length
+        except OSError as error:
+            if error.errno not in GONE:
+                raise
+            return False
+        return True
+
+
+def _recorded(mark: Mark, manifest: Manifest) -> Manifest | None:
+    """The manifest in a folder's mark, if it has one that is intact."""
+    if mark.record.manifest and manifest.is_tree:
+        with contextlib.suppress(IntegrityError):
+            former = Manifest.parse(mark.record.manifest)
+            return former if former.id == mark.record.artifact and former.is_tree else None
+    return None
+
+
+def _position(manifest: Manifest, chunk: int) -> bytes:
+    """A hash of a chunk's digest, and of the parts of files in which it lies."""
+    spans = [(manifest.entries[index].path, *rest) for index, *rest in manifest.spans(chunk)]
+    return blake3(manifest.digest(chunk) + ascii(spans).encode()).digest(16)
+
+
+def _is_zero(fd: int, start_bytes: int, end_bytes: int) -> bool:
+    """Whether a part of a file has only zeros. Its holes are not read."""
+    while True:
+        try:
+            start_bytes = os.lseek(fd, start_bytes, SEEK_DATA)
+        except OSError as error:
+            if error.errno == errno.ENXIO:  # only a hole follows
+                return True
+        if start_bytes >= end_bytes:
+            return True
+        block = os.pread(fd, min(_BLOCK_BYTES, end_bytes - start_bytes), start_bytes)
+        if not block or block.count(0) != len(block):
+            return False
+        start_bytes += len(block)

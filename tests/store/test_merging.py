@@ -1,0 +1,360 @@
+"""What `strew get` and `strew cp` do to the files at their target."""
+
+import os
+import random
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from strew.content.selection import Selection
+from strew.errors import DiskError, UsageError
+from strew.packing.bases import key_of
+from strew.store.chunks.placement import Placement
+from strew.store.merge import merging
+from strew.store.target.changes import mark_at
+from tests.store.merges import merge, picture, texts, write
+
+MIB = 1 << 20
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Path:
+    return write(tmp_path / "source/m", {"a": "1", "sub/b": "2"})
+
+
+@pytest.fixture
+def target(tmp_path: Path) -> Path:
+    (tmp_path / "host").mkdir()
+    return tmp_path / "host/m"
+
+
+def kept(target: Path, shelf: str = "first") -> dict[str, str]:
+    return texts(target.parent / ".before-strew" / shelf / target.name)
+
+
+def shards(top: Path, seed: int = 1, count: int = 4) -> Path:
+    rng = random.Random(seed)
+    return write(top, {f"shard{number}": rng.randbytes(MIB) for number in range(count)})
+
+
+def test_a_folder_of_the_user_keeps_its_other_files(source: Path, target: Path) -> None:
+    write(target, {"a": "old", "key": "mine", "sub/b": "2", "sub/log": "mine", "db/rows": "mine"})
+    os.mkfifo(target / "pipe")
+    untouched = [target / path for path in (".", "key", "sub", "sub/b", "db", "pipe")]
+    inodes = [path.stat().st_ino for path in untouched]
+    done = merge(source, target)
+    mine = dict.fromkeys(("key", "sub/log", "db/rows"), "mine")
+    assert texts(target) == {"a": "1", "sub/b": "2", **mine}
+    assert [path.stat().st_ino for path in untouched] == inodes
+    assert kept(target) == {"a": "old"} and "1 file ('a') was replaced, and kept in" in done.notes
+    assert sorted(os.listdir(target.parent)) == [".before-strew", "m"]
+    assert (target.parent / ".before-strew").stat().st_mode & 0o77 == 0
+    assert (target / "sub/b").stat().st_nlink == 1 and not done.merged.in_one_step
+
+
+def test_a_file_that_was_there_already_never_becomes_strews(source: Path, target: Path) -> None:
+    write(target, {"sub/b": "2"})
+    merge(source, target)
+    shutil.rmtree(source / "sub")
+    assert merge(source, target).merged.deleted_files == 0
+    assert texts(target) == {"a": "1", "sub/b": "2"}
+
+
+def test_what_has_left_the_source_is_deleted_and_counted(source: Path, target: Path) -> None:
+    write(target, {"sub/log": "mine"})
+    write(source, {"sub/c": "3", "other/d": "4"})
+    merge(source, target)
+    write(target, {"sub/c": "edited"})
+    for folder in ("sub", "other"):
+        shutil.rmtree(source / folder)
+    done = merge(source, target)
+    assert (done.merged.deleted_files, done.notes) == (2, "")
+    assert texts(target) == {"a": "1", "sub/c": "edited", "sub/log": "mine"}
+    assert not (target / "other").exists()
+
+
+def test_the_files_of_another_source_are_kept_aside(tmp_path: Path, target: Path) -> None:
+    merge(write(tmp_path / "jan/m", {"jan": "1", "sum": "1", "same": "0"}), target)
+    done = merge(write(tmp_path / "feb/m", {"feb": "2", "sum": "2", "same": "0"}), target)
+    assert texts(target) == {"feb": "2", "sum": "2", "same": "0"}
+    assert kept(target) == {"jan": "1", "sum": "1"}
+    assert "has another source" in done.notes and done.merged.deleted_files == 0
+
+
+def test_files_of_another_source_that_stay_are_never_deleted(tmp_path: Path, target: Path) -> None:
+    merge(write(tmp_path / "jan/m", {"jan": "1"}), target)
+    february = write(tmp_path / "feb/m", {"feb": "2"})
+    merge(february, target, deletes="none")
+    merge(february, target)
+    assert texts(target) == {"jan": "1", "feb": "2"}
+
+
+def test_an_unknown_source_deletes_nothing(source: Path, target: Path) -> None:
+    merge(source, target, source="")
+    (source / "a").unlink()
+    done = merge(write(source, {"sub/b": "new"}), target, source="")
+    assert kept(target) == {"a": "1"} and "may have another source" in done.notes
+
+
+def test_files_are_kept_aside_if_all_would_go(source: Path, target: Path) -> None:
+    merge(source, target)
+    shutil.rmtree(source)
+    done = merge(write(source, {"c": "3"}), target, replaces=True)
+    assert texts(target) == {"c": "3"} and kept(target) == {"a": "1", "sub/b": "2"}
+    assert "none of the files that strew installed would be left" in done.notes
+
+
+def test_an_empty_source_removes_nothing(source: Path, target: Path) -> None:
+    merge(source, target)
+    source.rename(source.with_name("away"))
+    done = merge(write(source, {}), target)
+    assert texts(target) == {"a": "1", "sub/b": "2"} and "the source has no files" in done.notes
+    assert merge(write(source, {"a": "1"}), target).merged.deleted_files == 1
+    (source / "a").unlink()
+    merge(source, target, deletes="all")
+    assert os.listdir(target) == []
+
+
+def test_excluded_files_stay_even_with_delete(source: Path, target: Path) -> None:
+    write(target, {".env": "live", "data/db": "rows", "junk/x": "x", "junk/.env": "e", "a": "old"})
+    merge(source, target, deletes="all", selection=Selection.of(None, [".env", "data/"]))
+    staying = {".env": "live", "data/db": "rows", "junk/.env": "e"}
+    assert texts(target) == {"a": "1", "sub/b": "2", **staying}
+    assert os.listdir(target.parent) == ["m"]
+
+
+def test_what_was_left_out_once_is_still_strews(source: Path, target: Path) -> None:
+    merge(source, target)
+    shutil.rmtree(source / "sub")
+    merge(write(source, {"a": "2"}), target, selection=Selection.of("a", None))
+    merge(write(source, {"a": "3"}), target, deletes="none")
+    assert texts(target) == {"a": "3", "sub/b": "2"}
+    assert merge(source, target).merged.deleted_files == 1 and os.listdir(target) == ["a"]
+
+
+def test_kept_files_do_not_pile_up(source: Path, target: Path) -> None:
+    for number in range(5):
+        write(target, {"a": f"edit {number}"})
+        done = merge(source, target)
+    assert (kept(target), kept(target, "last")) == ({"a": "edit 0"}, {"a": "edit 4"})
+    assert "only the first and the latest" in done.notes
+
+
+def test_a_single_file_is_kept_where_no_wildcard_finds_it(tmp_path: Path, target: Path) -> None:
+    site = write(target, {"site": "mine"}) / "site"
+    merge(write(tmp_path, {"site": "1"}) / "site", site)
+    assert merge(write(tmp_path, {"site": "2"}) / "site", site).notes == ""
+    assert sorted(os.listdir(target)) == [".before-strew", "site"] and site.read_text() == "2"
+    assert texts(target / ".before-strew") == {"first/site": "mine"}
+
+
+def test_a_folder_in_the_way_is_refused_before_any_change(source: Path, target: Path) -> None:
+    write(target, {"a/inner": "mine", "sub": "a file"})
+    with pytest.raises(UsageError, match="is a folder with other files"):
+        merge(source, target)
+    assert texts(target.parent) == {"m/a/inner": "mine", "m/sub": "a file"}
+    merge(source, target, replaces=True)
+    assert texts(target) == texts(source) and kept(target) == {"a/inner": "mine", "sub": "a file"}
+
+
+def test_no_link_below_the_target_is_followed(source: Path, target: Path, tmp_path: Path) -> None:
+    outside = write(tmp_path / "outside", {"b": "theirs"})
+    write(target, {})
+    (target / "sub").symlink_to(outside)
+    (target / "a").symlink_to(outside / "b")
+    (target / "other").symlink_to(outside)
+    merge(source, target, deletes="all")
+    assert picture(target) == picture(source) and texts(outside) == {"b": "theirs"}
+
+
+def test_a_link_to_another_disk_is_filled(source: Path, target: Path, tmp_path: Path) -> None:
+    target.symlink_to(write(tmp_path / "big/m", {"log": "mine"}))
+    merge(source, target)
+    assert target.is_symlink() and texts(tmp_path / "big/m") == {**texts(source), "log": "mine"}
+
+
+def test_strews_own_folder_changes_in_one_step(source: Path, target: Path) -> None:
+    assert merge(source, target).merged.in_one_step
+    inodes = target.stat().st_ino, (target / "sub/b").stat().st_ino
+    assert merge(write(source, {"a": "new"}), target).merged.in_one_step
+    assert target.stat().st_ino != inodes[0] and (target / "sub/b").stat().st_ino == inodes[1]
+    assert os.listdir(target.parent) == ["m"]
+
+
+def test_a_job_that_works_in_the_folder_stays_in_it(source: Path, target: Path) -> None:
+    merge(source, target)
+    with subprocess.Popen(["sh", "-c", "read x; cp a result"], cwd=target, stdin=subprocess.PIPE):
+        done = merge(write(source, {"a": "new"}), target)
+    assert texts(target)["result"] == "new" and "a program runs in" in done.notes
+
+
+@pytest.mark.parametrize("path", [".", "sub"])
+def test_new_files_get_the_group_of_their_folder(source: Path, target: Path, path: str) -> None:
+    groups = [4321] if os.geteuid() == 0 else set(os.getgroups()) - {os.getegid()}
+    group = next(iter(groups), os.getegid())
+    write(target, {"sub/log": "mine"})
+    os.chown(target / path, -1, group)
+    (target / path).chmod(0o2755)
+    merge(source, target)
+    assert (target / path / {".": "a", "sub": "b"}[path]).stat().st_gid == group
+    assert (target / path).stat().st_mode & 0o2000 and sorted(os.listdir(target)) == ["a", "sub"]
+
+
+def test_times_are_set_on_files_that_are_there(source: Path, target: Path) -> None:
+    os.link(source / "a", source / "twin")
+    merge(source, target)
+    for path in (*source.rglob("*"), source):
+        os.utime(path, (1_000_000, 1_000_000))
+    assert merge(source, target, times=True).fetched_bytes == 0
+    assert picture(target, times=True) == picture(source, times=True)
+    assert (target / "a").samefile(target / "twin")
+    assert merge(write(source, {"sub/b": "new"}), target, times=True).notes == ""
+
+
+def test_another_name_of_a_file_is_never_changed(source: Path, target: Path) -> None:
+    merge(source, target)
+    os.link(target / "a", snapshot := target.with_name("snapshot"))
+    (source / "a").chmod(0o700)
+    merge(source, target)
+    assert picture(target) == picture(source) and snapshot.stat().st_mode & 0o100 == 0
+
+
+def test_data_where_the_source_has_a_hole_is_replaced(source: Path, target: Path) -> None:
+    os.truncate(source / "a", MIB)
+    write(target, {"a": b"1" + bytes(MIB - 2) + b"x"})
+    merge(source, target)
+    assert picture(target) == picture(source)
+
+
+@pytest.fixture
+def read_bytes(monkeypatch: pytest.MonkeyPatch, target: Path):
+    """Gives the bytes that were read from the target since the last call, until it was changed."""
+    counted, preadv, settle = [0], os.preadv, merging.Merging.settle
+    totals = []
+
+    def counting(fd, buffers, offset):
+        count = preadv(fd, buffers, offset)
+        counted[0] += count * os.readlink(f"/proc/self/fd/{fd}").startswith(str(target.parent))
+        return count
+
+    def settling(self):
+        totals.append(counted[0])
+        return settle(self)
+
+    def since() -> int:
+        counted[0] = 0
+        return totals[-1]
+
+    monkeypatch.setattr(os, "preadv", counting)
+    monkeypatch.setattr(merging.Merging, "settle", settling)
+    return since
+
+
+@pytest.mark.parametrize("is_found", [False, True])
+def test_unchanged_files_are_not_read_again(source, target, read_bytes, is_found) -> None:
+    shards(source, count=8)
+    if is_found:
+        shutil.copytree(source, target)
+    merge(source, target)
+    read_bytes()
+    merge(source, target)
+    assert read_bytes() == 0
+    merge(write(source, {"a": "longer", "shard3": "short"}), target)
+    assert read_bytes() < MIB and picture(target) == picture(source)
+
+
+def test_reading_all_finds_a_file_that_has_rotted(source: Path, target: Path) -> None:
+    merge(source, target)
+    status = (target / "a").stat()
+    (target / "a").write_text("X")
+    os.utime(target / "a", ns=(status.st_atime_ns, status.st_mtime_ns))
+    assert merge(source, target, reads_all=True).merged.replaced_files == 1
+    assert texts(target) == texts(source)
+
+
+@pytest.mark.parametrize("keeps_manifest", [False, True])
+def test_a_file_that_a_job_adds_costs_no_patch(source, target, keeps_manifest) -> None:
+    first = merge(shards(source), target, keeps_manifest=keeps_manifest).manifest
+    write(
+        target, {"log": "mine", "out/result": "mine", **({"a": "edited"} if keeps_manifest else {})}
+    )
+    os.mkfifo(target / "pipe")
+    done = merge(shards(source, seed=2, count=1), target, keeps_manifest=keeps_manifest)
+    assert list(map(key_of, done.bases)) == [key_of(first)] and done.fetched_bytes < 1.5 * MIB
+
+
+def test_a_renamed_file_is_not_fetched_again(source: Path, target: Path) -> None:
+    merge(shards(source), target)
+    (source / "shard1").rename(source / "zz")
+    assert merge(source, target).fetched_bytes < MIB
+
+
+@pytest.mark.parametrize("has_changed", [False, True])
+def test_an_interrupted_download_resumes(source: Path, target: Path, has_changed: bool) -> None:
+    merge(shards(source), target, share=0.8)
+    assert not target.exists()
+    done = merge(write(source, {"a": "changed"} if has_changed else {}), target)
+    assert done.fetched_bytes < 1.2 * MIB and picture(target) == picture(source)
+    assert not list(target.parent.glob(".*.part"))
+
+
+def test_a_file_that_is_edited_during_the_download_is_kept(source, target, monkeypatch) -> None:
+    merge(shards(source), target)
+    write_range = Placement.write
+
+    def editing(*arguments, **flags):
+        write(target, {"shard0": "edited"})
+        write_range(*arguments, **flags)
+
+    with monkeypatch.context() as patch, pytest.raises(DiskError, match="were edited"):
+        patch.setattr(Placement, "write", editing)
+        merge(write(source, {"sub/b": "new"}), target)
+    merge(source, target)
+    assert picture(target) == picture(source) and kept(target) == {"shard0": "edited"}
+
+
+class Killed(BaseException):
+    pass
+
+
+def test_a_merge_that_is_killed_at_any_call_loses_nothing(tmp_path: Path, monkeypatch) -> None:
+    left = [0]
+
+    def dying(call):
+        def called(*arguments, **flags):
+            left[0] -= 1
+            if left[0] == 0:
+                raise Killed
+            return call(*arguments, **flags)
+
+        return called
+
+    for name in ("rename", "link", "unlink", "mkdir", "rmdir"):
+        monkeypatch.setattr(os, name, dying(getattr(os, name)))
+    file_by_file = merging.Merging.file_by_file
+    for count in range(1, 100):
+        source = write(tmp_path / f"{count}/source", {"own": "1", "gone/x": "1", "swap/y": "1"})
+        target = write(tmp_path / f"{count}/host/m", {"log": "mine", "conf": "mine"})
+        merge(source, target)
+        shutil.rmtree(source)
+        write(source, {"own": "2", "conf": "2", "swap": "2", "new/z": "2"})
+
+        def armed(self, copy, count=count):
+            left[0] = count
+            file_by_file(self, copy)
+            left[0] = 0
+
+        with monkeypatch.context() as patch:
+            patch.setattr(merging.Merging, "file_by_file", armed)
+            try:
+                merge(source, target)
+                break
+            except Killed:
+                assert texts(target)["own"] in "12" and texts(target)["conf"] in ("mine", "2")
+        merge(source, target)
+        assert texts(target) == {**texts(source), "log": "mine"}
+        assert kept(target) == {"conf": "mine"} and not list(target.parent.glob(".strew*"))
+        assert mark_at(str(target)).has_file("new/z", (target / "new/z").stat())
+    assert 10 < count < 99

@@ -1,0 +1,111 @@
+"""Generated trees, merged by strew and by `rsync -a`. docs/reference/copy.md has the differences."""
+
+import os
+import random
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from strew.content.selection import Selection
+from strew.errors import UsageError
+from tests.store.merges import merge, picture
+
+NAMES = ("a", "b", "c.log", ".env", "d e", "é")
+SIZES = (0, 1, 1, 20, 20, 70_000, 300_000)
+
+
+def change(rng: random.Random, top: Path, count: int) -> None:
+    """Add, edit, replace and delete some things in a tree."""
+    top.mkdir(parents=True, exist_ok=True)
+    for _ in range(count):
+        folders = [top, *(p for p in sorted(top.rglob("*")) if p.is_dir() and not p.is_symlink())]
+        path, what = rng.choice(folders) / rng.choice(NAMES), rng.randrange(10)
+        is_folder = path.is_dir() and not path.is_symlink()
+        if what < 2 and path.exists() and not path.is_symlink():
+            path.chmod(rng.choice((0o755, 0o700) if is_folder else (0o644, 0o600, 0o755)))
+            continue
+        if is_folder and what > 4:
+            continue
+        shutil.rmtree(path) if is_folder else path.unlink(missing_ok=True)
+        files = [p for p in sorted(top.rglob("*")) if p.is_file() and not p.is_symlink()]
+        if what in (0, 3):
+            path.mkdir()
+        elif what == 4:
+            path.symlink_to(rng.choice(NAMES))
+        elif what == 5 and files:
+            os.link(rng.choice(files), path)
+        elif what != 2:
+            path.write_bytes(random.Random(rng.randrange(2)).randbytes(rng.choice(SIZES)))
+        if os.path.lexists(path):  # two edits within one tick of the clock would look alike
+            os.utime(path, (rng.randrange(10**9),) * 2, follow_symlinks=False)
+
+
+def rsync(source: Path, target: Path, *flags: str) -> bool:
+    command = ["rsync", "-aHI", *flags, f"{source}/", str(target)]
+    return subprocess.run(command, capture_output=True).returncode == 0
+
+
+def files(found: dict[str, tuple]) -> dict[str, tuple]:
+    return {path: what[:2] for path, what in found.items() if what[0] != "folder"}
+
+
+@pytest.mark.parametrize("seed", range(16))
+@pytest.mark.parametrize("deletes", ["none", "all"])
+def test_the_target_ends_as_with_rsync(tmp_path: Path, seed: int, deletes: str) -> None:
+    rng = random.Random(seed)
+    source, ours, theirs = tmp_path / "source", tmp_path / "a/m", tmp_path / "b/m"
+    times, excluded = rng.random() < 0.5, rng.choice(((), (), ("*.log",), ("/b/", ".env")))
+    flags = [*(f"--exclude={each}" for each in excluded), *["--delete"] * (deletes == "all")]
+    for _ in range(4):
+        change(rng, source, 8)
+        for folder, _, _ in os.walk(source) if excluded else ():
+            Path(folder, "selected").touch()  # strew leaves a folder out if all in it is excluded
+        change(rng, ours, rng.choice((0, 6)))
+        shutil.rmtree(theirs, ignore_errors=True)
+        theirs.parent.mkdir(exist_ok=True)
+        subprocess.run(["cp", "-a", ours, theirs], check=True)
+        before, has_worked = picture(ours), rsync(source, theirs, *flags)
+        try:
+            merge(
+                source, ours, times=times, deletes=deletes, selection=Selection.of(None, excluded)
+            )
+        except UsageError:
+            assert not has_worked and picture(ours) == before
+            continue
+        assert has_worked
+        found, wanted = picture(ours), picture(theirs)
+        copied = picture(source).keys()  # rsync also changes the other names of a file
+        assert files(found) == files(wanted) and found.keys() == wanted.keys()
+        assert {p: found[p] for p in copied & found.keys()} == {
+            p: wanted[p] for p in copied & found.keys()
+        }
+        if times and not excluded:
+            assert picture(source, times=True).items() <= picture(ours, times=True).items()
+
+
+@pytest.mark.parametrize("seed", range(24))
+def test_no_file_of_the_user_is_lost(tmp_path: Path, seed: int) -> None:
+    """It stays, or is kept aside if the source has its path. Only strew's own files go."""
+    rng, target = random.Random(seed), tmp_path / "host/m"
+    sources, installed, last = (tmp_path / "one", tmp_path / "two"), dict[str, tuple](), None
+    for _ in range(5):
+        source = sources[rng.random() < 0.2]
+        change(rng, source, 8)
+        change(rng, target, rng.choice((0, 0, 5)))
+        shutil.rmtree(aside := target.parent / ".before-strew", ignore_errors=True)
+        before, wanted = files(picture(target)), files(picture(source))
+        try:
+            merged = merge(source, target, times=rng.random() < 0.3).merged
+        except UsageError:
+            assert files(picture(target)) == before
+            continue
+        after, kept = files(picture(target)), files(picture(aside / "first/m"))
+        assert wanted.items() <= after.items() and kept.items() <= before.items()
+        lost = before.items() - after.items() - kept.items()
+        assert lost <= installed.items() if source == last else not lost
+        assert merged.deleted_files == len({path for path, _ in lost} - picture(source).keys())
+        assert merged.kept_files == len(kept)
+        assert all(installed.get(p) == kept[p] for p in kept.keys() - picture(source).keys())
+        installed, last = {**installed, **wanted}, source
