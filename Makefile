@@ -6,6 +6,7 @@
 #   make test-minimum the core of the tests with the oldest libraries that strew takes
 #   make test-free-threaded  the tests of what threads share, in a Python without its lock
 #   make test-compiled  the tests of the compiled modules, and the simulations, in compiled form
+#   make test-guards  the long tests that guard users' files or SECURITY.md (Debian, root)
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
 #   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root, micromamba)
 #   make fuzz         every reader of bytes from outside under a fuzzer, FUZZ_SECONDS=60 each
@@ -76,6 +77,9 @@ LAB_TOOLS := ip iperf3 curl aria2c nginx nc skopeo iptables-restore
 # What 'strew lab' needs besides for the contenders cp, rsync and clush, and their long tests.
 SSH_PACKAGES := openssh-server openssh-client rsync clustershell
 SSH_TOOLS := sshd ssh rsync clush
+# What else the tests of 'strew cp' compare it with, or have on their hosts.
+COPY_PACKAGES := ansible-core busybox git nftables openssl
+COPY_TOOLS := ansible-inventory busybox git nft openssl
 # What breaks processes, disks and clocks in the tests of faults.
 FAULT_PACKAGES := strace faketime e2fsprogs mount systemd
 FAULT_TOOLS := strace faketime mkfs.ext4 losetup systemd-analyze
@@ -109,7 +113,7 @@ SUDO := $(shell [ "$$(id -u)" -eq 0 ] || echo sudo)
 
 .PHONY: help demo lab lab-tools checks quick test test-minimum test-tools test-faults fuzz bench \
 	test-cluster test-free-threaded packages package-tools fleet-tools compiled fmt clean \
-	test-compiled test-bytecode compiler-tools
+	test-compiled test-bytecode compiler-tools test-guards
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -152,9 +156,10 @@ demo: $(VENV)/.run-stamp
 lab-tools: TOOLS := $(LAB_TOOLS) $(SSH_TOOLS)
 lab-tools: PACKAGES := $(LAB_PACKAGES) $(SSH_PACKAGES)
 test-tools: TOOLS := $(LAB_TOOLS) $(FAULT_TOOLS) $(SIGHT_TOOLS) $(BUILD_TOOLS) $(INSTALL_TOOLS) \
-	$(DATABASE_TOOLS) $(CONTAINER_TOOLS) $(COMPILER_TOOLS)
+	$(DATABASE_TOOLS) $(CONTAINER_TOOLS) $(COMPILER_TOOLS) $(SSH_TOOLS) $(COPY_TOOLS)
 test-tools: PACKAGES := $(LAB_PACKAGES) $(FAULT_PACKAGES) $(SIGHT_PACKAGES) $(BUILD_PACKAGES) \
-	$(INSTALL_PACKAGES) $(DATABASE_PACKAGES) $(CONTAINER_PACKAGES) $(COMPILER_PACKAGES)
+	$(INSTALL_PACKAGES) $(DATABASE_PACKAGES) $(CONTAINER_PACKAGES) $(COMPILER_PACKAGES) \
+	$(SSH_PACKAGES) $(COPY_PACKAGES)
 test-tools: TO_UNPACK = $(UNPACKED)
 test-faults: UNPACKED += dockerd:docker.io runc:runc
 # For the system's own Python, whatever comes first on PATH.
@@ -241,8 +246,20 @@ test-compiled: build/unoptimized/.stamp $(VENV)/.tools-stamp
 	$(PYTEST) -n $(WORKERS) --dist worksteal -m 'not long and not patches' \
 		-o pythonpath='build/unoptimized .' $(COMPILED_TESTS) $(TEST_ARGS)
 
+# Slurm is only unpacked: its packages would add users and start services. The archive is known
+# to apt once its lists are there.
+build/slurm/.stamp: $(VENV)/.tools-stamp | test-tools
+	@echo "unpacking Slurm into build/slurm"
+	@$(SUDO) apt-get update -qq
+	@$(BIN)/python -m tests.copy.slurm_cluster
+	@touch $@
+
+# tests/guards.py says which tests these are.
+test-guards: $(VENV)/.dev-stamp test-tools build/slurm/.stamp
+	$(PYTEST) -n $(WORKERS) --dist worksteal -m 'long and guards' $(TEST_ARGS)
+
 # Of each promise it prints what was measured beside it, last of all.
-test-faults: $(VENV)/.dev-stamp test-tools fleet-tools lab-tools
+test-faults: $(VENV)/.dev-stamp test-tools fleet-tools lab-tools build/slurm/.stamp
 	$(PYTEST) -m 'faults or long' $(TEST_ARGS)
 
 # test-faults runs these too.

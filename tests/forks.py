@@ -19,6 +19,7 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
@@ -30,16 +31,25 @@ REQUEST_BYTES_MAX = 1 << 20
 CODE_BYTES = 4
 PR_SET_PDEATHSIG = 1
 """prctl(2): the signal that a process gets when its parent ends."""
+PR_SET_PTRACER = 0x59616D61
+"""prctl(2): which processes may trace this one."""
+
+
+class Tracer(list[str]):
+    """A wrapper, strace with its options, that needs no new interpreter: it is attached to a fork.
+    It sees no imports, which take most of the time of a traced start."""
 
 
 class Process:
     """What tests use of `subprocess.Popen`, for a process that another one has started."""
 
-    def __init__(self, words: Sequence[str], env: dict[str, str], cwd: Path) -> None:
+    def __init__(
+        self, words: Sequence[str], env: dict[str, str], cwd: Path, tracer: Sequence[str] = ()
+    ) -> None:
         out, out_end = os.pipe()
         errors, errors_end = os.pipe()
         self._status, status_end = socket.socketpair()
-        request = json.dumps([words, env, cwd], default=os.fspath).encode()
+        request = json.dumps([words, env, cwd, tracer], default=os.fspath).encode()
         try:
             ends = [out_end, errors_end, status_end.fileno()]
             socket.send_fds(next(_servers()), [request], ends)
@@ -157,7 +167,9 @@ def _report(status: int, number: int) -> None:
         pass  # the test is over
 
 
-def _become(words: list[str], env: dict[str, str], cwd: str, out: int, errors: int) -> list[str]:
+def _become(
+    words: list[str], env: dict[str, str], cwd: str, tracer: list[str], out: int, errors: int
+) -> list[str]:
     """Take over what a new process is given; none of the open files of this one."""
     os.dup2(out, 1)
     os.dup2(errors, 2)
@@ -170,7 +182,19 @@ def _become(words: list[str], env: dict[str, str], cwd: str, out: int, errors: i
     signal.signal(signal.SIGINT, signal.default_int_handler)
     sys.argv[1:] = words
     sys.orig_argv[1:] = ["-m", "strew", *words]  # with which it may start itself again
+    if tracer:
+        _attach(tracer)
     return words
+
+
+def _attach(tracer: list[str]) -> None:
+    """Start a tracer of this process, and wait until it sees every call."""
+    ctypes.CDLL(None).prctl(PR_SET_PTRACER, ctypes.c_long(-1))
+    pid = os.posix_spawnp(tracer[0], [*tracer, "-p", str(os.getpid())], os.environ)
+    while "TracerPid:\t0\n" in Path("/proc/self/status").read_text():
+        assert not os.waitpid(pid, os.WNOHANG)[0], f"{tracer[0]} has ended"
+        time.sleep(0.005)
+    signal.raise_signal(signal.SIGURG)  # it is ignored, but only after the tracer has taken over
 
 
 if __name__ == "__main__":

@@ -61,8 +61,8 @@ def until(
 def _started(
     words: Sequence[str], env: dict[str, str], cwd: Path, wrapped: Sequence[str]
 ) -> "subprocess.Popen[str] | forks.Process":
-    if not wrapped and forks.fits(env):
-        return forks.Process(words, env, cwd)
+    if (not wrapped or isinstance(wrapped, forks.Tracer)) and forks.fits(env):
+        return forks.Process(words, env, cwd, [word for word in wrapped if word != "-D"])
     return subprocess.Popen(
         [*wrapped, sys.executable, "-m", "strew", *words],
         stdout=subprocess.PIPE,

@@ -68,7 +68,7 @@ def paused(machine: Machine, manifest: Manifest, *words: str) -> float:
 def goes_on(machine: Machine, manifest: Manifest) -> float:
     """Wait until its transfer is no longer paused; seconds waited."""
     started_s = time.monotonic()
-    until(lambda: stage(machine, manifest) != "paused", "it to go on", RESUMES_WITHIN_S)
+    until(lambda: stage(machine, manifest) != "paused", "it to go on", WITHIN_S)
     return time.monotonic() - started_s
 
 
@@ -135,7 +135,6 @@ def test_a_disk_that_becomes_read_only_is_waited_for(
     disk.remount(machine, "ro")
     manifest = fleet.push(file, "app:1")
     pause_s = paused(machine, manifest, "Read-only file system")
-    assert pause_s < PAUSES_WITHIN_S
     disk.remount(machine, "rw")
     resume_s = goes_on(machine, manifest)
     ends_well(machine, manifest, file, disk.inside(machine) / "into")

@@ -35,6 +35,7 @@ from tests.faults.injection import (
     killing,
     strace,
 )
+from tests.forks import Tracer
 from tests.machines import CLAIMS_HEADER_BYTES, Fleet, remove
 from tests.memory_store import MemoryStore
 from tests.promises import Measured
@@ -53,7 +54,7 @@ WITHIN_S = 60.0
 """Two lives side by side, one of them stopped at each call: much on a busy machine."""
 
 FLEETS = 2
-"""Side by side: each point is two starts of a program, most of them on one core."""
+"""Side by side: each point is two lives of a node, most of each on one core."""
 
 REMOVES = "unlinkat"
 """What an old tree is removed by, in the order of its folder, which differs from life to life: at
@@ -144,7 +145,7 @@ class Victims:
         return self.fleet.start(
             *("node", "--join", self.fleet.at, "--follow", "app:*", "--into", name),
             *("--data", str(self.fleet.folder / f"{name}.data"), "--listen", "127.0.0.1:0"),
-            wrapped=wrapped,
+            wrapped=Tracer(wrapped),
         )
 
     def points(self) -> tuple[list[Point], set[Call]]:

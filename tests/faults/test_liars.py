@@ -1,5 +1,5 @@
-"""A fifth of a fleet lies, in each way that the protocol allows: the others are done in 1.5 times
-the undisturbed time, and no honest peer is banned."""
+"""Peers lie in each way that the protocol allows: all others get the right bytes, fetch only a few
+bad chunks, and ban no honest peer. test_delays.py measures what the liars cost."""
 
 from __future__ import annotations
 
@@ -15,24 +15,18 @@ from tests.machines import Fleet
 
 pytestmark = [pytest.mark.faults, pytest.mark.long]
 
-NAMES = tuple(f"n{number}" for number in range(8))
 LIARS = 2
-SIZE_BYTES = 15_000_000
 RATE = "1500K"
-
-PROMISE_B = 1.5
 
 
 @pytest.fixture(scope="module")
 def races(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Races]:
     with Fleet(tmp_path_factory.mktemp("fleet"), "--rate-up", RATE) as fleet:
-        races = race(fleet, NAMES, SIZE_BYTES, RATE)
-        races.measure()
-        yield races
+        yield race(fleet, ("n0", "n1", "n2", "n3"), 4_000_000, RATE)
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_liars_cost_little(races: Races, kind: str) -> None:
+def race_with_liars(races: Races, kind: str) -> float:
+    """Check one transfer with liars of this kind; the seconds that it took."""
     fleet = races.fleet
     manifest = races.stage()
     at = parse_address(fleet.at)
@@ -47,7 +41,6 @@ def test_liars_cost_little(races: Races, kind: str) -> None:
         machine.api.metric("strew_chunk_verify_failures_total") - failures[machine.name]
         for machine in races.machines
     ]
-    ratio = races.ratio(kind, took_s, PROMISE_B)
     print(
         f"  links {[liar.links for liar in liars]}, asked {[liar.requests for liar in liars]}, "
         f"bad chunks by victim {[int(count) for count in bad]}, bans {[len(b) for b in banned]}"
@@ -55,4 +48,9 @@ def test_liars_cost_little(races: Races, kind: str) -> None:
     assert not races.banned_among_themselves()
     assert max(bad) <= BAD_CHUNKS_MAX * LIARS
     races.no_tracebacks()
-    assert ratio <= PROMISE_B
+    return took_s
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_liars_do_no_harm(races: Races, kind: str) -> None:
+    race_with_liars(races, kind)

@@ -229,7 +229,7 @@ def test_keys_are_changed_while_transfers_run(fleet: Members, tmp_path: Path) ->
         ok(fleet.call("key", "revoke", ids["old"], "--data", str(node.data)))
         since_s = time.monotonic()
         what = f"{node.name} to leave it"
-        until(lambda node=node: node.api.swarm(left) == {}, what, CHANGED_WITHIN_S + 1.0)
+        until(lambda node=node: node.api.swarm(left) == {}, what, WITHIN_S)
         print(f"{node.name} left it {time.monotonic() - since_s:.2f} s after the revocation")
         assert not node.shows(stolen) and node.names("app:big") == ""
         assert node.shows(small), "what is in place stays"

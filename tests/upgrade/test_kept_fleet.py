@@ -6,13 +6,14 @@ with a token, the folders of `strew cp` and `strew get`, the copies that they an
 for patches, and a ticket. `expected.json` in each has the state.
 """
 
+import fcntl
 import hashlib
 import json
 import os
 import random
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -40,6 +41,14 @@ COMMAND = 'echo "$STREW_NAME:$STREW_TAG" >> {log}; test "$STREW_NAME" != bad'
 
 IN_PLACE = {"flat": ["app:3", "tree:3"], "releases": ["rel:2", "rel:3", "rel:4"]}
 VISIBLE = (*IN_PLACE, "site", "copied", "got")
+
+
+@pytest.fixture
+def _source_port() -> Iterator[None]:
+    """Tests that run side by side take turns at the port."""
+    with open(__file__) as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def unpack_fleet(folder: Path, version: str) -> dict[str, Any]:
@@ -192,6 +201,7 @@ def test_cp_updates_the_folder_of_the_last_release_and_keeps_the_users_files(
         pytest.param(THIRD, True, id="255167a6 and back", marks=pytest.mark.long),
     ],
 )
+@pytest.mark.usefixtures("_source_port")
 def test_names_files_commands_tokens_and_images_are_as_before(
     version: str, goes_back: bool, tmp_path: Path, third: tuple[str, ...], last: tuple[str, ...]
 ) -> None:

@@ -1,0 +1,42 @@
+"""How much longer a transfer takes with liars, or in a flood of datagrams. These tests compare
+times, so they need a machine that does nothing else."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.experiments.lab.root import needs_root
+from tests.faults.liars import KINDS
+from tests.faults.races import Races, race
+from tests.faults.test_flood import RATE_BYTES_PER_S, race_in_a_flood, races_of
+from tests.faults.test_liars import RATE, race_with_liars
+from tests.machines import Fleet
+
+pytestmark = [pytest.mark.faults, pytest.mark.long]
+
+NODES = 8
+
+LIARS_B, FLOOD_B = 1.5, 1.3
+"""The promises, as multiples of the undisturbed time."""
+
+
+@needs_root
+def test_a_flood_of_datagrams_costs_little(tmp_path_factory: pytest.TempPathFactory) -> None:
+    with races_of(NODES, 32_000_000, tmp_path_factory) as races:
+        races.measure()
+        took_s, flooded_bytes_per_s = race_in_a_flood(races)
+    assert flooded_bytes_per_s > RATE_BYTES_PER_S / 2
+    assert races.ratio("a flood of datagrams", took_s, FLOOD_B) <= FLOOD_B
+
+
+@pytest.fixture(scope="module")
+def races(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Races]:
+    with Fleet(tmp_path_factory.mktemp("fleet"), "--rate-up", RATE) as fleet:
+        races = race(fleet, [f"n{number}" for number in range(NODES)], 15_000_000, RATE)
+        races.measure()
+        yield races
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_fifth_of_a_fleet_that_lies_costs_little(races: Races, kind: str) -> None:
+    assert races.ratio(kind, race_with_liars(races, kind), LIARS_B) <= LIARS_B

@@ -1,0 +1,52 @@
+"""CI runs every test that SECURITY.md cites, and all that guard users' files."""
+
+import re
+import shlex
+import subprocess
+import sys
+
+import pytest
+
+from tests.guards import ROOT, cited, is_guard
+
+
+def test_new_tests_are_guards_by_their_folder_or_their_subject() -> None:
+    assert is_guard("tests/copy/test_new.py", "test_anything")
+    assert is_guard("tests/cli/test_cp.py", "test_anything")
+    assert is_guard("tests/faults/test_laws_of_disks.py", "test_anything")
+    assert is_guard("tests/cli/test_new.py", "test_a_ticket_opens_it")
+    assert not is_guard("tests/copyright/test_tcp.py", "test_skills")
+    assert not is_guard("tests/experiments/lab/test_cp.py", "test_anything")
+
+
+def collected(*words: str) -> set[str]:
+    """The cited tests that pytest selects with these options."""
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "--collect-only",
+        "-q",
+        *words,
+        *sorted(set(cited())),
+    ]
+    listed = subprocess.check_output(command, cwd=ROOT, text=True)
+    return {line for line in listed.splitlines() if "::" in line}
+
+
+def selection_of(target: str) -> list[str]:
+    """The options with which the Makefile selects the tests of a target that CI runs."""
+    assert re.search(rf"\bmake .*(?<![\w-]){target}(?![\w-])(?!`)", (ROOT / ".ci/run").read_text())
+    recipe = re.search(rf"^{target}:.*\n\t.*( -m '.*')", (ROOT / "Makefile").read_text(), re.M)
+    assert recipe is not None
+    return shlex.split(recipe[1])
+
+
+@pytest.mark.long
+@pytest.mark.guards
+def test_each_test_that_the_security_page_cites_is_in_ci() -> None:
+    everything = collected()
+    assert collected(*selection_of("test")) | collected(*selection_of("test-guards")) == everything
+    for place in cited():
+        assert any(test.startswith(place) for test in everything), f"{place} has no test"
+        assert not re.match(r"tests/(experiments/sim|laws)", place), "these run only compiled"
