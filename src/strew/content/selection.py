@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple, Self
 
-from strew.content.patterns import Pattern, alternatives, parse_pattern
+from strew.content.patterns import Pattern, alternatives, parse_pattern, portable
 from strew.errors import NotFoundError, UsageError, quoted
 
 PATTERNS_MAX = 256
@@ -82,7 +82,7 @@ class Match(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """The patterns as they were given. It is false if there are none: then all is selected."""
+    """The patterns of both flags. It is false if there are none: then all is selected."""
 
     include: tuple[str, ...] = ()
     exclude: tuple[str, ...] = ()
@@ -184,7 +184,7 @@ def _remedy(flag: str, pattern: str, name: str) -> str:
 
 
 def _as_tuple(patterns: Patterns) -> tuple[str, ...]:
-    return (patterns,) if isinstance(patterns, str) else tuple(patterns or ())
+    return tuple(map(portable, (patterns,) if isinstance(patterns, str) else patterns or ()))
 
 
 @lru_cache(maxsize=16)
