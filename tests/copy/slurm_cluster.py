@@ -110,7 +110,7 @@ class Cluster:
 
     def __init__(self, pid: int) -> None:
         self._pid = pid
-        self._run = Path(f"/proc/{pid}/root/run")
+        self._run = Path(f"/proc/{pid}", "root", "run")
         self.home = self._run / "home"
 
     def local(self, node: str) -> Path:
@@ -178,7 +178,7 @@ def cluster_of(suite: str, log: Path) -> Iterator[Cluster]:
             stderr=file,
         )
     try:
-        ready = Path(f"/proc/{process.pid}/root/run/ready")
+        ready = Path(f"/proc/{process.pid}", "root", "run", "ready")
         until(lambda: process.poll() is not None or ready.exists(), f"Slurm, see {log}")
         assert process.poll() is None, log.read_text()
         yield Cluster(process.pid)
