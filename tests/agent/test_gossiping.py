@@ -355,7 +355,7 @@ async def test_a_machine_that_gets_another_address_tells_its_members(
         monkeypatch.setattr(gossiping, "ADDRESS_EVERY_S", 0.0)
         monkeypatch.setattr(gossiping, "ALL_INTERFACES", ("127.0.0.1",))
         monkeypatch.setattr(gossiping, "is_loopback", lambda host: host == no_network)
-        monkeypatch.setattr(gossiping, "own_host", lambda *_: found.pop(0) if found else new)
+        monkeypatch.setattr(gossiping, "own_host", lambda *_, **__: found.pop(0) if found else new)
         assert moving.gossiping is not None and other.node is not None
         theirs = other.node.gossip
         assert theirs is not None

@@ -65,7 +65,7 @@ async def test_a_ticket_needs_tls_and_does_not_allow_to_publish() -> None:
             member_clients(fleet.settings, fleet.key) as clients,
         ):
             sharer = clients.at(ticket.addresses[0])
-            assert (await sharer.resolve(NAME)).artifact == manifest.id
+            assert await sharer.held_manifest(manifest.id) == manifest.raw
             with pytest.raises(strew.DeniedError):
                 await sharer.publish(NAME, ArtifactId(manifest.id))
 

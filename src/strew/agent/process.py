@@ -90,7 +90,9 @@ from strew.fleet import FleetKey
 from strew.node import FollowsChanged
 from strew.node.node import Node
 from strew.protocol.messages import Leaving, PeerId, Retiring
+from strew.protocol.publication import Publication
 from strew.protocol.releases import DeploymentChanged
+from strew.security.access.confinement import Confinement
 from strew.security.audit import AuditLog
 from strew.security.vault import Vault
 from strew.settings.changes import reloaded
@@ -142,7 +144,10 @@ class Process:
         tracker: Tracker | None,
         into: Path | None,
         on_transfer: Callable[[Transfer], None] | None,
+        confinement: Confinement | None = None,
+        prefers_ipv4: bool = False,
     ) -> None:
+        self._confinement, self._prefers_ipv4 = confinement, prefers_ipv4
         loop = self._loop = asyncio.get_running_loop()
         self.settings, self.store, self.key = settings, store, key
         self.tracker, self.trusting = tracker, trusting
@@ -170,6 +175,7 @@ class Process:
                 self.metrics,
                 seeds,
                 dht_open=settings.dht_open,
+                prefers_ipv4=prefers_ipv4,
             )
         self._is_member = is_member
         self.names = KnownNames(self.driver, tracker)
@@ -280,6 +286,7 @@ class Process:
             pacer=pacer,
             packs=self.packs,
             saves_in=settings.data_folder if self.saved_names is not None else None,
+            confinement=self._confinement,
         )
         self.port, self.sampler = self._links.port, self._links.sampler
         self.link_manifests = self._links.link_manifests
@@ -551,11 +558,13 @@ class Process:
             limited=tracker is None,
             seeds=seeds,
             is_member=self._is_member,
-            reached_at=first_host(self.settings.listen, seeds or ()),
+            reached_at=first_host(
+                self.settings.listen, seeds or (), prefers_ipv4=self._prefers_ipv4
+            ),
             incarnation=(
                 next_incarnation(self.settings.data_folder, time.time()) if self.saved_names else 0
             ),
-            admits=self._name_events.admits,
+            admits=self._admits,
         )
         self.driver.drive(node, self._handlers())
         pace = LoopTurns()
@@ -585,6 +594,10 @@ class Process:
             keep("telemetry", self._reporter.keep)
         if self.security is not None:
             keep("certificate", partial(self.security.keep, self.trackers.certificate))
+
+    def _admits(self, publication: Publication) -> bool:
+        is_allowed = self._confinement is None or self._confinement.admits_name(publication)
+        return is_allowed and self._name_events.admits(publication)
 
     async def _listen(
         self, host: str, port: int, http: HttpFactory, clients: ClientConnections
@@ -685,6 +698,7 @@ async def open_process(
     trusting: Trusting | None = None,
     on_transfer: Callable[[Transfer], None] | None = None,
     pages: Mapping[str, Handler] = MappingProxyType({}),
+    prefers_ipv4: bool = False,
 ) -> AsyncIterator[Process]:
     """A started process, stopped when the context ends.
 
@@ -693,7 +707,7 @@ async def open_process(
     takes part in gossip and the hash table, or, being no `member`, asks the hash table alone.
     `guard` checks requests (`open_guard`); a tracker has its own. `trusting` has the trusted keys;
     by default those of the settings, without any record on disk. `on_transfer` is called for each
-    new transfer. `pages` are handlers of the dashboard.
+    new transfer. `pages` are handlers of the dashboard. For `prefers_ipv4` see `own_host`.
     """
     raise_descriptor_limit()
     process = Process(
@@ -709,6 +723,8 @@ async def open_process(
         tracker=tracker,
         into=into,
         on_transfer=on_transfer,
+        confinement=guard.confinement if guard is not None else None,
+        prefers_ipv4=prefers_ipv4,
     )
     guard = guard or Guard(
         strict=asks_for_token(settings), signed_only=asks_for_signatures(settings)

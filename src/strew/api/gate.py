@@ -2,8 +2,8 @@
 
 Which role a route admits stands in strew.security.access.routes, one table for nodes and trackers.
 A request passes here in this order: Host, credential, budget of its source, role, scope, content
-type. A right credential is never refused for the wrong ones that come from the same address: a rack
-behind one address stays in the fleet whatever one of its machines does.
+type, confinement. A right credential is never refused for the wrong ones that come from the same
+address: a rack behind one address stays in the fleet whatever one of its machines does.
 """
 
 import asyncio
@@ -38,6 +38,7 @@ from strew.fleet import FleetKey, Role, bearer_of, same_text
 from strew.logs import Logger
 from strew.protocol.name_index import NameIndex
 from strew.security.access.budgets import Budgets
+from strew.security.access.confinement import Confinement
 from strew.security.access.reading import Limit
 from strew.security.access.routes import POST_TYPES, Pass, Route, route_of
 from strew.security.access.signing import REPLAY_NONCE
@@ -111,7 +112,8 @@ class Guard:
 
     `vault` has its tokens and `audit` its audit log; processes that live for one transfer have
     neither. `strict`: publishing needs a token, the fleet key is not enough. `signed_only`: what
-    changes something must be signed; a bearer token is not enough.
+    changes something must be signed; a bearer token is not enough. The node of a ticket has a
+    `confinement`.
     """
 
     admits_host: HostRule = field(default_factory=lambda: host_rule())
@@ -119,6 +121,7 @@ class Guard:
     audit: AuditLog | None = None
     strict: bool = False
     signed_only: bool = False
+    confinement: Confinement | None = None
 
 
 class RequestMetrics:
@@ -231,6 +234,8 @@ class Gate:
         try:
             self.check_host(request)
             self._admit(row, request)
+            if self.guard.confinement is not None:
+                self.guard.confinement.check_request(row.op, request.match_info.get("id"))
             shown = _proved.get()
             digest = shown.signed.digest if shown is not None and shown.signed is not None else None
             with with_room(request, self._bodies, self._check_again, digest):

@@ -82,7 +82,9 @@ class NodeHandlers:
         }
 
     async def _snapshot(self, _request: web.Request) -> web.Response:
-        return json_response(self._node.snapshot())
+        facts, confinement = self._node.snapshot(), self._gate.guard.confinement
+        is_confined = confinement is not None and confinement.artifact is not None
+        return json_response({"id": facts["id"]} if is_confined else facts)
 
     async def _members(self, _request: web.Request) -> web.Response:
         return json_response(self._node.members())

@@ -54,6 +54,7 @@ from strew.protocol.messages import (
 )
 from strew.protocol.pacing import PACING_MESSAGES, Priority
 from strew.protocol.packing import Form, Unpacks
+from strew.security.access.confinement import Confinement
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 from strew.transfer.limits import Buckets
@@ -90,7 +91,9 @@ class Links:
         pacer: Pacer,
         packs: Packs,
         saves_in: Path | None,
+        confinement: Confinement | None,
     ) -> None:
+        self._confinement = confinement
         self._driver = driver
         self._store = store
         self._storing = storing
@@ -271,6 +274,8 @@ class Links:
         self._driver.tell(LinkLost(link.peer, reason, fault))
 
     def on_message(self, link: PeerLink, message: Wire) -> None:
+        if self._confinement is not None and not self._confinement.admits_message(message):
+            return
         if type(message) is ManifestWanted or type(message) is ManifestPart:
             self.link_manifests.on_message(link, message)
         elif type(message) is Unpacks:

@@ -3,40 +3,53 @@
 It is a fleet without a tracker, in profile strict unless the ticket says otherwise. The key of its
 certificate authority follows from the fleet key, so each machine issues its own certificate, and
 nothing but the ticket has to be passed on. All state of the node is in a temporary folder.
+
+The key makes nobody a full member: each node is confined to the artifact of the ticket
+(strew.security.access.confinement).
 """
 
 import asyncio
 import datetime
 import secrets
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
-from typing import Final
+from typing import Final, NamedTuple
 
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import structs
 
+from strew.agent.data_folder import asks_for_signatures
+from strew.agent.fleet.gossiping import ALL_INTERFACES, first_host, ipv6_hosts, local_hosts
 from strew.agent.process import Process, open_process
 from strew.agent.trust.trusting import trusting_of
 from strew.api.client import Clients
 from strew.api.connection import CONNECT_WITHIN_S
 from strew.api.gate import Guard, Handler
 from strew.client.connection import listen_towards, member_clients
+from strew.client.datafolders import is_loopback
 from strew.client.temp_folder import temporary_folder
 from strew.client.text import first_few
-from strew.client.tickets.ticket import Ticket
+from strew.client.tickets.ticket import HOSTS_MAX, Ticket
+from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name
 from strew.errors import IntegrityError, NotFoundError, PeerError, UnavailableError
 from strew.fleet import FleetKey
 from strew.limits.backoff import Backoff
+from strew.security.access.confinement import Confinement
 from strew.security.certificates.authority import ISSUED_FOR_MAX_S, Authority
 from strew.security.certificates.files import write_private, write_public
+from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import Tasks, in_thread
+from strew.transfer.listening import ALL_V4, ALL_V6
+from strew.transfer.paths import connected, small_socket
 
 NAME: Final = Name("shared", "latest")
 """The only name of the fleet. Its machines follow it, so the origin plans with them at once."""
@@ -47,10 +60,23 @@ CLOCKS_DIFFER: Final = datetime.timedelta(days=30)
 NEXT_ADDRESS_S: Final = 0.25
 """Head start of an address before the next one of the ticket (RFC 8305, section 5)."""
 
+ACCEPT_WITHIN_S: Final = 2.0
+"""After this time without a TCP connection a machine counts as out of reach, where there is another
+way. The kernel accepts one however busy the process is, and repeats a lost SYN after 1 s."""
+
 REACH_WITHIN_S: Final = 2 * CONNECT_WITHIN_S
 REACH_TRIES: Final = 4
 REACH_PAUSES: Final = Backoff(0.2, 2.0)
 """The sharer is tried at least this long and this often: hundreds of machines may come at once."""
+
+
+class Contact(NamedTuple):
+    """A member that has answered, and the manifest from there. Through a tunnel only TCP reaches
+    it, and its address says nothing about the network."""
+
+    address: Address
+    raw: bytes
+    is_tunnel: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,25 +85,62 @@ class TicketFleet:
 
     key: FleetKey
     settings: Settings
+    confinement: Confinement
     sharer: Address | None = None
-    """Where this machine reaches the sharer; None for the sharer itself."""
+    """Where this machine reaches the sharer, or another member in its place; None for the sharer
+    itself."""
+    seeds: tuple[Address, ...] = ()
+    escort: Callable[[Process], AbstractAsyncContextManager[object]] = nullcontext
+    """A context that is open while the node runs."""
 
-    def node(
+    @asynccontextmanager
+    async def node(
         self,
         store: DiskStore,
-        guard: Guard | None = None,
+        vault: Vault | None = None,
         pages: Mapping[str, Handler] = MappingProxyType({}),
-    ) -> AbstractAsyncContextManager[Process]:
-        """A member of the fleet. Without a `guard` that has tokens, nobody can publish there."""
-        return open_process(
+    ) -> AsyncIterator[Process]:
+        """A member of the fleet. Publishing there needs a token of `vault`."""
+        guard = Guard(
+            vault=vault,
+            strict=True,
+            signed_only=asks_for_signatures(self.settings),
+            confinement=self.confinement,
+        )
+        opened = open_process(
             self.settings,
             store,
             self.key,
-            seeds=(self.sharer,) if self.sharer is not None else (),
+            seeds=self.seeds,
             guard=guard,
             trusting=trusting_of(structs.replace(self.settings, profile="lab"), self.key),
             pages=pages,
+            prefers_ipv4=True,  # most machines have it, and those of older versions nothing else
         )
+        async with opened as process, self.escort(process):
+            yield process
+
+
+def all_interfaces(port: int) -> Address:
+    """Where to listen for all machines: with IPv6 too, if this one has such an address. A port that
+    is taken for IPv4 must be an error, and no reason to do without IPv4."""
+    return Address(ALL_V6 if ipv6_hosts() and is_free(port) else ALL_V4, port)
+
+
+def is_free(port: int) -> bool:
+    """Whether this process could listen on a port."""
+    try:
+        socket.create_server(("", port)).close()
+    except OSError:
+        return False
+    return True
+
+
+def hosts_of(listen: Address) -> tuple[str, ...]:
+    """The addresses at which others may reach this machine, those of the default routes first."""
+    defaults = (first_host(listen, (), prefers_ipv4=prefers) for prefers in (True, False))
+    others = local_hosts(listen) if listen.host in ALL_INTERFACES else []
+    return tuple(dict.fromkeys((*defaults, *others)))[:HOSTS_MAX]
 
 
 def fleet_settings(
@@ -129,37 +192,10 @@ def fleet_settings(
     )
 
 
-@asynccontextmanager
-async def joined(
-    ticket: Ticket, own: Settings, port: int = 0
-) -> AsyncIterator[tuple[TicketFleet, Manifest]]:
-    """The fleet of a ticket for a node at `port`, and the manifest of its artifact. Raises
-    UnavailableError if the sharer cannot be reached, and DiskError."""
-    with temporary_folder(own.data) as folder:
-        listen = Address("0.0.0.0", port)
-        settings = await in_thread(
-            fleet_settings, own, ticket.key, folder, listen, encrypts=ticket.encrypts
-        )
-        async with member_clients(settings, ticket.key) as clients:
-            sharer, raw = await _reach(ticket, clients)
-        manifest = await in_thread(Manifest.parse, raw)
-        if manifest.id != ticket.artifact:
-            raise IntegrityError(f"{sharer} sent the manifest of another artifact")
-        listen = listen_towards(sharer)._replace(port=port)
-        settings = structs.replace(settings, listen=listen, at=(sharer,), follow=(str(NAME),))
-        yield TicketFleet(ticket.key, settings, sharer), manifest
-
-
-async def _reach(ticket: Ticket, clients: Clients) -> tuple[Address, bytes]:
-    """The first address of the ticket at which the sharer answers, and the manifest from there."""
-    loop = asyncio.get_running_loop()
-    until_s, failures = loop.time() + REACH_WITHIN_S, 0
-    while loop.time() < until_s or failures < REACH_TRIES:
-        if (address := await _first_to_answer(ticket, clients)) is not None:
-            with suppress(UnavailableError, NotFoundError):
-                return address, await clients.at(address).held_manifest(ticket.artifact)
-        failures += 1
-        await asyncio.sleep(REACH_PAUSES.pause_s(failures))
+async def reach_sharer(ticket: Ticket, clients: Clients) -> Contact:
+    """The sharer at the first address of the ticket that answers. Raises UnavailableError."""
+    if contact := await reach_patiently(ticket.addresses, ticket.artifact, clients):
+        return contact
     raise UnavailableError(
         f"cannot reach the machine that shares it at {first_few(ticket.hosts, 3)}, "
         f"port {ticket.port}",
@@ -168,17 +204,97 @@ async def _reach(ticket: Ticket, clients: Clients) -> tuple[Address, bytes]:
     )
 
 
-async def _first_to_answer(ticket: Ticket, clients: Clients) -> Address | None:
-    """Other machines may have the same private addresses as the sharer, but not its key."""
+@asynccontextmanager
+async def joined(
+    ticket: Ticket,
+    own: Settings,
+    port: int = 0,
+    reach: Callable[[Ticket, Clients], Awaitable[Contact]] = reach_sharer,
+) -> AsyncIterator[tuple[TicketFleet, Manifest]]:
+    """The fleet of a ticket for a node at `port`, and the manifest of its artifact. Raises
+    UnavailableError if the sharer cannot be reached, and DiskError."""
+    with temporary_folder(own.data) as folder:
+        listen = all_interfaces(port)
+        settings = await in_thread(
+            fleet_settings, own, ticket.key, folder, listen, encrypts=ticket.encrypts
+        )
+        async with member_clients(settings, ticket.key) as clients:
+            sharer, raw, is_tunnel = await reach(ticket, clients)
+        manifest = await in_thread(Manifest.parse, raw)
+        if manifest.id != ticket.artifact:
+            raise IntegrityError(f"{sharer} sent the manifest of another artifact")
+        if is_loopback(sharer) and not is_tunnel:
+            listen = listen_towards(sharer)._replace(port=port)
+        settings = structs.replace(settings, listen=listen, at=(sharer,), follow=(str(NAME),))
+        confinement, seeds = Confinement(str(NAME), manifest.id), () if is_tunnel else (sharer,)
+        yield TicketFleet(ticket.key, settings, confinement, sharer, seeds), manifest
 
-    async def answer(place: int, address: Address) -> Address:
-        await asyncio.sleep(place * NEXT_ADDRESS_S)
+
+async def reach_patiently(
+    addresses: Sequence[Address], artifact: ArtifactId, clients: Clients
+) -> Contact | None:
+    """The member at the first address that answers; None if none does, however often it is
+    tried."""
+    loop = asyncio.get_running_loop()
+    until_s, failures = loop.time() + REACH_WITHIN_S, 0
+    while loop.time() < until_s or failures < REACH_TRIES:
+        if contact := await _contact(addresses, artifact, clients, None):
+            return contact
+        failures += 1
+        await asyncio.sleep(REACH_PAUSES.pause_s(failures))
+    return None
+
+
+async def reach_at_once(
+    addresses: Sequence[Address], artifact: ArtifactId, clients: Clients
+) -> Contact | None:
+    """The same with one attempt, at the addresses that accept a connection in time."""
+    until_s = asyncio.get_running_loop().time() + ACCEPT_WITHIN_S
+    return await _contact(addresses, artifact, clients, until_s)
+
+
+async def first_to_accept(addresses: Sequence[Address]) -> Address | None:
+    """The first address that accepts a connection in time."""
+    until_s = asyncio.get_running_loop().time() + ACCEPT_WITHIN_S
+    return await _first(addresses, partial(_knock, until_s=until_s))
+
+
+async def _contact(
+    addresses: Sequence[Address], artifact: ArtifactId, clients: Clients, until_s: float | None
+) -> Contact | None:
+    async def greet(address: Address) -> None:
+        """Other machines may have the same private addresses as a member, but not its key."""
+        if until_s is not None:
+            await _knock(address, until_s)
         await clients.at(address).node()
+
+    if (address := await _first(addresses, greet)) is not None:
+        with suppress(UnavailableError, NotFoundError):
+            return Contact(address, await clients.at(address).held_manifest(artifact))
+    return None
+
+
+async def _knock(address: Address, until_s: float) -> None:
+    """Raises OSError unless a connection is accepted before that time of the event loop."""
+    async with asyncio.timeout_at(until_s):
+        (await connected(*address, small_socket)).close()
+
+
+async def _first(
+    addresses: Sequence[Address], attempt: Callable[[Address], Awaitable[None]]
+) -> Address | None:
+    """The first address at which an attempt succeeds. All begin within half of ACCEPT_WITHIN_S."""
+    gap_s = min(NEXT_ADDRESS_S, ACCEPT_WITHIN_S / 2 / max(1, len(addresses)))
+
+    async def in_turn(place: int, address: Address) -> Address:
+        await asyncio.sleep(place * gap_s)
+        await attempt(address)
         return address
 
     async with Tasks() as tasks:
-        attempts = [tasks.submit(answer(*each)) for each in enumerate(ticket.addresses)]
-        for attempt in asyncio.as_completed(attempts):
-            with suppress(PeerError, NotFoundError):
-                return await attempt
+        for ended in asyncio.as_completed(
+            [tasks.submit(in_turn(*at)) for at in enumerate(addresses)]
+        ):
+            with suppress(PeerError, NotFoundError, OSError):
+                return await ended
     return None

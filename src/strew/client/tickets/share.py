@@ -16,20 +16,18 @@ from urllib.parse import urlsplit
 
 from msgspec import structs
 
-from strew.agent.data_folder import asks_for_signatures
-from strew.agent.fleet.gossiping import ALL_INTERFACES, first_host, local_hosts
 from strew.agent.process import Process
-from strew.api.gate import Guard
 from strew.client.connection import Deadline
-from strew.client.datafolders import from_this_machine
+from strew.client.datafolders import LOCALHOST, from_this_machine
 from strew.client.get import Get, getting
+from strew.client.known_digests import known_digests
 from strew.client.last_push import LastPush, last_push
 from strew.client.listener import Listener
 from strew.client.push import Push, is_path, run_push, spool_input
 from strew.client.remote_sources import is_address
 from strew.client.temp_folder import temporary_folder
-from strew.client.tickets.fleet import NAME, TicketFleet, fleet_settings
-from strew.client.tickets.ticket import HOSTS_MAX, Ticket
+from strew.client.tickets.fleet import NAME, TicketFleet, all_interfaces, fleet_settings, hosts_of
+from strew.client.tickets.ticket import Ticket
 from strew.client.upload import LocalInput, ingested
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -38,13 +36,15 @@ from strew.content.reference import Address
 from strew.errors import InputChangedError, UsageError, quoted
 from strew.fleet import SECRET_BYTES, FleetKey
 from strew.protocol.prefetches import is_image_address
+from strew.security.access.confinement import Confinement
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.system.textfile import expanded
 from strew.tasks import in_thread
+from strew.transfer.listening import ALL_V4, ALL_V6
 
-ANY_PORT: Final = Address("0.0.0.0", 0)
+ANY_PORT: Final = Address(ALL_V4, 0)
 
 LOOK_EVERY_S: Final = 0.5
 """How often the sharer checks whether its node has found the files changed."""
@@ -60,6 +60,10 @@ class Share:
     """The name that the file on standard input gets."""
     listen: Address = ANY_PORT
     encrypts: bool = True
+    remembers: bool = False
+    """Whether the digests of a path are kept, so that its unchanged files are not read again."""
+    reads_all: bool = True
+    """Whether they are read all the same."""
 
     def __post_init__(self) -> None:
         source = self.push.source
@@ -118,9 +122,10 @@ async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[
         need_bytes = 0 if is_path(source) else None
         folder = stack.enter_context(temporary_folder(own.data, need_bytes, own.keep_free))
         listen = await _resolved(request.listen)
-        hosts = _hosts(listen)
+        hosts = hosts_of(listen)
+        certified = tuple(dict.fromkeys((*hosts, LOCALHOST)))  # where tunnels begin
         settings = await in_thread(
-            fleet_settings, own, key, folder, listen, hosts, encrypts=request.encrypts
+            fleet_settings, own, key, folder, listen, certified, encrypts=request.encrypts
         )
         local: LocalInput | None = None
         if is_address(source):
@@ -129,22 +134,26 @@ async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[
             settings = await _allowing(source, settings)
         else:
             path = await _local_path(request, own, folder, out)
+            known = None
+            if request.remembers and is_path(source):
+                known = await in_thread(known_digests, own, path, reads_all=request.reads_all)
             local = await stack.enter_async_context(
-                ingested(path, folder / "store", out, push.kept)
+                ingested(path, folder / "store", out, push.kept, known=known)
             )
             store, push = local.store, Push(source=str(path), name=push.name, kept=push.kept)
             store.pin(local.manifest.id)  # this process is the origin
         vault = await in_thread(Vault, folder)
+        fleet = TicketFleet(key, settings, Confinement(str(NAME)))
         process = await stack.enter_async_context(
-            _first_node(TicketFleet(key, settings), store, vault, reads_addresses=local is None)
+            _first_node(fleet, store, vault, reads_addresses=local is None)
         )
         last = None
         if local is not None:
             process.artifacts.hold(local.manifest.id)  # it has no name yet
-            keeping = last_push(own, f"/{local.manifest.name}", local, request.push.base, push.kept)
+            keeping = last_push(own, f"/{local.manifest.name}", local, request.push, push.kept, out)
             last = await stack.enter_async_context(keeping)
             last.attach(process.packs)
-        artifact = await _publish(push, local, process, vault, out)
+        artifact = fleet.confinement.artifact = await _publish(push, local, process, vault, out)
         ticket = Ticket(key, artifact, hosts, process.address[1], request.encrypts)
         yield Shared(ticket, await in_thread(store.manifest, artifact), process, last)
 
@@ -168,17 +177,15 @@ async def _local_path(request: Share, own: Settings, folder: Path, out: Listener
 async def _first_node(
     fleet: TicketFleet, store: DiskStore, vault: Vault, *, reads_addresses: bool
 ) -> AsyncIterator[Process]:
-    """The sharer's node. Publishing there needs a token of `vault`, and the ticket has none: else
-    each holder of the ticket could have this machine read addresses with its credentials."""
-    guard = Guard(vault=vault, strict=True, signed_only=asks_for_signatures(fleet.settings))
+    """The sharer's node."""
     if not reads_addresses:
-        async with fleet.node(store, guard) as process:
+        async with fleet.node(store, vault) as process:
             yield process
         return
     from strew.mirrors.service import Mirrors  # takes long to import
 
     mirrors = Mirrors(fleet.settings)
-    async with fleet.node(store, guard, mirrors.handlers()) as process, mirrors.running(process):
+    async with fleet.node(store, vault, mirrors.handlers()) as process, mirrors.running(process):
         yield process
 
 
@@ -187,11 +194,16 @@ async def _publish(
 ) -> ArtifactId:
     """Push to the node of this process."""
     _, token = await in_thread(vault.make, "publish")
-    at = from_this_machine(Address(*process.address))
-    settings = structs.replace(process.settings, at=(at,), token=token)
+    settings = structs.replace(process.settings, at=(own_address(process),), token=token)
     report = _PushReport(out)
     await run_push(push, settings, report, Deadline(), local)
     return ArtifactId(report.facts["artifact"])
+
+
+def own_address(process: Process) -> Address:
+    """Where this machine reaches its own node. Loopback may lack IPv6 though others have it."""
+    host, port = process.address
+    return from_this_machine(Address(ALL_V4 if host == ALL_V6 else host, port))
 
 
 class _PushReport:
@@ -232,6 +244,8 @@ async def _allowing(address: str, settings: Settings) -> Settings:
 
 async def _resolved(listen: Address) -> Address:
     """The address to listen on, with an IP address as its host. Raises UsageError."""
+    if listen.host == ALL_V4:
+        return all_interfaces(listen.port)
     try:
         return listen._replace(host=(await _ip_addresses(listen.host))[0])
     except (OSError, ValueError):
@@ -244,9 +258,3 @@ async def _resolved(listen: Address) -> Address:
 async def _ip_addresses(host: str) -> list[str]:
     found = await asyncio.get_running_loop().getaddrinfo(host, 0, type=socket.SOCK_STREAM)
     return [str(address[0]).partition("%")[0] for *_, address in found]
-
-
-def _hosts(listen: Address) -> tuple[str, ...]:
-    """The addresses at which others may reach this machine, that of the default route first."""
-    others = local_hosts() if listen.host in ALL_INTERFACES else []
-    return tuple(dict.fromkeys((first_host(listen, ()), *others)))[:HOSTS_MAX]

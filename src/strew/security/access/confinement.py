@@ -1,0 +1,47 @@
+"""What the node of a ticket accepts from others: only what reading one artifact needs.
+
+A ticket has a fleet key, with which its holder could do all that a member can. So each way into
+the node asks here, and whatever is not listed is refused, also a route that is added later.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+from strew.content.digest import ArtifactId
+from strew.errors import DeniedError
+from strew.protocol.messages import Wire, swarm_key_of
+from strew.protocol.publication import Publication, is_withdrawn
+
+OPERATIONS: Final = frozenset(("healthz", "readyz", "node", "gossip", "manifest", "swarm", "files"))
+"""By `op` of strew.security.access.routes. `node` tells only the node's id. The last two are for
+those who fetch some of the files."""
+
+
+@dataclass(slots=True)
+class Confinement:
+    """Confines a node to an artifact and its name, `reference`.
+
+    While `artifact` is None it allows everything: the sharer publishes before there is a ticket,
+    when no other machine has its key.
+    """
+
+    reference: str
+    artifact: ArtifactId | None = None
+
+    def check_request(self, op: str, artifact: str | None) -> None:
+        """Raises DeniedError unless an HTTP request is allowed. `artifact` is the id in its
+        path."""
+        is_listed = op in OPERATIONS and artifact in (None, self.artifact)
+        if self.artifact is not None and not is_listed:
+            raise DeniedError(
+                "a ticket allows only to read its files", hint="fetch them with 'strew get'"
+            )
+
+    def admits_message(self, message: Wire) -> bool:
+        """Whether a message of a peer is about the artifact, or about the link (swarm 0)."""
+        return self.artifact is None or message.swarm in (0, swarm_key_of(self.artifact))
+
+    def admits_name(self, record: Publication) -> bool:
+        """Whether a record gives the artifact its name. Evictions are withdrawn names too."""
+        is_own = (record.reference, record.artifact) == (self.reference, self.artifact)
+        return self.artifact is None or (is_own and not is_withdrawn(record))

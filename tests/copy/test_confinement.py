@@ -1,0 +1,144 @@
+"""What the holder of a ticket can do to the other machines, with a node that is not confined."""
+
+import asyncio
+import random
+import re
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, closing
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+from msgspec import structs
+
+from strew.agent.process import Process
+from strew.client.push import Push
+from strew.client.tickets.fleet import NAME, joined
+from strew.client.tickets.share import Share, shared
+from strew.client.tickets.ticket import Ticket
+from strew.content.manifest import Manifest
+from strew.content.reference import Address
+from strew.errors import DeniedError
+from strew.library.calls import Reporter
+from strew.lifecycle.holds import HoldKind
+from strew.node import PublishedHere
+from strew.protocol.hidden import ManifestWanted, NewName
+from strew.protocol.messages import swarm_key_of
+from strew.security.access.confinement import Confinement
+from strew.security.access.routes import ROUTES
+from strew.security.certificates.identity import reference_for
+from strew.settings.config import load
+from strew.store.disk import DiskStore
+
+LOCAL = "127.0.0.1"
+
+
+@dataclass
+class Machines:
+    """The `victims` are the sharer and a receiver. Each of them also has the artifact `private`."""
+
+    ticket: Ticket
+    manifest: Manifest
+    private: Manifest
+    victims: tuple[Process, Process]
+    holder: Process
+
+
+@pytest.fixture
+async def machines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Machines]:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    for name in ("w", "private"):
+        (tmp_path / name).write_bytes(random.Random(name).randbytes(100_000))
+    settings = structs.replace(load().settings, data=None)
+    request = Share(push=Push(source=str(tmp_path / "w")), listen=Address(LOCAL, 0))
+    async with AsyncExitStack() as stack:
+        source = await stack.enter_async_context(shared(request, settings, Reporter(None)))
+        nodes = []
+        for name in ("receiver", "holder"):
+            fleet, manifest = await stack.enter_async_context(joined(source.ticket, settings))
+            if name == "holder":
+                fleet = replace(fleet, confinement=Confinement(str(NAME)))
+            store = stack.enter_context(closing(DiskStore(tmp_path / name)))
+            nodes.append(await stack.enter_async_context(fleet.node(store)))
+        receiver, holder = nodes
+        addresses = source.ticket.addresses
+        wish = receiver.artifacts.want(
+            manifest.id, HoldKind.PATH, manifest=manifest, sources=addresses
+        )
+        await wish.transfer.finished
+        for victim in (source.process, receiver):
+            private = victim.store.ingest(tmp_path / "private")
+            victim.artifacts.serve(private, origin=False, listed=False)
+        yield Machines(source.ticket, manifest, private, (source.process, receiver), holder)
+
+
+async def until(true: Callable[[], object]) -> None:
+    async with asyncio.timeout(30):
+        while not true():
+            await asyncio.sleep(0.01)
+
+
+async def test_only_the_routes_for_reading_the_artifact_answer(machines: Machines) -> None:
+    key, session = machines.ticket.key, machines.holder.clients.session
+    assert session is not None and machines.holder.security is not None
+    tls = machines.holder.security.met
+    for victim in machines.victims:
+        answered = set()
+        for artifact in (machines.manifest.id, machines.private.id):
+            tokens = (key.node_token(), key.publish_token(), key.read_token(artifact))
+            for row, token in ((row, token) for row in ROUTES for token in tokens):
+                path = re.sub(r"\{[^}]*\}", "w", row.path.replace("{id}", artifact))
+                headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+                url = f"https://{Address(*victim.address)}{path}"
+                async with session.request(row.method, url, headers=headers, ssl=tls) as answer:
+                    if answer.status not in (401, 403, 404, 405):
+                        answered.add((row.op, "{id}" not in row.path or artifact))
+        own = {(op, machines.manifest.id) for op in ("manifest", "swarm", "files")}
+        assert answered == own | {(op, True) for op in ("healthz", "readyz", "node", "gossip")}
+        client = machines.holder.clients.at(Address(*victim.address))
+        assert (await client.node()).machine is None
+        with pytest.raises(DeniedError, match="only to read"):
+            await client.fetch(machines.private.id, [Address(*machines.holder.address)])
+
+
+async def test_no_name_of_a_holder_counts(machines: Machines, tmp_path: Path) -> None:
+    """It moves the name, withdraws it, adds another, and evicts both; by gossip and over links."""
+    holder = machines.holder
+    await until(lambda: all(p.names.present() for p in (holder, *machines.victims)))
+    (original,) = holder.names.present()
+    signatory, later = holder.trusting.signatory, structs.replace(original, signatures=())
+    later = structs.replace(later, version=original.version + 1)
+    records = [
+        signatory.sign(structs.replace(later, artifact=machines.private.id), time.time()),
+        signatory.sign(structs.replace(later, reference="other:1"), time.time()),
+        await holder.publisher.withdraw(str(NAME)),
+    ]
+    for victim in machines.victims:
+        eviction = structs.replace(records[2], reference=reference_for(victim.identity.node))
+        records.append(signatory.sign_withdrawal(structs.replace(eviction, signatures=())))
+    assert all(map(holder.trusting.admits, records[2:]))
+    for victim in machines.victims:
+        link = await holder.port.dial(*victim.address)
+        for record in records:
+            link.send(NewName(0, record))
+        await holder.link_manifests.manifest(link, machines.manifest.id)  # it has read them
+    for record in records[:2]:
+        holder.tell(PublishedHere(record))
+    last = signatory.sign(structs.replace(later, version=records[2].version + 1), time.time())
+    holder.tell(PublishedHere(last))  # it changes nothing, and shows that gossip has come
+    for victim in machines.victims:
+        await until(lambda victim=victim: last in victim.names.present())  # type: ignore[misc]
+        assert list(victim.names.index().records()) == [last]
+        assert victim.store.bitfield(machines.manifest.id).complete
+
+
+async def test_peers_answer_nothing_about_another_artifact(machines: Machines) -> None:
+    holder = machines.holder
+    for victim in machines.victims:
+        link, heard = await holder.port.dial(*victim.address), []
+        holder.link_manifests.on_message = lambda _, part, heard=heard: heard.append(part.swarm)  # type: ignore
+        for manifest in (machines.private, machines.manifest):
+            link.send(ManifestWanted(swarm_key_of(manifest.id), 0))
+        await until(heard.__len__)
+        assert heard == [swarm_key_of(machines.manifest.id)]
