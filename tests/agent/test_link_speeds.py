@@ -10,7 +10,7 @@ pytestmark = pytest.mark.patches
 
 
 class Link:
-    is_far = False
+    is_far, tunnel_rtt_s = False, None
 
     def __init__(self, host="", rate_limit=None):
         self.host, self.rate_limit, self.is_sending, self.delivery_rate = host, rate_limit, False, 0
@@ -87,6 +87,13 @@ def test_a_busy_process_on_this_machine_is_no_slow_link():
     assert verdict(speeds, local, *[1820, 2645, 14, 14, 23, 106, 106, 106] * 4) == "fast"
     assert verdict(speeds, remote) == "unknown"
     assert verdict(speeds, local, *[3] * 50) == "thorough"  # a tunnel
+
+
+def test_a_tunnel_needs_no_samples():
+    link = Link()
+    link.tunnel_rtt_s = 0.0
+    assert verdict(speeds_of(link), link) == "quick"
+    assert verdict(speeds_of(link, uplink=1e6), link) == "thorough"
 
 
 def test_limits_need_no_samples():

@@ -12,6 +12,7 @@ from collections.abc import Callable, Container
 from typing import Protocol
 
 from strew.errors import ProtocolError
+from strew.node.sites import EVEN_MAX_S
 from strew.protocol.codec import (
     CONTROL_FRAME_BYTES_MAX,
     ChunkHeader,
@@ -44,6 +45,10 @@ CONTROL_BACKLOG_BYTES_MAX = 4 << 20
 RTT_FELL_RATIO, RTT_SHORT_S = 0.8, 0.001
 """A round trip is reported again when it has fallen to this share, unless it was shorter than this
 time already."""
+
+TUNNEL_RTT_MIN_S = 2 * EVEN_MAX_S
+"""The round trip that a link through a tunnel has at least. That makes it far, so one machine
+fetches through it for its whole site."""
 
 
 class LinkOwner(Protocol):
@@ -156,6 +161,9 @@ class PeerLink:
         self.is_filling = False
         self.rtt_s = 0.0
         """The shortest round trip, as last reported to the owner; 0 if the kernel tells none."""
+        self.tunnel_rtt_s: float | None = None
+        """Set before `attach` if it leads through a tunnel, of which the kernel sees only the
+        beginning."""
         self.rate_limit: float | None = None
         """The limit of this link for all chunks that are sent, in bytes/s."""
         self._is_far = False
@@ -185,6 +193,8 @@ class PeerLink:
         self._control = ControlConnection(self, loops)
         self._data = DataConnection(self, loops, buckets)
         self.rtt_s = min(min_rtt_s(end.get_extra_info("socket")) for end, _ in (control, data))
+        if self.tunnel_rtt_s is not None:
+            self.rtt_s = max(self.tunnel_rtt_s, TUNNEL_RTT_MIN_S)
         self.sockets = (transport.get_extra_info("socket"), self._data.open(data[0], self.rtt_s))
         self._congestion_control = CongestionControl(self.sockets[1])
         transport.set_protocol(self._control)
@@ -231,7 +241,8 @@ class PeerLink:
 
     def measure_round_trip(self) -> None:
         """To be called repeatedly: the first packets of a link may have waited in a queue."""
-        if self.rtt_s < RTT_SHORT_S or self.sockets is None or self.closed:
+        is_final = self.rtt_s < RTT_SHORT_S or self.tunnel_rtt_s is not None
+        if is_final or self.sockets is None or self.closed:
             return
         rtt_s = min(map(min_rtt_s, self.sockets))
         if 0.0 < rtt_s < RTT_FELL_RATIO * self.rtt_s:

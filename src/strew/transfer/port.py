@@ -165,6 +165,9 @@ class Port:
         self._buckets = buckets
         self.exempts_own_machine = False
         """Whether new links to processes of this machine have no upload limit."""
+        self.tunnels: dict[tuple[str, int], float] = {}
+        """The addresses on this machine at which a tunnel to another one begins, each with its
+        round trip in seconds, or 0."""
         self._loops = PayloadLoops(threads or Threads(), buckets)
         self._encoder = ControlEncoder()
         self._http: HttpFactory | None = None
@@ -401,8 +404,9 @@ class Port:
             other[1].abort()
             return
         ends = {other[0].channel: (other[1], other[2]), hello.channel: (transport, rest)}
-        host = str(transport.get_extra_info("peername")[0])
+        host, port, *_ = transport.get_extra_info("peername")
         link = PeerLink(hello, host, dialled, self._owner, self._encoder, self._link_closed)
+        link.tunnel_rtt_s = self.tunnels.get((host, port))
         future = self._dials.get(hello.session) if dialled else None
         if not self._replaces(link):
             for end, _ in ends.values():

@@ -123,6 +123,8 @@ class LinkSpeeds:
         """The rate of a link in bytes/s; None if it must be measured first. `peer_limit` is the
         peer's limit for downloads, or 0."""
         measured = next(filter(None, (each.rate(now) for each in self._samples_of(link))), None)
+        if link.tunnel_rtt_s is not None:  # the kernel cannot measure it, and ssh costs as much
+            measured = self._slow_rate
         limits = (measured, peer_limit, self._uplink.rate_bytes_per_s, link.rate_limit)
         rate = min(filter(None, limits), default=math.inf)
         if rate > self._slow_rate and self._samples_of(link)[0].is_fast(self._slow_rate):

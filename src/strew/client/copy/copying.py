@@ -1,32 +1,37 @@
 """Leads a copy: shares the source, has each host fetch the ticket, and tells how each one ended.
 
 Hosts log in while the source is read. One that has the files goes on serving until all have them.
+One that cannot connect to this machine gets the files from other hosts (`introductions`), or
+through its remote shell (`tunnel`).
 """
 
 import asyncio
 import os
 import resource
-from contextlib import AsyncExitStack, closing
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import AsyncExitStack, aclosing, closing, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
 from strew.agent.process import raise_descriptor_limit
 from strew.api.problem import error_kind
 from strew.client.connection import Deadline
+from strew.client.copy.introductions import UNSHARED, Guest, Introduction, Introductions, Node
 from strew.client.copy.logins import Logins
 from strew.client.copy.receiver import ORDER_BYTES_MAX, Order
 from strew.client.copy.results import Host, Sent, reached, report
 from strew.client.copy.shells import Session, Shell
-from strew.client.copy.source import Source
+from strew.client.copy.source import Source, origin_of
+from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.download import Downloaded
 from strew.client.last_push import LastPush
 from strew.client.listener import Listener, TransferListener, TransferState
 from strew.client.push import is_path
 from strew.client.text import counted, first_few
-from strew.client.tickets.share import Share, Shared, shared
+from strew.client.tickets.share import Share, Shared, own_address, shared
 from strew.content.manifest import Manifest
 from strew.content.selection import EVERYTHING
 from strew.errors import ProtocolError, StrewError, UsageError
@@ -35,11 +40,13 @@ from strew.store.merge.rules import MERGING, MergeRules
 from strew.store.system.textfile import expanded
 from strew.tasks import Tasks, in_thread, together
 
-DESCRIPTORS_OWN, DESCRIPTORS_EACH = 128, 5
-"""Descriptors for this process itself, and for each host: two for its shell, two for a link, and
-one for requests. With a lower limit than all hosts need, they take turns."""
+DESCRIPTORS_OWN, DESCRIPTORS_EACH = 128, 8
+"""Descriptors for this process itself, and for each host: four for its shell, and two for a link,
+or four through a tunnel. With a lower limit than all hosts need, they take turns."""
 
 SHOW_EVERY_S: Final = 0.2
+
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +64,7 @@ class Copy:
 async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Deadline) -> int:
     """Copy, and give `out` the result. Returns the exit code. Raises StrewError if the source
     cannot be shared."""
-    copying = _Copying(request, out)
+    copying = _Copying(request, settings, out)
     limit.reached = partial(reached, copying.hosts)
     async with Tasks() as sharing, Tasks() as tasks:  # the hosts leave before the sharer
         ends = (
@@ -76,7 +83,7 @@ async def run_copy(request: Copy, settings: Settings, out: Listener, limit: Dead
 class _Copying:
     """The hosts of one copy, and the limits that they share."""
 
-    def __init__(self, request: Copy, out: Listener) -> None:
+    def __init__(self, request: Copy, settings: Settings, out: Listener) -> None:
         self.hosts = [Host(name) for name in request.hosts]
         self.ended = asyncio.Event()
         """Set when each host has the files or has failed."""
@@ -85,8 +92,12 @@ class _Copying:
         self._out = out
         self._loop = asyncio.get_running_loop()
         self._began_s = self._loop.time()
-        self._order: asyncio.Future[bytes] = self._loop.create_future()
-        self._logins = Logins(request.shell)
+        self._shared: asyncio.Future[tuple[Shared, bytes]] = self._loop.create_future()
+        """The source once it is read, and the order for it."""
+        self._guests = {host.name: Guest(host) for host in self.hosts}
+        self._introductions = Introductions()
+        self._has_tunnel = False
+        self._logins = Logins(request.shell, settings.rate_up_bytes_per_s)
         self._seats = asyncio.Semaphore(_hosts_at_once())
         self._unseated = self._unfinished = len(self.hosts)
         self._manifest: Manifest | None = None
@@ -99,7 +110,7 @@ class _Copying:
         request = self._request
         async with shared(request.share, settings, self._out) as source:
             self._manifest, self.last = source.manifest, source.last
-            self._order.set_result(await in_thread(_order_for, request, source))
+            self._shared.set_result((source, await in_thread(_order_for, request, source)))
             with closing(self._out.progress()) as progress:
                 try:
                     async with Tasks() as tasks:
@@ -114,40 +125,67 @@ class _Copying:
     async def visit(self, host: Host) -> None:
         """Have one host fetch the files. It then serves them until this is cancelled, unless
         another host needs its seat."""
+        guest = self._guests[host.name]
         async with self._seats, AsyncExitStack() as stack:
             self._unseated -= 1
             try:
                 session = await self._logins.log_in(host.name, stack)
-                host.outcome = await self._fetch(host, session)
+                events = await stack.enter_async_context(aclosing(self._events(guest, session)))
+                host.outcome = await _outcome_in(events)
             except StrewError as error:
                 host.error = error
+            guest.has_arrived.set()
             self._end(host)
-            while host.outcome is not None and not self._unseated:
-                try:
-                    await session.event()
-                except StrewError:
-                    return  # it has the files all the same
+            with suppress(StrewError):  # it has the files all the same
+                while host.outcome is not None and not self._unseated:
+                    await anext(events)
 
-    async def _fetch(self, host: Host, session: Session) -> Downloaded:
-        """Follow strew on a host until it has the files. Raises the error that it reports."""
-        async with Tasks() as tasks:
+    async def _events(self, guest: Guest, session: Session) -> AsyncGenerator[dict[str, Any]]:
+        """Answer the events of strew on a host, and give those that need no answer. Raises the
+        error that it reports."""
+        host, tunnel = guest.host, None
+
+        def introduce(introduction: Introduction) -> None:
+            session.send(frame(MESSAGES, msgspec.json.encode(introduction)))
+
+        async with Tasks() as tasks, AsyncExitStack() as stack:
+            stack.callback(self._introductions.on_left, guest)
             while True:
-                match await session.event():
-                    case {"type": "ready"} as event:
+                match event := await session.event():
+                    case {"type": "ready"}:
                         host.greet(event, self._request.rules)
                         tasks.start(self._send_order(session))
                     case {"type": "progress", "done_bytes": int(done_bytes)}:
                         host.done_bytes = done_bytes
-                    case {"type": "error", "code": str(code), "message": str(text)} as event:
+                    case {"type": "cut-off"}:
+                        tasks.start(self._introductions.on_cut_off(guest, introduce))
+                    case {"type": "serving"}:
+                        introduce(self._introductions.on_serving(guest, _read(event, Node)))
+                    case {"type": "met"}:
+                        guest.on_met(event.get("place"))
+                    case {"type": "tunnel", "stream": int(stream), "data": str(data)}:
+                        if tunnel is None:
+                            tunnel = await self._tunnel_for(host, session)
+                            stack.push_async_callback(tunnel.aclose)
+                        await tunnel.take(stream, data)
+                    case {"type": "error", "code": str(code), "message": str(text)}:
                         raise _error_of(code, text, str(event.get("hint", "")))
-                    case {"type": "fetched"} as event:
-                        try:
-                            return msgspec.convert(event, Downloaded)
-                        except msgspec.ValidationError:
-                            raise ProtocolError("cannot read its result", hint=_UPDATE) from None
+                    case _:
+                        yield event
 
     async def _send_order(self, session: Session) -> None:
-        session.send(await asyncio.shield(self._order))
+        _, order = await asyncio.shield(self._shared)
+        session.send(order)
+
+    async def _tunnel_for(self, host: Host, session: Session) -> SenderEnd:
+        source, _ = await asyncio.shield(self._shared)
+        if not self._has_tunnel:
+            self._has_tunnel = True
+            program = os.path.basename(self._request.shell.launcher.program)
+            self._out.note(
+                f"{host.name} cannot connect to this machine: the copy goes through {program}"
+            )
+        return SenderEnd(session, own_address(source.process), source.process.port.tunnels)
 
     def _end(self, host: Host) -> None:
         host.after_s = self._loop.time() - self._began_s
@@ -173,11 +211,29 @@ class _Copying:
 
     def report(self) -> int:
         """Give the result. Returns the exit code."""
+        self._logins.report(self._out)
+        for guest in self._guests.values():
+            if guest.could_not_share:
+                guest.host.notes += (UNSHARED,)
         sent = Sent(self._manifest, self._sent_bytes, self._saved_bytes)
         return report(self.hosts, sent, self._out)
 
 
 _UPDATE: Final = "install the same version of strew on all hosts"
+
+
+async def _outcome_in(events: AsyncIterator[dict[str, Any]]) -> Downloaded:
+    while (event := await anext(events)).get("type") != "fetched":
+        pass
+    return _read(event, Downloaded)
+
+
+def _read(event: dict[str, Any], kind: type[_T]) -> _T:
+    """The fields of an event. Raises ProtocolError."""
+    try:
+        return msgspec.convert(event, kind)
+    except msgspec.ValidationError:
+        raise ProtocolError("cannot read its answer", hint=_UPDATE) from None
 
 
 def _order_for(request: Copy, offer: Shared) -> bytes:
@@ -193,7 +249,8 @@ def _order_for(request: Copy, offer: Shared) -> bytes:
         port=request.share.listen.port,
         selection=EVERYTHING if push.hf_cache else push.kept.selection,  # a cache has other paths
         source=source,
-        rules=request.rules,
+        rules=msgspec.structs.replace(request.rules, source=origin_of(push)),
+        has_tunnel=True,
     )
     line = msgspec.json.encode(order) + b"\n"
     if len(line) > ORDER_BYTES_MAX:

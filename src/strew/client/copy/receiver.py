@@ -1,23 +1,26 @@
 """The side of `strew cp` on each host: `strew get` for the ticket that comes on standard input.
 
-It reports by the events of `--json`, and serves the other hosts until its input ends. It keeps
-nothing but the finished files, whatever ends it.
+It reports by the events of `--json`, and serves the other hosts until its input ends. It keeps no
+store. What an interrupted download has received stays beside the target, and the next run resumes.
 """
 
 import asyncio
 import os
-import socket
+from contextlib import AsyncExitStack, aclosing
 from pathlib import Path
 from typing import Final, Never
 
 import msgspec
 
 from strew.client.copy.source import Source
+from strew.client.copy.tunnel import HostEnd
+from strew.client.copy.way import Way
 from strew.client.download import Downloaded
 from strew.client.get import Get, Wording, getting
 from strew.client.listener import Listener
-from strew.client.tickets.fleet import joined
+from strew.client.tickets.fleet import is_free, joined
 from strew.client.tickets.ticket import parse_ticket
+from strew.content.manifest import Manifest
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
 from strew.settings.settings import Settings
@@ -30,7 +33,7 @@ ALIVE_EVERY_S: Final = 5.0
 
 ORDER_BYTES_MAX: Final = 64 << 10
 
-_WORDING: Final = Wording("the folder", "--replace", "choose another folder")
+_WORDING: Final = Wording("the folder", "--replace")
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -46,6 +49,9 @@ class Order(msgspec.Struct, frozen=True):
     source: Source | None = None
     """None if the source is no path."""
     rules: MergeRules = MERGING
+    has_tunnel: bool = False
+    """Whether the sender answers the events of strew.client.copy.way. It sends nothing more to a
+    host that sends none of them: an older one would take that for the end."""
 
 
 async def receive(settings: Settings, out: Listener) -> None:
@@ -59,12 +65,13 @@ async def receive(settings: Settings, out: Listener) -> None:
         except ValueError:
             raise UsageError("--receive is for the hosts that 'strew cp' starts") from None
         try:
-            async with Tasks() as tasks:
+            async with aclosing(HostEnd(out)) as tunnel, Tasks() as tasks:
                 out.event("ready", merges=True)
                 saying = tasks.submit(_say_alive(out))
                 if line := await reader.readline():
-                    fetching = tasks.submit(_fetch(_order_in(line), settings, out))
-                    ends = (saying, fetching, tasks.submit(reader.read(1)))
+                    way = Way(tunnel, out)
+                    fetching = tasks.submit(_fetch(_order_in(line), way, settings, out))
+                    ends = (saying, fetching, tasks.submit(tunnel.read(reader, way.on_message)))
                     done, _ = await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
                     for task in done:
                         task.result()
@@ -88,49 +95,52 @@ async def _say_alive(out: Listener) -> Never:
         out.event("alive")
 
 
-async def _fetch(order: Order, settings: Settings, out: Listener) -> None:
+async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> None:
     """Download, and serve the other hosts until cancelled."""
     # without a data folder, its state is in a temporary one
     settings = msgspec.structs.replace(settings, data=None)
-    output = os.fsdecode(order.folder).rstrip("/") + "/"
-    if (outcome := await _source_at(expanded(output), order, settings)) is not None:
-        out.event("fetched", **msgspec.structs.asdict(outcome))
-        await asyncio.Event().wait()
-    request = Get(
-        reference=order.ticket,
-        output=output,
-        selection=order.selection,
-        is_selected=True,
-        wording=_WORDING,
-        replace=order.replace,
-        rules=order.rules,
-        stays=True,
-        leaves_nothing=True,
-        port=order.port if _is_free(order.port) else 0,
-    )
-    async with getting(request, settings, out) as got:
-        out.event("fetched", **got.facts)
+    ticket, output = parse_ticket(order.ticket), os.fsdecode(order.folder).rstrip("/") + "/"
+    own = await _source_in(expanded(output), order.source)
+    # the sharer's own machine may be one of the hosts
+    port = order.port if is_free(order.port) else 0
+    if order.has_tunnel:
+        fetches = own is None and not order.rules.is_dry_run
+        joining = way.joined(ticket, settings, port, fetches=fetches)
+    else:
+        joining = joined(ticket, settings, port)
+    async with joining as (fleet, manifest), AsyncExitStack() as stack:
+        if order.source is not None and own is not None:
+            facts = (await _source_as_result(order.source, own, manifest)).facts()
+        else:
+            request = Get(
+                reference=order.ticket,
+                output=output,
+                selection=order.selection,
+                is_selected=True,
+                wording=_WORDING,
+                replace=order.replace,
+                rules=order.rules,
+                stays=True,
+                leaves_nothing=True,
+                joined=(fleet, manifest),
+            )
+            facts = (await stack.enter_async_context(getting(request, settings, out))).facts
+        await way.settled()
+        out.event("fetched", **facts)
         await asyncio.Event().wait()
 
 
-async def _source_at(folder: Path, order: Order, settings: Settings) -> Downloaded | None:
-    """The result for a host whose target is the source itself. Raises UsageError if the download
-    would change the source in another way."""
-    if (source := order.source) is None:
+async def _source_in(folder: Path, source: Source | None) -> Path | None:
+    """The target in a folder, if that is the source itself. Raises UsageError if the download would
+    change the source in another way."""
+    if source is None:
         return None
     target = folder / os.fsdecode(source.name)
-    if not await in_thread(source.is_target, target):
-        return None
-    async with joined(parse_ticket(order.ticket), settings) as (_, manifest):
-        await in_thread(source.require_files, target, manifest)
+    return target if await in_thread(source.is_target, target) else None
+
+
+async def _source_as_result(source: Source, target: Path, manifest: Manifest) -> Downloaded:
+    """Raises UsageError unless the target has the files of the source."""
+    await in_thread(source.require_files, target, manifest)
     path, size_bytes = await in_thread(os.path.realpath, target), manifest.size_bytes
     return Downloaded(manifest.id, path, size_bytes, 0, size_bytes, 0.0, 0.0)
-
-
-def _is_free(port: int) -> bool:
-    """False on the sharer's own machine, which may be one of the hosts."""
-    try:
-        socket.create_server(("", port)).close()
-    except OSError:
-        return False
-    return True
