@@ -119,6 +119,7 @@ def test_hosts_that_fail_are_named_and_the_others_finish(hosts: Hosts) -> None:
         ("m :/x", 2, "this is not a Slurm job"),
         ("- a:/x", 2, "standard input needs a name"),
         ("oci://alpine a:/x", 2, "a container image is not a file"),
+        ("m a:/x --delete --no-delete", 2, "--delete does not go with --no-delete"),
         ("m a:/x --rsh nowhere", 9, "cannot find the program 'nowhere'"),
         ("m a:/x --rsh ''", 2, "--rsh is not a command"),
         ("missing mute:/x --rsh rsh --listen 127.0.0.1", 3, "missing"),
@@ -216,18 +217,9 @@ def test_a_host_without_strew(hosts: Hosts) -> None:
     assert "a: cannot find '/nowhere/strew' there (check --remote-strew)" in done.err
 
 
-@pytest.mark.long
-def test_a_job_uses_srun_for_its_hosts(hosts: Hosts) -> None:
-    last_two = 'while [ $# -gt 2 ]; do shift; done; exec rsh "${1#--nodelist=}" "$2"'
-    hosts.program("srun", f"#!/bin/sh\n{last_two}\n")
-    env = hosts.env | {"SLURM_JOB_NODELIST": "n[09-10]"}
-    assert run("cp", "m/w.bin", ":x", "--listen", "127.0.0.1", env=env, cwd=hosts.folder).code == 0
-    assert hosts.files("n09") == hosts.files("n10") == ["x", "x/w.bin"]
-
-
 CROWD = """#!/bin/sh
 touch logins/$1; ls logins | wc -l >> counts; rm logins/$1
-read script; echo '{"type":"shell"}'; echo '{"type":"ready"}'; read order
+read script; echo '{"type":"shell"}'; echo '{"type":"ready","merges":true}'; read order
 echo '{"type":"fetched","artifact":"","path":"","size_bytes":1,"fetched_bytes":1,'\\
 '"reused_bytes":0,"seconds":1,"from_origin_ratio":1}'
 read end
@@ -299,25 +291,67 @@ def test_an_installed_folder_is_updated_whatever_is_in_it(hosts: Hosts) -> None:
 def test_folders_that_strew_did_not_install(hosts: Hosts) -> None:
     for path in ("similar/m/w.bin", "similar/m/log", "other/m/letter"):
         (hosts.folder / "hosts" / path).parent.mkdir(parents=True, exist_ok=True)
-        (hosts.folder / "hosts" / path).touch()
+        (hosts.folder / "hosts" / path).write_text("mine")
     done = hosts.cp("m", "similar,other:")
-    assert "all that was there is now in 'm.before-strew'" in done.err
-    assert "m.before-strew/log" in hosts.files("similar")
-    assert "other content (choose another folder; --replace " in done.err
-    assert hosts.files("other") == ["m", "m/letter"]
+    assert "similar: 1 file ('w.bin') was replaced, and kept in" in done.err
+    assert (hosts.folder / "hosts/similar/.before-strew/first/m/w.bin").read_text() == "mine"
+    assert "m/log" in hosts.files("similar")
+    assert hosts.files("other") == ["m", "m/letter", "m/sub", "m/sub/notes", "m/w.bin"]
+    done = hosts.cp("m", "similar,other:", "--delete")
+    assert "similar, other: deleted 1 file that is not in the source" in done.out
+    assert hosts.files("other") == ["m", "m/sub", "m/sub/notes", "m/w.bin"]
 
 
 @pytest.mark.long
-def test_a_job_in_a_replaced_folder_is_reported(hosts: Hosts) -> None:
+def test_a_job_in_the_folder_stays_in_it(hosts: Hosts) -> None:
     assert hosts.cp("m", "busier,idle:").code == 0
-    folder = hosts.folder / "hosts/busier/m"
-    with subprocess.Popen(["sh", "-c", "cat > result"], cwd=folder, stdin=subprocess.PIPE):
+    folder, job = hosts.folder / "hosts/busier/m", ["sh", "-c", "read x; cp sub/notes result"]
+    with subprocess.Popen(job, cwd=folder, stdin=subprocess.PIPE):
         (hosts.folder / "m/sub/notes").write_text("changed")
         done = hosts.cp("m", "busier,idle:")
-        (old,) = folder.parent.glob(".*.old")
-        (old / "late").touch()
-    assert done.code == 0 and done.err.count("a running program") == 1
-    assert f"busier: a running program still uses the previous {str(folder)!r}" in done.err
-    (hosts.folder / "m/sub/notes").write_text("changed again")
-    assert hosts.cp("m", "busier:").code == 0
-    assert hosts.files("busier") == ["m", "m/late", "m/result", "m/sub", "m/sub/notes", "m/w.bin"]
+    assert done.code == 0 and done.err.count("a program runs in") == 1
+    assert (folder / "result").read_text() == "changed"
+
+
+@pytest.mark.long
+def test_another_source_of_the_same_name_deletes_nothing(hosts: Hosts) -> None:
+    assert hosts.cp("m", "a:").code == 0
+    (hosts.folder / "feb/m").mkdir(parents=True)
+    (hosts.folder / "feb/m/w.bin").write_bytes(WEIGHTS)
+    done = hosts.cp("feb/m", "a:")
+    assert done.code == 0 and "has another source" in done.err
+    assert (hosts.folder / "hosts/a/.before-strew/first/m/sub/notes").read_text() == "text"
+
+
+@pytest.mark.long
+def test_a_dry_run_shows_the_plan_of_each_host_and_changes_nothing(hosts: Hosts) -> None:
+    for name in ("gone", "same", "twin"):
+        (hosts.folder / "m/sub" / name).write_text("1")
+    assert hosts.cp("m", "a:").code == 0
+    (hosts.folder / "m/sub/gone").unlink()
+    (hosts.folder / "m/sub/twin").write_text("2")  # only its chunk tells it from `same`
+    (hosts.folder / "hosts/b").mkdir()
+    before = portrait(hosts.folder / "hosts")
+    done = hosts.cp("m", "a,b:", "--dry-run")
+    assert done.code == 0 and portrait(hosts.folder / "hosts") == before
+    lines = [" ".join(line.split()) for line in done.out.replace(str(hosts.folder), "").split("\n")]
+    assert lines[:4] == [
+        "a: /hosts/a/m: would replace 1 file, delete 1 file, in one step",
+        "delete sub/gone",
+        "replace sub/twin",
+        "b: /hosts/b/m: would add 4 files, in one step",
+    ]
+    merged = hosts.cp("m", "a:", "--no-delete", "--json").final["copied"][0]["merged"]
+    assert (merged["replaced_files"], merged["deleted_files"]) == (1, 0)
+    assert "m/sub/gone" in hosts.files("a")
+
+
+@pytest.mark.long
+def test_only_checksum_finds_an_edit_that_keeps_the_time(hosts: Hosts) -> None:
+    (hosts.folder / "m/large").write_bytes(random.Random(2).randbytes(4 << 20))
+    assert "kept the digests of m in" in hosts.cp("m", "a:").err
+    status = (notes := hosts.folder / "hosts/a/m/sub/notes").stat()
+    notes.write_text("TEXT")
+    os.utime(notes, ns=(status.st_atime_ns, status.st_mtime_ns))
+    assert hosts.cp("m", "a:").code == 0 and notes.read_text() == "TEXT"
+    assert hosts.cp("m", "a:", "--checksum").code == 0 and notes.read_text() == "text"

@@ -1,20 +1,17 @@
 """Where `strew get` puts what it fetched."""
 
 import socket
-from array import array
 from pathlib import Path
 
 import pytest
 
-from strew.client.get import _locate, _target
+from strew.client.get import Get, _locate, _target
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import UnavailableError, UsageError
 from strew.fleet import FleetKey
 from strew.settings.config import load
 from strew.store.disk import DiskStore
-from strew.store.system.folders import folder_of
-from strew.store.target.mark import Mark
 
 
 @pytest.fixture
@@ -48,70 +45,55 @@ def manifest_of(folder: Path, name: str) -> Manifest:
         store.close()
 
 
+def target(output: str | None, manifest: Manifest, *, replace: bool = False) -> Path | None:
+    return _target(Get(reference="app:1", output=output, replace=replace), manifest)
+
+
 def test_its_published_name_here_is_the_default(
     here: Path, single: Manifest, tree: Manifest
 ) -> None:
-    assert _target(None, single, replace=False) == Path("app.bin")
-    assert _target(None, tree, replace=False) == Path("app")
+    assert target(None, single) == Path("app.bin")
+    assert target(None, tree) == Path("app")
 
 
 def test_a_file_goes_into_a_folder_and_replaces_a_file(here: Path, single: Manifest) -> None:
     (here / "folder").mkdir()
     (here / "old").write_bytes(b"old")
-    assert _target("folder", single, replace=False) == Path("folder/app.bin")
-    assert _target("folder/", single, replace=False) == Path("folder/app.bin")
-    assert _target("old", single, replace=False) == Path("old")
-    assert _target("new", single, replace=False) == Path("new")
+    assert target("folder", single) == Path("folder/app.bin")
+    assert target("folder/", single) == Path("folder/app.bin")
+    assert target("old", single) == Path("old")
+    assert target("new", single) == Path("new")
 
 
 def test_a_folder_is_its_own_next_version(here: Path, tree: Manifest) -> None:
     (here / "app/bin").mkdir(parents=True)
     (here / "app/share").mkdir()
-    assert _target("app", tree, replace=False) == Path("app")
-    assert _target("app/", tree, replace=False) == Path("app/app")
+    assert target("app", tree) == Path("app")
+    assert target("app/", tree) == Path("app/app")
     (here / "empty").mkdir()
-    assert _target("empty", tree, replace=False) == Path("empty")
+    assert target("empty", tree) == Path("empty")
 
 
-def test_what_is_something_else_is_not_replaced_unless_asked_for(
-    here: Path, tree: Manifest, single: Manifest
-) -> None:
-    (here / "home/bin").mkdir(parents=True)
-    for name in ("letters", "photos"):
-        (here / "home" / name).touch()
-    with pytest.raises(UsageError, match="other content"):
-        _target("home", tree, replace=False)
-    assert _target("home", tree, replace=True) == Path("home")
+def test_a_file_is_not_replaced_by_a_folder_unless_asked_for(here: Path, tree: Manifest) -> None:
+    (here / "photos").touch()
     with pytest.raises(UsageError, match="not a folder"):
-        _target("home/photos", tree, replace=False)
-    (here / "app.bin/x").mkdir(parents=True)
-    with pytest.raises(UsageError, match="other content"):
-        _target(None, single, replace=False)
-
-
-def test_an_installed_folder_is_replaced_only_by_the_same_name(here: Path, tree: Manifest) -> None:
-    (here / "installed/log").mkdir(parents=True)
-    with folder_of(str(here / "installed")) as (folder_fd, name):
-        Mark.from_signatures(tree, array("Q")).write(folder_fd, name, name)
-    assert _target("installed", tree, replace=False) == Path("installed")
-    (here / "other/data").mkdir(parents=True)
-    with pytest.raises(UsageError, match="other content"):
-        _target("installed", manifest_of(here, "other"), replace=False)
+        target("photos", tree)
+    assert target("photos", tree, replace=True) == Path("photos")
 
 
 def test_a_folder_that_is_named_as_one_is_made(
     here: Path, single: Manifest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert _target("new/folder/", single, replace=False) == Path("new/folder/app.bin")
+    assert target("new/folder/", single) == Path("new/folder/app.bin")
     assert (here / "new/folder").is_dir()
     monkeypatch.setenv("HOME", str(here))
-    assert _target("~/mine/", single, replace=False) == here / "mine/app.bin"
+    assert target("~/mine/", single) == here / "mine/app.bin"
 
 
 def test_standard_output_is_for_files(tree: Manifest, single: Manifest) -> None:
-    assert _target("-", single, replace=False) is None
+    assert target("-", single) is None
     with pytest.raises(UsageError, match="cannot go to standard output"):
-        _target("-", tree, replace=False)
+        target("-", tree)
 
 
 async def test_a_source_that_cannot_be_reached_is_called_a_node(single: Manifest) -> None:

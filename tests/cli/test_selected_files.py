@@ -74,7 +74,9 @@ def test_a_get_keeps_what_it_leaves_out_and_the_files_of_the_user(
     assert files_in(into) == model.files("model.safetensors", *onnx) | mine
 
     got = model.call(*get)
-    mine["config.json.before-strew"] = mine.pop("config.json")
+    assert files_in(tmp_path / ".before-strew/first/model") == {
+        "config.json": mine.pop("config.json")
+    }
     assert files_in(into) == model.files(*SIZES) | mine
     assert got["reused_bytes"] > 3_000_000 - EDGE_BYTES
 
@@ -82,7 +84,7 @@ def test_a_get_keeps_what_it_leaves_out_and_the_files_of_the_user(
     got = model.call(*get, "--exclude", "onnx", "--exclude", "*.bin")
     assert files_in(into) == model.files(*SIZES) | mine
     assert got["fetched_bytes"] < 2 * EDGE_BYTES and into.stat().st_ino == inode
-    assert os.listdir(tmp_path) == ["model"]
+    assert sorted(os.listdir(tmp_path)) == [".before-strew", "model"]
 
 
 def test_with_a_token_only_selected_chunks_travel(
@@ -126,8 +128,8 @@ def test_from_python(model: Published, tmp_path: Path) -> None:
     strew.get("small:1", tmp_path / "small", include=["*.json"], exclude="onnx/", **fleet)
     assert files_in(tmp_path / "small") == model.files("config.json")
     (tmp_path / "mine/letters").mkdir(parents=True)
-    with pytest.raises(strew.UsageError, match=r"into='.*/mine/' puts it inside; replace=True"):
-        strew.get("small:1", tmp_path / "mine", **fleet)
+    strew.get("small:1", tmp_path / "mine", **fleet)
+    assert {"letters", "config.json"} <= set(os.listdir(tmp_path / "mine"))
 
 
 def test_what_cannot_be_selected(model: Published, tmp_path: Path) -> None:

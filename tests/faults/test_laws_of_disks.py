@@ -31,8 +31,8 @@ from hypothesis.stateful import (
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
 from strew.store.disk import DiskStore
-from strew.store.install import installing
 from strew.store.system.posix import libc
+from strew.store.target import swap
 from tests.faults.followed_folder import PATHS, Files, FollowedFolder, files_in
 from tests.memory_store import MemoryStore
 from tests.store.makers import copy_chunks, fetch, noise
@@ -338,7 +338,7 @@ def test_files_of_a_user_are_in_place_after_a_kill_at_any_call_of_a_swap(
         is_hit = True
         raise Killed
 
-    real = installing.take_place
+    real = swap.take_place
 
     def take_place(*words: Any, **more: Any) -> Any:
         with before_call(call_number, act):
@@ -353,7 +353,7 @@ def test_files_of_a_user_are_in_place_after_a_kill_at_any_call_of_a_swap(
         (app / "sub/own").write_text("own")
         store.begin(new, app)
         copy_chunks(origin, store, new)
-        with suppress(Killed), mock.patch.object(installing, "take_place", take_place):
+        with suppress(Killed), mock.patch.object(swap, "take_place", take_place):
             store.finish(new.id)
         store.close()
         store = DiskStore(tmp_path / f"store {call_number}")

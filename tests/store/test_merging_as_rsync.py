@@ -1,4 +1,4 @@
-"""Generated trees, merged by strew and by `rsync -a`. docs/reference/copy.md has the differences."""
+"""Generated trees, merged by strew and by `rsync -a`. The manual lists the differences."""
 
 import os
 import random

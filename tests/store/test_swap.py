@@ -183,7 +183,7 @@ def failing(times: int, number: int, real: Callable[..., object]) -> Callable[..
 @pytest.mark.parametrize("times", [1, 3])
 @pytest.mark.parametrize(
     ("module", "name"),
-    [(installing, "sync_folder"), (swap, "exchange_at_once"), (installing, "take_place")],
+    [(installing, "sync_folder"), (swap, "exchange_at_once"), (swap, "take_place")],
 )
 def test_after_an_error_it_goes_on_from_where_it_was(
     store: DiskStore,
@@ -453,13 +453,13 @@ def test_a_mark_that_cannot_be_read_once_does_not_make_an_old_version_a_users(
     copy_chunks(origin, store, second)
     broken = failing(1, errno.EIO, os.getxattr)
     with monkeypatch.context() as patched:
-        real = installing.take_place
+        real = swap.take_place
 
         def take_place(*words: Any, **more: Any) -> object:
             patched.setattr(os, "getxattr", broken)
             return real(*words, **more)
 
-        patched.setattr(installing, "take_place", take_place)
+        patched.setattr(swap, "take_place", take_place)
         with pytest.raises(DiskError, match="cannot install"):
             store.finish(second.id)
     store.finish(second.id)

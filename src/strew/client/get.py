@@ -72,7 +72,6 @@ class Wording(NamedTuple):
 
     output: str
     replace: str
-    inside: str = ""
 
 
 FLAGS = Wording("--output", "--replace")
@@ -96,7 +95,6 @@ class Get:
     """The sharer has applied `selection` already."""
     sources: tuple[Address, ...] = ()
     stays: bool = False
-    port: int = 0
     joined: "tuple[TicketFleet, Manifest] | None" = None
     """The fleet and the manifest of the ticket, if the caller has them already."""
     leaves_nothing: bool = False
@@ -139,9 +137,7 @@ async def getting(
             if request.joined is not None:
                 fleet, manifest = request.joined
             else:
-                fleet, manifest = await running.enter_async_context(
-                    joined(ticket, settings, request.port)
-                )
+                fleet, manifest = await running.enter_async_context(joined(ticket, settings))
             settings = msgspec.structs.replace(fleet.settings, data=settings.data)
             what = Found(manifest.id, manifest.name, None)
         elif wanted is None:

@@ -1,5 +1,6 @@
 """`strew cp`: copies a file or a folder to hosts that are reached by ssh or srun."""
 
+import dataclasses
 import os
 import re
 from pathlib import Path
@@ -26,7 +27,8 @@ from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
 from strew.client.copy.copying import Copy, run_copy
-from strew.client.copy.hosts import parse_destination, read_hosts, unique
+from strew.client.copy.host_files import read_hosts
+from strew.client.copy.hosts import parse_destination, unique
 from strew.client.copy.receiver import receive
 from strew.client.copy.shells import shell_for
 from strew.client.copy.slurm import job_hosts
@@ -54,7 +56,9 @@ _DESTINATION = Parameter(
 )
 _MORE = Parameter(show=False, allow_leading_hyphen=False)
 _HOSTS = Parameter(  # not by `flag`: a variable must not add hosts unnoticed
-    name="--hosts", help="File with more hosts, one on each line.", metavar="FILE"
+    name="--hosts",
+    help="File with more hosts: one on each line, or an Ansible inventory.",
+    metavar="FILE",
 )
 _RSH = flag("--rsh", "Use this instead of ssh; it gets the host, then the remote command.")
 _REMOTE = flag("--remote-strew", "Command that runs strew on the hosts. [default: strew]")
@@ -98,11 +102,11 @@ async def cp(
             hint="such as: strew cp model 'gpu[1-16]:/models'",
         )
     _refuse_more(source, destination, more)
-    share = how.share(source)
+    share = dataclasses.replace(how.share(source), remembers=True, reads_all=checksum)
     rules = merge.rules(reads_all=checksum)
     named, folder = parse_destination(destination)
     _check_folder(source, how.file_name, folder, out)
-    named = unique([*named, *(read_hosts(expanded(hosts)) if hosts is not None else ())])
+    named = unique([*named, *(read_hosts(expanded(hosts), out.warn) if hosts is not None else ())])
     request = Copy(
         share=share,
         hosts=tuple(named or _hosts_of_job()),
