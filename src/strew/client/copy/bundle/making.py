@@ -17,14 +17,16 @@ import io
 import marshal
 import os
 import re
+import struct
 import sys
 import sysconfig
 import tarfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from importlib.machinery import EXTENSION_SUFFIXES, SourceFileLoader
-from importlib.util import MAGIC_NUMBER, find_spec
+from importlib.util import MAGIC_NUMBER, cache_from_source, find_spec
 from pathlib import Path
 from types import CodeType
 from typing import Final
@@ -154,9 +156,7 @@ def _contents(modules: Modules, libraries: Mapping[str, Path]) -> dict[str, byte
     while waiting:
         name, path = waiting.pop()
         if name.endswith(".py"):
-            code = SourceFileLoader(name, str(path)).get_code(name)  # from its cache, if valid
-            assert code is not None
-            files[f"{name}c"] = _bytecode(code)
+            files[f"{name}c"] = _compiled(path)
         elif name.endswith(".pyc"):
             files[name] = path.read_bytes()
         elif name not in files:
@@ -165,6 +165,19 @@ def _contents(modules: Modules, libraries: Mapping[str, Path]) -> dict[str, byte
                 if not _C_LIBRARY.fullmatch(library):
                     waiting.append((f"lib/{library}", libraries[library]))
     return files
+
+
+def _compiled(source: Path) -> bytes:
+    """The bytecode of a module: the file in Python's cache, if that is for this source."""
+    status = source.stat()
+    stamp = struct.pack("<4xII", int(status.st_mtime) % 2**32, status.st_size)
+    with suppress(OSError):
+        cached = Path(cache_from_source(str(source))).read_bytes()
+        if cached.startswith(MAGIC_NUMBER + stamp):
+            return cached
+    code = SourceFileLoader(source.stem, str(source)).get_code(source.stem)
+    assert code is not None
+    return _bytecode(code)
 
 
 def _bytecode(code: CodeType) -> bytes:

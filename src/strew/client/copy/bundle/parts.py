@@ -55,8 +55,9 @@ async def make_parts(names: Sequence[str]) -> list[Part]:
 
 def _run_maker(names: Sequence[str], step: Step) -> bytes:
     paths = map(os.path.abspath, sys.path)
+    flags = "-SPE" if sys.flags.ignore_environment else "-SP"
     with subprocess.Popen(
-        [sys.executable, "-S", "-P", "-c", _MAKER, " ".join(names), *paths],
+        [sys.executable, flags, "-c", _MAKER, " ".join(names), *paths],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
