@@ -70,7 +70,7 @@ sys.exit(main())
 """
 
 LEVEL: Final = 3
-"""Of gzip. At 50 Mbit/s, a higher one takes more time to pack than it saves on the way."""
+"""Of gzip, which every host can unpack. The hosts wait while it packs."""
 
 PIECE_BYTES: Final = 1 << 20
 """Pieces are compressed side by side; gzip reads them as one stream."""
