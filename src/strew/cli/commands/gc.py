@@ -143,7 +143,9 @@ def gc(
         kept=[{**_facts(row), "why": why} for row, why in kept],
         mirrored_freed_bytes=mirrored.freed_bytes,
         mirrored_kept_bytes=mirrored.kept_bytes,
-        leftovers=[{**each._asdict(), "path": str(each.path)} for each in unused],
+        leftovers=[
+            {"path": str(path), "size_bytes": size, "what": what} for path, size, what in unused
+        ],
     )
 
 
