@@ -143,9 +143,7 @@ def gc(
         kept=[{**_facts(row), "why": why} for row, why in kept],
         mirrored_freed_bytes=mirrored.freed_bytes,
         mirrored_kept_bytes=mirrored.kept_bytes,
-        leftovers=[
-            {"path": str(path), "size_bytes": size, "what": what} for path, size, what in unused
-        ],
+        leftovers=list(map(_leftover_facts, unused)),
     )
 
 
@@ -250,6 +248,10 @@ def _facts(row: IndexRow) -> dict[str, Any]:
         "kind": row.kind,
         "path": row.root,
     }
+
+
+def _leftover_facts(leftover: Leftover) -> dict[str, Any]:
+    return {"path": str(leftover.path), "size_bytes": leftover.size_bytes, "what": leftover.what}
 
 
 def _artifact(text: str) -> ArtifactId:
