@@ -87,3 +87,14 @@ def test_a_command_imports_only_what_it_needs(
     authorities, variable, *modules = done.stdout.splitlines()[-1].split()
     assert sorted((NEVER | unneeded).intersection(modules)) == []
     assert (authorities, variable) == ("0", public)
+
+
+def test_a_host_of_a_copy_imports_nothing_of_the_sender(tmp_path: Path) -> None:
+    words = [sys.executable, "-c", CODE, "cp", "--receive", "--json"]
+    done = subprocess.run(
+        words, input="", capture_output=True, text=True, env=environment(tmp_path), check=True
+    )
+    authorities, _, *modules = done.stdout.splitlines()[-1].split()
+    unneeded = {"cyclopts", "strew.client.copy.shells", "strew.client.tickets.share", "tomllib"}
+    assert authorities == "0" and "strew.agent.process" in modules
+    assert not (unneeded | SERVER) & set(modules)

@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from aiohttp import web
 from msgspec import structs
@@ -115,6 +115,9 @@ from strew.transfer.pacing import Pacer
 from strew.transfer.payload_loops import threads_for
 from strew.transfer.port import HttpFactory, Identity
 
+if TYPE_CHECKING:
+    from strew.agent.trust.securing import Security
+
 HAND_OVER_MAX_S = 15.0
 """Timeout for passing on chunks that only this node has, when it is stopped. Lower: more of them
 are missing until it is back; higher: the service manager waits longer (systemd kills after 90
@@ -146,12 +149,13 @@ class Process:
         on_transfer: Callable[[Transfer], None] | None,
         confinement: Confinement | None = None,
         prefers_ipv4: bool = False,
+        security: Security | None = None,
     ) -> None:
         self._confinement, self._prefers_ipv4 = confinement, prefers_ipv4
         loop = self._loop = asyncio.get_running_loop()
         self.settings, self.store, self.key = settings, store, key
         self.tracker, self.trusting = tracker, trusting
-        self.security = security_for(settings)
+        self.security = security or security_for(settings)
         if self.security is not None:
             peer = self.security.certified.peer_id()
             self.security.on_evicted = self._on_evicted
@@ -699,6 +703,7 @@ async def open_process(
     on_transfer: Callable[[Transfer], None] | None = None,
     pages: Mapping[str, Handler] = MappingProxyType({}),
     prefers_ipv4: bool = False,
+    security: Security | None = None,
 ) -> AsyncIterator[Process]:
     """A started process, stopped when the context ends.
 
@@ -708,6 +713,7 @@ async def open_process(
     `guard` checks requests (`open_guard`); a tracker has its own. `trusting` has the trusted keys;
     by default those of the settings, without any record on disk. `on_transfer` is called for each
     new transfer. `pages` are handlers of the dashboard. For `prefers_ipv4` see `own_host`.
+    `security` is the certificate of the settings, if the caller has loaded it.
     """
     raise_descriptor_limit()
     process = Process(
@@ -725,6 +731,7 @@ async def open_process(
         on_transfer=on_transfer,
         confinement=guard.confinement if guard is not None else None,
         prefers_ipv4=prefers_ipv4,
+        security=security,
     )
     guard = guard or Guard(
         strict=asks_for_token(settings), signed_only=asks_for_signatures(settings)

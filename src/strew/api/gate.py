@@ -38,7 +38,7 @@ from strew.fleet import FleetKey, Role, bearer_of, same_text
 from strew.logs import Logger
 from strew.protocol.name_index import NameIndex
 from strew.security.access.budgets import Budgets
-from strew.security.access.confinement import Confinement
+from strew.security.access.confinement import OPERATIONS, Confinement
 from strew.security.access.reading import Limit
 from strew.security.access.routes import POST_TYPES, Pass, Route, route_of
 from strew.security.access.signing import REPLAY_NONCE
@@ -206,14 +206,22 @@ class Gate:
         self._open: dict[str, set[asyncio.Timeout]] = {}
         """The ends of answers that stay open, by the token that they were opened with."""
 
+    @property
+    def is_confined(self) -> bool:
+        """Whether callers may only read one artifact."""
+        return self.guard.confinement is not None and self.guard.confinement.artifact is not None
+
     def names(self) -> NameIndex:
         """The names that this process knows."""
         return self.fleet.index if self.fleet is not None else NameIndex()
 
     def routes(self, handlers: Mapping[str, Handler]) -> list[web.RouteDef]:
         """The rows of these handlers, for an application's router. Raises KeyError for a handler
-        that has no row: it would be without a rule."""
+        that has no row: it would be without a rule. A node that is confined from its start gets
+        only those that it may use, as each takes time to add."""
         rows = [(route_of(op), handler) for op, handler in handlers.items()]
+        if self.is_confined:
+            rows = [(row, handler) for row, handler in rows if row.op in OPERATIONS]
         return [web.route(row.method, row.path, self._guarded(row, do)) for row, do in rows]
 
     def _guarded(self, row: Route, handler: Handler) -> Handler:

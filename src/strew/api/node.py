@@ -82,9 +82,8 @@ class NodeHandlers:
         }
 
     async def _snapshot(self, _request: web.Request) -> web.Response:
-        facts, confinement = self._node.snapshot(), self._gate.guard.confinement
-        is_confined = confinement is not None and confinement.artifact is not None
-        return json_response({"id": facts["id"]} if is_confined else facts)
+        facts = self._node.snapshot()
+        return json_response({"id": facts["id"]} if self._gate.is_confined else facts)
 
     async def _members(self, _request: web.Request) -> web.Response:
         return json_response(self._node.members())

@@ -18,6 +18,7 @@ from strew import __version__
 
 if TYPE_CHECKING:
     from strew.cli.terminal.output import Output
+    from strew.cli.terminal.printer import Printer
 
 EXIT_OK = 0
 EXIT_OTHER = 1
@@ -89,6 +90,9 @@ _RELOADING = ("node", "serve")
 """The commands that SIGHUP reloads instead of ending them."""
 
 _FLAGS_ANYWHERE = ("--json", "--quiet", "-q")
+
+_RECEIVING = ("cp", "--receive", "--json")
+"""What `strew cp` runs on each host; see strew.cli.receiving."""
 
 _TICKET_CHARS_MIN = 32
 """A shorter command line has no key, so that `strew --help` imports nothing more."""
@@ -203,13 +207,19 @@ def _unknown(word: str, tokens: list[str]) -> int:
 
 def _run(command: Command, tokens: list[str]) -> int:
     """Import the command's module, parse its arguments and run it. Handles all exceptions."""
+    from strew.cli.terminal.printer import Printer
     from strew.errors import StrewError, without_credentials
 
-    out = _early_output(tokens)
+    out = Printer(json=_wants_json(tokens))
     try:
+        if (command.name, *tokens) == _RECEIVING:
+            from strew.cli.receiving import run_receiver
+
+            return run_receiver(out)
         from strew.cli.call import call
 
-        return call(command, tokens, out)
+        out = output = _early_output(tokens)
+        return call(command, tokens, output)
     except StrewError as error:
         _debug_traceback()
         out.failure(error)
@@ -241,7 +251,7 @@ def _run(command: Command, tokens: list[str]) -> int:
         return EXIT_OTHER
 
 
-def _os_error(error: OSError, out: "Output") -> int:
+def _os_error(error: OSError, out: "Printer") -> int:
     """Report an OSError that no package translated, with the file's name."""
     import errno
 

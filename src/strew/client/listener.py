@@ -1,5 +1,5 @@
 """What a push, a download or a wait reports while it runs. Commands print it
-(strew.cli.terminal.output); the Python API logs it, and calls the program's function for
+(strew.cli.terminal.printer); the Python API logs it, and calls the program's function for
 progress."""
 
 from collections.abc import Callable

@@ -12,7 +12,6 @@ import difflib
 import os
 import re
 import shlex
-import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -346,6 +345,8 @@ def _read_text(path: Path) -> str:
 
 
 def _parse_toml(path: Path, text: str) -> dict[str, Any]:
+    import tomllib  # most commands have no file to read
+
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

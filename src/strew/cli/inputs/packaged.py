@@ -24,7 +24,7 @@ from typing import Any
 
 from msgspec import structs
 
-from strew.cli.terminal.output import Output
+from strew.cli.terminal.printer import Printer
 from strew.client import units
 from strew.client.datafolders import from_this_machine, own_folders
 from strew.client.fleetkey import key_of_process
@@ -102,7 +102,7 @@ def _as_running(unit: Role) -> Configuration | None:
         try:
             units.configuration_of(unit)
         except ConfigurationError as error:
-            Output().warn(
+            Printer().warn(
                 f"{error.message}; strew-{unit}.service runs with its earlier settings, and would "
                 "not start again"
             )

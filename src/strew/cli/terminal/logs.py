@@ -11,7 +11,7 @@ from collections.abc import MutableMapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, TextIO
 
-from strew.cli.terminal.output import write
+from strew.cli.terminal.printer import write
 from strew.cli.terminal.text import wants_colour
 from strew.client.loading import without_collection, without_rich
 from strew.client.text import clean, clean_lines

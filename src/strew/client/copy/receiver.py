@@ -23,6 +23,7 @@ from strew.client.tickets.ticket import parse_ticket
 from strew.content.manifest import Manifest
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
+from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MERGING, MergeRules
 from strew.store.system.textfile import expanded
@@ -110,7 +111,7 @@ async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> N
         joining = joined(ticket, settings, port)
     async with joining as (fleet, manifest), AsyncExitStack() as stack:
         if order.source is not None and own is not None:
-            facts = (await _source_as_result(order.source, own, manifest)).facts()
+            outcome = await _source_as_result(order.source, own, manifest)
         else:
             request = Get(
                 reference=order.ticket,
@@ -124,9 +125,11 @@ async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> N
                 leaves_nothing=True,
                 joined=(fleet, manifest),
             )
-            facts = (await stack.enter_async_context(getting(request, settings, out))).facts
+            outcome = (await stack.enter_async_context(getting(request, settings, out))).outcome
+            if not HAS_ZSTD:
+                outcome = msgspec.structs.replace(outcome, notes=(*outcome.notes, WITHOUT_ZSTD))
         await way.settled()
-        out.event("fetched", **facts)
+        out.event("fetched", **outcome.facts())
         await asyncio.Event().wait()
 
 

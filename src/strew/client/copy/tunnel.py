@@ -20,14 +20,15 @@ import itertools
 import struct
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from strew.client.copy.shells import Session
-from strew.client.datafolders import LOCALHOST
 from strew.client.listener import Listener
-from strew.content.reference import Address
+from strew.content.reference import LOCALHOST, Address
 from strew.errors import ProtocolError, UnavailableError
 from strew.tasks import Tasks
+
+if TYPE_CHECKING:
+    from strew.client.copy.shells import Session
 
 MESSAGES: Final = 0
 """The stream of the sender's own messages. Each frame is one."""
@@ -102,7 +103,7 @@ class SenderEnd:
     (strew.transfer.port)."""
 
     def __init__(
-        self, session: Session, node: Address, tunnels: dict[tuple[str, int], float]
+        self, session: "Session", node: Address, tunnels: dict[tuple[str, int], float]
     ) -> None:
         self._session = session
         self._node = node

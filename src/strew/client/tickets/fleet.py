@@ -26,11 +26,13 @@ from msgspec import structs
 from strew.agent.data_folder import asks_for_signatures
 from strew.agent.fleet.gossiping import ALL_INTERFACES, first_host, ipv6_hosts, local_hosts
 from strew.agent.process import Process, open_process
+from strew.agent.trust.profile import security_for
+from strew.agent.trust.securing import Security
 from strew.agent.trust.trusting import trusting_of
 from strew.api.client import Clients
 from strew.api.connection import CONNECT_WITHIN_S
 from strew.api.gate import Guard, Handler
-from strew.client.connection import listen_towards, member_clients
+from strew.client.connection import listen_towards
 from strew.client.datafolders import is_loopback
 from strew.client.temp_folder import temporary_folder
 from strew.client.text import first_few
@@ -92,6 +94,8 @@ class TicketFleet:
     seeds: tuple[Address, ...] = ()
     escort: Callable[[Process], AbstractAsyncContextManager[object]] = nullcontext
     """A context that is open while the node runs."""
+    security: Security | None = None
+    """The certificate of the settings, if it is loaded already."""
 
     @asynccontextmanager
     async def node(
@@ -116,6 +120,7 @@ class TicketFleet:
             trusting=trusting_of(structs.replace(self.settings, profile="lab"), self.key),
             pages=pages,
             prefers_ipv4=True,  # most machines have it, and those of older versions nothing else
+            security=self.security,
         )
         async with opened as process, self.escort(process):
             yield process
@@ -218,8 +223,13 @@ async def joined(
         settings = await in_thread(
             fleet_settings, own, ticket.key, folder, listen, encrypts=ticket.encrypts
         )
-        async with member_clients(settings, ticket.key) as clients:
+        security = security_for(settings)
+        clients = Clients(ticket.key, security, signed_only=settings.signed_requests)
+        clients.open()
+        try:
             sharer, raw, is_tunnel = await reach(ticket, clients)
+        finally:
+            await clients.close()
         manifest = await in_thread(Manifest.parse, raw)
         if manifest.id != ticket.artifact:
             raise IntegrityError(f"{sharer} sent the manifest of another artifact")
@@ -227,7 +237,8 @@ async def joined(
             listen = listen_towards(sharer)._replace(port=port)
         settings = structs.replace(settings, listen=listen, at=(sharer,), follow=(str(NAME),))
         confinement, seeds = Confinement(str(NAME), manifest.id), () if is_tunnel else (sharer,)
-        yield TicketFleet(ticket.key, settings, confinement, sharer, seeds), manifest
+        fleet = TicketFleet(ticket.key, settings, confinement, sharer, seeds, security=security)
+        yield fleet, manifest
 
 
 async def reach_patiently(

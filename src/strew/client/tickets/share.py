@@ -18,7 +18,7 @@ from msgspec import structs
 
 from strew.agent.process import Process
 from strew.client.connection import Deadline
-from strew.client.datafolders import LOCALHOST, from_this_machine
+from strew.client.datafolders import from_this_machine
 from strew.client.get import Get, getting
 from strew.client.known_digests import known_digests
 from strew.client.last_push import LastPush, last_push
@@ -32,7 +32,7 @@ from strew.client.upload import LocalInput, ingested
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.paths import broken_name_rule
-from strew.content.reference import Address
+from strew.content.reference import LOCALHOST, Address
 from strew.errors import InputChangedError, UsageError, quoted
 from strew.fleet import SECRET_BYTES, FleetKey
 from strew.protocol.prefetches import is_image_address
