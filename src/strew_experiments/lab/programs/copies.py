@@ -60,9 +60,9 @@ def missing_ssh() -> str | None:
     return missing_program("sshd", "openssh-server") or missing_program("ssh", "openssh-client")
 
 
-async def start_sshd(bench: Bench, hosts: Sequence[Host]) -> list[str]:
-    """Start sshd on these hosts; a login begins in the host's folder. Returns the words to put
-    before a command, with which its ssh and scp log in there."""
+async def start_sshd(bench: Bench, hosts: Sequence[Host], hidden: Path | None = None) -> list[str]:
+    """Start sshd on these hosts; a login begins in the host's folder, and finds the folder `hidden`
+    empty. Returns the words to put before a command, with which its ssh and scp log in there."""
     keys = bench.folder / "ssh"
     keys.mkdir()
     os.makedirs(_SSHD_NEEDS, exist_ok=True)
@@ -88,9 +88,10 @@ async def start_sshd(bench: Bench, hosts: Sequence[Host]) -> list[str]:
                 variables=" ".join(f'"{name}={text}"' for name, text in variables.items()),
             )
         )
-        process = await bench.spawn(
-            host, [str(shutil.which("sshd")), "-D", "-f", str(configuration)]
-        )
+        words = [str(shutil.which("sshd")), "-D", "-f", str(configuration)]
+        if hidden is not None:  # each command on a host has mounts of its own
+            words = ["sh", "-c", 'mount -t tmpfs none "$0" && exec "$@"', str(hidden), *words]
+        process = await bench.spawn(host, words)
         await listening(process, PORT, f"sshd on host {host.number}")
 
     await together(map(serve, hosts))
