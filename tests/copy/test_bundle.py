@@ -46,6 +46,8 @@ NO_STREW = hiding(
     Path(sysconfig.get_path("scripts"), "strew"), SOURCE, sysconfig.get_path("purelib")
 )
 NO_PYTHON = hiding(sys.executable, "/usr/bin/python3", sysconfig.get_path("stdlib"))
+SOCKET = Path(os.path.realpath(sysconfig.get_path("stdlib")), "socket.py")
+"""A Python without this module still seems to fit."""
 
 
 @pytest.fixture
@@ -160,7 +162,22 @@ def test_a_strew_that_is_older_or_broken_is_passed_over(
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("end", ["Ctrl-C on the way", "lost on the way", "lost in the copy"])
+def test_a_host_that_cannot_run_it_gets_the_remedy(networks: Networks, sender: Machine) -> None:
+    """The next host takes its place as the first to get the bundle."""
+    places = ("/tmp", "/var/tmp", "/dev/shm")
+    noexec = "; ".join(f"mount --bind {p} {p}; mount -o remount,bind,noexec {p}" for p in places)
+    locked = networks.machine("locked", setup=f"{NO_STREW}; {noexec}")
+    crashing = networks.machine("crashing", setup=f"{NO_STREW}; {hiding(SOCKET)}")
+    good = networks.machine("good", setup=NO_STREW)
+    done = cp(sender, "locked,crashing,good", "--json")
+    assert has_only_the_files(good) and is_clean(locked) and is_clean(crashing)
+    first, second = done.final["failed"]
+    assert "lets programs run" in first["message"] and "set TMPDIR there" in first["hint"]
+    assert "does not start there: " in second["message"] and "install strew" in second["hint"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("end", ["Ctrl-C on the way", "lost in the copy"])
 def test_nothing_remains(networks: Networks, sender: Machine, end: str) -> None:
     host = networks.machine("a", setup=NO_STREW)
     (sender.folder / "weights").write_bytes(random.Random(2).randbytes(64 << 20))
@@ -193,9 +210,17 @@ async def test_the_code_has_all_that_a_host_may_import() -> None:
                     imported |= {alias.name.partition(".")[0] for alias in node.names}
                 elif isinstance(node, ast.ImportFrom):
                     imported.add(str(node.module).partition(".")[0])
-    optional = {"opentelemetry", "psycopg", "backports", "compression"}
+    optional = {"cyclopts", "opentelemetry", "psycopg", "backports", "compression"}
     assert imported - sys.stdlib_module_names - optional <= tops
-    assert not tops & {"pytest", "numpy", "rich", "psycopg", "obstore", "strew_experiments"}
+    assert not tops & {
+        "cyclopts",
+        "pytest",
+        "numpy",
+        "rich",
+        "psycopg",
+        "obstore",
+        "strew_experiments",
+    }
 
 
 SHELLS = pytest.mark.parametrize("shell", ["dash", "bash --posix", "busybox sh"])

@@ -298,8 +298,6 @@ class Session:
             return ConfigurationError(
                 f"cannot {verb} {quoted(strew)} there", hint="check --remote-strew"
             )
-        if self._has_started and code in (_NOT_ALLOWED, _NOT_FOUND):
-            return ConfigurationError(f"strew does not start: {last}", hint=how_to_install())
         for part, remedy in self._shell.launcher.remedies.items():
             for line in reversed(lines):
                 if part in line.lower():

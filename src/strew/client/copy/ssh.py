@@ -124,7 +124,11 @@ def _has_proxy(showing: Sequence[str]) -> bool:
     """`showing` makes ssh print its settings for a host."""
     with suppress(OSError, subprocess.TimeoutExpired):  # the login will tell what is wrong
         shown = subprocess.run(
-            showing, stdin=subprocess.DEVNULL, capture_output=True, timeout=CONNECT_WITHIN_S
+            showing,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=CONNECT_WITHIN_S,
+            start_new_session=True,
         )
         return re.search(rb"^proxy(jump|command) ", shown.stdout, re.MULTILINE) is not None
     return False

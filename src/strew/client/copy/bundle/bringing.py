@@ -17,7 +17,7 @@ import msgspec
 
 from strew.client.copy.bundle.parts import CODE, LIBC, PYTHON, Part, make_parts
 from strew.client.copy.bundle.script import FUNCTIONS
-from strew.client.copy.bundle.serving import ADDRESSES_MAX, FANOUT
+from strew.client.copy.bundle.serving import FANOUT
 from strew.client.copy.shells import RECEIVE, SILENT_S, Session
 from strew.client.listener import Listener
 from strew.client.text import counted, first_few
@@ -29,6 +29,9 @@ from strew.store.system.temporary import PREFIX
 _T = TypeVar("_T")
 
 PIECE_BYTES: Final = 64 << 10
+
+ADDRESSES_MAX: Final = 3
+"""Of a holder. Each one that does not answer costs a host some seconds."""
 
 SPARE_BYTES: Final = 8 << 20
 """Room that the bundle leaves for the temporary files of strew."""
@@ -261,6 +264,8 @@ async def _answer(session: Session) -> dict[str, Any]:
     match event := await session.event():
         case {"type": "unfit", "reason": "digest"}:
             raise UnfitError("it has arrived damaged", hint="use a shell that passes all bytes on")
+        case {"type": "unfit", "reason": "start"}:
+            raise UnfitError(f"it does not start there: {session.last_words() or 'no message'}")
         case {"type": "unfit"}:
             raise UnfitError(
                 f"the host cannot unpack it: {session.last_words()}",

@@ -51,7 +51,7 @@ _UNUSED: Final = re.compile(
 
 LEFT_OUT: Final = (
     *("strew.dashboard", "strew.library", "strew.mirrors"),
-    *("strew.cli.checks", "strew.cli.top", "strew.cli.views"),
+    *("strew.cli.checks", "strew.cli.commands", "strew.cli.top", "strew.cli.views"),
 )
 """The packages of strew that a host does not use."""
 

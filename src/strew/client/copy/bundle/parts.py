@@ -25,10 +25,11 @@ _MAKER: Final = """\
 import gc, sys
 gc.disable()
 names, *sys.path[:] = sys.argv[1:]
-sys.modules["rich"] = None  # only help and tracebacks use it
-from strew.cli.call import root_app
-from strew.cli.main import COMMANDS
-root_app([COMMANDS["cp"]]).parse_args(["cp", "--receive", "--json"])
+sys.modules["rich"] = None  # structlog would import it, for tracebacks
+import strew.cli.receiving
+from strew.client.loading import without_authorities
+with without_authorities():
+    import strew.client.copy.receiver
 from strew.client.copy.bundle.making import write_parts
 write_parts(names.split())
 """

@@ -25,7 +25,8 @@ look() {
   for each in head sha256sum; do has $each || lacks=$each; done
   has python3 || for each in gzip tar; do has $each || lacks=$each; done
   libc=$(getconf GNU_LIBC_VERSION 2>/dev/null)
-  say host ",\"system\":\"$(uname -sm)\",\"libc\":\"$libc\",\"python\":\"$python\",\"lacks\":\"$lacks\""
+  printf '{"type":"host","system":"%s","libc":"%s","python":"%s","lacks":"%s"}\n' \
+    "$(uname -sm)" "$libc" "$python" "$lacks"
 }
 
 # is_safe FOLDER: whether no other user can rename what is in it, or a folder above it.
@@ -87,7 +88,8 @@ read_port() {
       timeout 45 bash -c 'exec cat <"/dev/tcp/$0/$1"' "$1" "$2"
   elif has python3; then
     python3 -I -S -c 'import shutil, socket, sys
-shutil.copyfileobj(socket.create_connection(sys.argv[1:], 3).makefile("rb"), sys.stdout.buffer)' "$@"
+link = socket.create_connection(tuple(sys.argv[1:]), 3)
+shutil.copyfileobj(link.makefile("rb"), sys.stdout.buffer)' "$@"
   else
     nc -w 3 "$1" "$2"
   fi
@@ -103,12 +105,15 @@ fetch() {
 start() {
   set -- -I -S -B "$own/code" "$@"
   if [ -d "$own/libc" ]; then
-    LD_PRELOAD= "$own/libc/loader" --library-path "$own/lib:$own/libc" "$own/bin/python" -X utf8 "$@"
+    LD_PRELOAD= "$own/libc/loader" --library-path "$own/lib:$own/libc" \
+      "$own/bin/python" -X utf8 "$@"
   elif [ -d "$own/bin" ]; then
     LD_LIBRARY_PATH=$own/lib "$own/bin/python" -X utf8 "$@"
   else
     LD_LIBRARY_PATH=$own/lib${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH} "$python" "$@"
   fi
-  exit
+  status=$?
+  [ $status = 0 ] || say unfit ',"reason":"start"'
+  exit $status
 }
-"""  # noqa: E501
+"""

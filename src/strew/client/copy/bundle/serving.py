@@ -19,8 +19,6 @@ FANOUT: Final = 4
 
 STALLED_S: Final = 10.0
 
-ADDRESSES_MAX: Final = 3
-
 _ELSEWHERE: Final = ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1"))
 """Addresses for documentation, to ask the kernel for its default routes. Nothing is sent."""
 
@@ -53,11 +51,16 @@ def _serve(server: socket.socket, archive: Path) -> None:
 
 
 def _addresses() -> list[str]:
-    """The address at which sshd was reached, and those of the default routes. A cluster without a
-    router has the host's name."""
-    found = os.environ.get("SSH_CONNECTION", "").split()[2:3]
+    """The address at which sshd was reached, and those of the default routes. Without any, as
+    under srun in a cluster without a router, it is the host's name."""
+    found = []
+    for reached in os.environ.get("SSH_CONNECTION", "").split()[2:3]:
+        family = socket.AF_INET6 if ":" in reached else socket.AF_INET
+        with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind((reached, 0))  # srun passes on the variable of the sender
+            found.append(reached)
     for family, elsewhere in _ELSEWHERE:
         with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect((elsewhere, 9))
             found.append(probe.getsockname()[0])
-    return list(dict.fromkeys(found or [socket.gethostname()]))[:ADDRESSES_MAX]
+    return list(dict.fromkeys(found or [socket.gethostname()]))
