@@ -333,7 +333,7 @@ def test_a_merge_that_is_killed_at_any_call_loses_nothing(tmp_path: Path, monkey
 
     for name in ("rename", "link", "unlink", "mkdir", "rmdir"):
         monkeypatch.setattr(os, name, dying(getattr(os, name)))
-    file_by_file = merging.Merging.file_by_file
+    take_place = merging.Merging.take_place
     for count in range(1, 100):
         source = write(tmp_path / f"{count}/source", {"own": "1", "gone/x": "1", "swap/y": "1"})
         target = write(tmp_path / f"{count}/host/m", {"log": "mine", "conf": "mine"})
@@ -343,11 +343,11 @@ def test_a_merge_that_is_killed_at_any_call_loses_nothing(tmp_path: Path, monkey
 
         def armed(self, copy, count=count):
             left[0] = count
-            file_by_file(self, copy)
+            take_place(self, copy)
             left[0] = 0
 
         with monkeypatch.context() as patch:
-            patch.setattr(merging.Merging, "file_by_file", armed)
+            patch.setattr(merging.Merging, "take_place", armed)
             try:
                 merge(source, target)
                 break

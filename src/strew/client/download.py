@@ -105,6 +105,8 @@ class Job:
     """What happens to the files that are at the target."""
     fleet: TicketFleet | None = None
     """The fleet of a ticket, of which the download's node is a member."""
+    keeps_store: bool = True
+    """Whether its store and its lock are in the data folder. Else that is not even created."""
     is_recorded: bool = False
     """Whether it writes and believes the records of strew.client.downloads."""
     idle_s: float | None = None
@@ -121,7 +123,7 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
         from strew.store.disk import DiskStore
         from strew.store.merge.store import MergingStore
 
-    place = place_for(job.settings, job.target, job.manifest.id)
+    place = place_for(job.settings, job.target, job.manifest.id) if job.keeps_store else None
     async with AsyncExitStack() as stack:
         renewals = await stack.enter_async_context(Tasks())
         if job.model is not None:
@@ -172,7 +174,7 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
                     turn.end()
                 yield outcome
         finally:
-            await uninterrupted(_close(store))
+            await uninterrupted(_close(store, settings.data, at))
 
 
 async def found_at_target(job: Job) -> Downloaded | None:
@@ -238,7 +240,7 @@ async def _node_for(job: Job, store: DiskStore) -> AbstractAsyncContextManager[P
     )
 
 
-async def _close(store: DiskStore) -> None:
+async def _close(store: DiskStore, data: Path | None, at: Place | None) -> None:
     """Close the store of a download, and delete what cannot be resumed, or has no chunk."""
 
     def abandon_useless() -> None:
@@ -249,6 +251,10 @@ async def _close(store: DiskStore) -> None:
     with suppress(StrewError):
         await in_thread(abandon_useless)
     await in_thread(store.close)
+    if data is not None and at is not None:
+        from strew.client.unfinished import update_unfinished
+
+        await in_thread(update_unfinished, data, at.anchor)
 
 
 def _fetch(agent: Process, job: Job, manifest: Manifest, converts: Wish | None = None) -> Wish:

@@ -98,7 +98,7 @@ class Get:
     joined: "tuple[TicketFleet, Manifest] | None" = None
     """The fleet and the manifest of the ticket, if the caller has them already."""
     leaves_nothing: bool = False
-    """If it fails, the empty folders that it has made on the way to the target are removed."""
+    """It keeps no store, and if it fails, no empty folder that it has made for the target."""
     is_embedded: bool = False
     """It is for a program: it outlasts an outage of the tracker, copies from this machine's node if
     that has it, and its files are recorded (strew.client.downloads)."""
@@ -165,6 +165,7 @@ async def getting(
             model=model,
             rules=_rules_for(request, what, ticket),
             fleet=fleet,
+            keeps_store=not request.leaves_nothing,
             is_recorded=request.is_embedded,
             idle_s=TICKET_IDLE_S if ticket else None,
         )

@@ -81,8 +81,8 @@ def get(
     A folder becomes `into`. A file does too, unless that is an existing folder. If `into` ends with
     a slash, both go inside it. Files appear once all are verified. After a call that fails or is
     cancelled, the next one resumes; if the files are there, it returns without reading them.
-    `replace` allows to replace a folder with other content. `include` and `exclude` select files,
-    each by one pattern or several."""
+    Your other files in a folder stay, and those of another name, id or ticket are kept aside unless
+    you `replace` them. `include` and `exclude` select files, each by one pattern or several."""
     selection = Selection.of(include, exclude)
     request = Get(reference=ref, replace=replace, hf_cache=hf_cache, selection=selection)
     fetched = fetching(request, into, options)

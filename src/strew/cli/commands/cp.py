@@ -62,9 +62,7 @@ _HOSTS = Parameter(  # not by `flag`: a variable must not add hosts unnoticed
 )
 _RSH = flag("--rsh", "Use this instead of ssh; it gets the host, then the remote command.")
 _REMOTE = flag("--remote-strew", "Command that runs strew on the hosts. [default: strew]")
-_CHECKSUM = switch(
-    "--checksum", "Read all files at both ends, even if their sizes and times are known."
-)
+_CHECKSUM = switch("--checksum", "Read all files at both ends, also the unchanged ones.")
 _RECEIVE = Parameter(name="--receive", show=False, negative="")
 
 

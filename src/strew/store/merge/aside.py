@@ -64,8 +64,10 @@ class Aside:
         """Close the folders."""
         for folders in self._shelves.values():
             folders.close()
+        self._shelves.clear()
         if self._fd >= 0:
             os.close(self._fd)
+            self._fd = -1
 
     def _free_place(self, shelf: str, steps: list[str], name: str) -> int | None:
         """The open folder in which a name is free. Only the last shelf makes room for it."""

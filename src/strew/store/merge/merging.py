@@ -48,8 +48,10 @@ class Merging:
 
     `signatures` are those of the files that are known to have the artifact's content."""
 
-    def __init__(self, plan: Plan, aside: Aside) -> None:
-        self._plan, self._aside = plan, aside
+    def __init__(self, plan: Plan) -> None:
+        self.plan = plan
+        self.aside = Aside(plan.survey.place)
+        self.is_one_step = False
         self._survey = survey = plan.survey
         self._manifest, self._place = survey.manifest, survey.place
         self.signatures = survey.signatures[:]
@@ -57,9 +59,17 @@ class Merging:
         self.refusals: list[str] = []
         """Paths whose permissions or times this user may not set."""
 
-    def in_one_step(self, copy: LocalCopy) -> OldVersion | None:
-        """Give a download the name of its target. Returns the old version of a folder, which has a
-        hidden name now."""
+    def take_place(self, copy: LocalCopy) -> OldVersion | None:
+        """Move the files of a verified download to the target. Returns the old version of a folder,
+        if it has a hidden name now."""
+        self.is_one_step = self.plan.is_one_step()
+        with contextlib.closing(self.aside):
+            if self.is_one_step:
+                return self._in_one_step(copy)
+            self._file_by_file(copy)
+            return None
+
+    def _in_one_step(self, copy: LocalCopy) -> OldVersion | None:
         assert copy.signatures is not None
         self.signatures, self._is_own_root = copy.signatures[:], True
         root, is_tree = self._place.root, self._manifest.is_tree
@@ -70,9 +80,9 @@ class Merging:
             folder_of(copy.placement.root) as (part_fd, part),
         ):
             old_inode = os.lstat(root).st_ino if kind_in(folder_fd, name) else 0
-            is_kept_aside = is_tree or self._plan.actions.get(0) == "replace and keep"
+            is_kept_aside = is_tree or self.plan.actions.get(0) == "replace and keep"
             if old_inode and (is_kept_aside or self._was_edited(folder_fd, name)):
-                self._aside.keep(folder_fd, name, "")
+                self.aside.keep(folder_fd, name, "")
             if is_tree:
                 with contextlib.suppress(FileNotFoundError):
                     os.unlink(name, dir_fd=folder_fd)
@@ -82,16 +92,16 @@ class Merging:
             remove_in(folder_fd, hidden.of_inode(name, old_inode, hidden.MARK))
         return None
 
-    def file_by_file(self, copy: LocalCopy) -> None:
+    def _file_by_file(self, copy: LocalCopy) -> None:
         """Move the new and changed files of a download into a folder, and delete the rest of it."""
         self._mark_as_unfinished(copy)
         with (
             _Folders.of(self._place.root) as target,
             _Folders.of(copy.placement.root) as part,
         ):
-            for path, is_folder in self._plan.leaving:
+            for path, is_folder in self.plan.leaving:
                 self._remove(target, path, is_folder=is_folder)
-            for index, action in self._plan.actions.items():
+            for index, action in self.plan.actions.items():
                 if action != "adjust":
                     self._put(part, target, index)
         shape.flush(self._survey.placement, self._manifest)
@@ -101,8 +111,8 @@ class Merging:
             remove_in(folder_fd, hidden.of_inode(target_name, copy.part_inode, hidden.MARK))
 
     def settle(self) -> Mark:
-        """Give all but a folder itself its permissions and times. Returns the target's new mark."""
-        manifest, survey, plan = self._manifest, self._survey, self._plan
+        """Give the files and folders their permissions and times. Returns the target's new mark."""
+        manifest, survey, plan = self._manifest, self._survey, self.plan
         survey.placement.close_files()
         mark = plan.staying
         for index, entry in enumerate(manifest.entries):
@@ -131,7 +141,7 @@ class Merging:
         return mark
 
     def settle_root(self) -> None:
-        """Give a folder its permissions and time, after the last hidden file has left it."""
+        """Give the folder itself its permissions and time, after its mark, which may be in it."""
         if self._manifest.is_tree:
             self._adjust(self._manifest.root, ".")
             self._survey.placement.close_files()
@@ -166,9 +176,9 @@ class Merging:
 
     def _mark_as_unfinished(self, copy: LocalCopy) -> None:
         old = self._survey.mark
-        mark = old.copy() if old else Mark(needs_inodes=self._plan.staying.needs_inodes)
+        mark = old.copy() if old else Mark(needs_inodes=self.plan.staying.needs_inodes)
         mark.record = Record(old.record.source, _UNFINISHED)
-        for index, action in self._plan.actions.items():
+        for index, action in self.plan.actions.items():
             entry = self._manifest.entries[index]
             if action != "adjust":
                 mark.add(entry.path, copy.placement.stat(entry.path), entry.target)
@@ -184,23 +194,23 @@ class Merging:
             if is_folder:
                 remove_empty(folder_fd, name)
                 return
-            if self._plan.keeps_leaving or self._was_edited(folder_fd, name):
-                self._aside.keep(folder_fd, name, path)
+            if self.plan.keeps_leaving or self._was_edited(folder_fd, name):
+                self.aside.keep(folder_fd, name, path)
             os.unlink(name, dir_fd=folder_fd)
 
     def _was_edited(self, folder_fd: int, name: str) -> bool:
         """Whether a file that was to be deleted has changed since the plan was made."""
         status = os.stat(name, dir_fd=folder_fd, follow_symlinks=False)
-        return stat.S_ISREG(status.st_mode) and not self._plan.has_judged(status)
+        return stat.S_ISREG(status.st_mode) and not self.plan.has_judged(status)
 
     def _put(self, part: "_Folders", target: "_Folders", index: int) -> None:
-        entry, action = self._manifest.entries[index], self._plan.actions[index]
+        entry, action = self._manifest.entries[index], self.plan.actions[index]
         folder_fd, name = target.parent_of(entry.path)
         kind = kind_in(folder_fd, name)
         if entry.kind == "dir" and kind == "dir":
             return
         if kind and (action != "replace" or self._was_edited(folder_fd, name)):
-            self._aside.keep(folder_fd, name, entry.path)
+            self.aside.keep(folder_fd, name, entry.path)
         if entry.kind == "dir":
             if kind:
                 with contextlib.suppress(FileNotFoundError):

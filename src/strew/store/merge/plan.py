@@ -70,6 +70,7 @@ class Plan:
         self._is_alone = True
         """Whether all at the target is strew's, and either goes or is in the artifact."""
         self._kind = kind_at(survey.place.root)
+        self._is_missing = manifest.is_tree and self._kind != "dir"
         self._mounts = {mount.point for mount in mounts.mounts()}
         try:
             self._plan()
@@ -82,14 +83,13 @@ class Plan:
     @property
     def has_new_entries(self) -> bool:
         """Whether anything is added or replaced."""
-        is_missing = self._manifest.is_tree and self._kind != "dir"
-        return is_missing or any(action != "adjust" for action in self.actions.values())
+        return self._is_missing or any(action != "adjust" for action in self.actions.values())
 
     def is_one_step(self) -> bool:
         """Whether the target is replaced by one rename. A folder must be empty or strew's alone,
         and no program may work in it."""
         place = self.survey.place
-        if not self._manifest.is_tree or self._kind != "dir":
+        if not self._manifest.is_tree or self._is_missing:
             return True
         is_kept = self.keeps_leaving and any(not each.is_folder for each in self.leaving)
         return (
@@ -137,7 +137,7 @@ class Plan:
                 yield action, entry.path if self._manifest.is_tree else self.survey.place.name
 
     def _plan(self) -> None:
-        if self._manifest.is_tree and self._kind == "dir":
+        if self._manifest.is_tree and not self._is_missing:
             root_fd = self.survey.placement.open_folder("")
             try:
                 self._look_into(root_fd, "", self.rules.selection.top())
@@ -145,7 +145,8 @@ class Plan:
                 os.close(root_fd)
         emptied = {each.path for each in self.leaving if each.is_folder}
         for index, entry in enumerate(self._manifest.entries):
-            status = None if entry.path in emptied else self.survey.status(entry.path)
+            is_free = self._is_missing or entry.path in emptied
+            status = None if is_free else self.survey.status(entry.path)
             if action := self._action_for(index, entry, status):
                 self.actions[index] = action
                 if status is not None:
@@ -154,7 +155,7 @@ class Plan:
             self._is_alone &= bool(self.is_own[index])
         paths = [self._manifest.entries[i].path for i, a in self.actions.items() if a != "adjust"]
         paths += (each.path for each in self.leaving)
-        if self._manifest.is_tree:
+        if self._manifest.is_tree and not self._is_missing:
             for folder in {path.rpartition("/")[0] for path in paths}:
                 self._require_writable(folder)
 

@@ -19,7 +19,6 @@ from strew.store.chunks.copy import LocalCopy, OldVersion
 from strew.store.chunks.placement import SIGNATURE_WORDS, Placement, sign
 from strew.store.disk import DiskStore
 from strew.store.merge import messages
-from strew.store.merge.aside import Aside
 from strew.store.merge.merging import Merging
 from strew.store.merge.place import Place
 from strew.store.merge.plan import Plan
@@ -93,12 +92,19 @@ class MergingStore(DiskStore):
 
     def finish(self, artifact: ArtifactId) -> Path:
         """Merge a complete download into the target. Raises as `DiskStore.finish` does."""
+        self.flush(artifact)  # first, so that the plan is fresh when it is carried out
+        with self._changing(artifact, "install"):
+            copy, survey = self._catalogue.downloads.get(artifact), self._survey
+            if copy is not None and survey is not None and copy.have.complete:
+                _decide(survey, copy)
+                survey.mark = self._place.read_mark()
+                self._merging = Merging(Plan(survey, self._rules))
         super().finish(artifact)
         merging, self._merging = self._merging, None
         if merging is not None:
             with self._changing(artifact, "install"):
-                merging.settle_root()
-            self._notes += messages.of_refusals(merging.refusals, self._place)
+                self._settle(merging)
+                self._catalogue.places(artifact)[0].set_signatures(merging.signatures)
         return Path(self._place.root)
 
     def notes(self, artifact: ArtifactId) -> tuple[str, ...]:
@@ -146,10 +152,7 @@ class MergingStore(DiskStore):
         """Serve a target that has all files, and needs no `.part`."""
         manifest, catalogue, anchor = plan.survey.manifest, self._catalogue, self._place.anchor
         self._remove_other_parts(None)
-        with contextlib.closing(Aside(self._place)) as aside:
-            merging = Merging(plan, aside)
-            with repair.excluded(anchor, repair.WAIT_S):
-                self._settle(plan, merging, aside, in_one_step=False)
+        self._settle(merging := Merging(plan))
         placement = Placement(catalogue.pool, anchor, manifest.is_tree)
         copy = catalogue.open_complete(manifest, placement, "installed", merging.signatures)
         catalogue.record_complete(copy)
@@ -157,31 +160,25 @@ class MergingStore(DiskStore):
     def _take_place(
         self, copy: LocalCopy, former: LocalCopy | None, keep: Callable[[str], None] | None
     ) -> OldVersion | None:
-        survey, old = self._survey, None
-        assert survey is not None
-        _decide(survey, copy)
-        survey.mark = self._place.read_mark()
-        plan = Plan(survey, self._rules)
-        with contextlib.closing(Aside(self._place)) as aside:
-            merging, in_one_step = Merging(plan, aside), plan.is_one_step()
-            if in_one_step:
-                old = merging.in_one_step(copy)
-            else:
-                merging.file_by_file(copy)
-            self._settle(plan, merging, aside, in_one_step=in_one_step)
-        copy.set_signatures(merging.signatures)
+        assert self._merging is not None
+        old = self._merging.take_place(copy)
+        copy.set_signatures(self._merging.signatures[:])
         return old
 
-    def _settle(self, plan: Plan, merging: Merging, aside: Aside, *, in_one_step: bool) -> None:
-        mark = merging.settle()
-        self._merging, self.merged = merging, plan.summary(in_one_step=in_one_step)
-        self._notes += messages.of_merge(plan, aside, in_one_step=in_one_step)
-        try:
-            if in_one_step or not mark.is_in(plan.survey.mark):
-                self._place.write_mark(mark)
-        except OSError as error:
-            if plan.has_new_entries:
-                self._notes.append(messages.of_lost_mark(error, self._place))
+    def _settle(self, merging: Merging) -> None:
+        plan, in_one_step = merging.plan, merging.is_one_step
+        self.merged = plan.summary(in_one_step=in_one_step)
+        self._notes += messages.of_merge(plan, merging.aside, in_one_step=in_one_step)
+        with repair.excluded(self._place.anchor, repair.WAIT_S):
+            mark = merging.settle()
+            try:
+                if plan.has_new_entries or plan.leaving or not mark.is_in(plan.survey.mark):
+                    self._place.write_mark(mark)
+            except OSError as error:
+                if plan.has_new_entries:
+                    self._notes.append(messages.of_lost_mark(error, self._place))
+            merging.settle_root()
+        self._notes += messages.of_refusals(merging.refusals, self._place)
 
     def _other_parts(self, artifact: ArtifactId | None) -> list[str]:
         """The paths of the interrupted downloads to the target, except that of an artifact."""
