@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
+from strew.client.copy.introductions import UNSHARED
 from strew.settings.quantity import MIB
 from tests.cli.processes import Done, Running, until
 from tests.copy.networks import (
@@ -132,20 +133,37 @@ def test_hosts_that_let_in_only_ssh_get_a_copy_each(networks: Networks, is_hidde
         machine.firewall(*ONLY_SSH)
     done = cp(sender, hosts, "--json")
     assert done.code == 0 and have_it(hosts)
-    warnings = "".join(warnings_in(done))
-    assert "cannot connect to each other" in warnings and "a" in warnings and "b:" in warnings
+    assert warnings_in(done) == [f"a, b: {UNSHARED}"]
 
 
 def test_a_host_that_reaches_only_other_hosts_gets_it_from_them(networks: Networks) -> None:
     sender, hosts = sender_in(networks), [networks.machine(name) for name in "abc"]
-    networks.nat(2)
-    networks.forbid(
-        f"-s {hosts[0].address} -o bridge2 ! -p tcp",
-        f"-s {hosts[0].address} -o bridge2 -p tcp ! --sport 22",
-    )
+    towards = f"-s {hosts[0].address} -o bridge2"
+    networks.forbid(f"{towards} ! -p tcp", f"{towards} -p tcp ! --sport 22")
     done = cp(sender, hosts, "--json")
     assert done.code == 0 and have_it(hosts) and not warnings_in(done)
     assert copies_sent(sender) < 1.3
+
+
+def test_groups_that_cannot_connect_get_a_copy_each(networks: Networks) -> None:
+    sender = sender_in(networks)
+    hosts = [networks.machine(f"gpu{number}", 3 + number % 2) for number in range(4)]
+    networks.nat(2, "-i bridge3 -o bridge4", "-i bridge4 -o bridge3")
+    done = cp(sender, hosts, "--json", "--rate", "8MiB/s")
+    assert done.code == 0 and have_it(hosts) and not warnings_in(done)
+    assert copies_sent(sender) < 2.5
+
+
+def test_a_dry_run_works_behind_nat(networks: Networks) -> None:
+    """The two files share a chunk, so a host must read it to tell which one has changed."""
+    sender, hosts = sender_in(networks), [networks.machine(name) for name in "ab"]
+    networks.nat(2)
+    write = "mkdir -p $0; printf same > $0/first; printf $1 > $0/second"
+    sender.run("sh", "-c", write, "m", "new")
+    hosts[0].run("sh", "-c", write, "in/m", "old")
+    done = cp(sender, hosts, "--dry-run", "--json", source="m")
+    assert done.code == 0 and not (hosts[1].folder / "in").exists(), done.out
+    assert [host["fetched_bytes"] for host in done.final["copied"]] == [len("samenew"), 0]
 
 
 @pytest.mark.parametrize(("own", "theirs"), [("6", "6,6"), ("46", "4,6,46")])

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count, islice
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -31,8 +31,8 @@ SINGLE_SCOUTS: Final = 2
 """After so many have failed, two go for each that fails: the cause may be the same on all hosts."""
 
 UNSHARED: Final = (
-    "it and the other hosts cannot connect to each other, so this machine sent it a copy of its "
-    "own (open a port between the hosts for TCP and UDP, and give --listen :PORT)"
+    "no connection to the other hosts, so this machine sent a whole copy there (open a port "
+    "between the hosts for TCP and UDP, and give --listen :PORT)"
 )
 
 
@@ -66,9 +66,9 @@ class Guest:
     has_met: bool | None = None
     """Whether it has reached another host or was reached by one; None if that was not tried."""
 
-    def on_met(self, place: Any) -> None:
+    def on_met(self, place: object) -> None:
         """It has reached the node at this place of its introduction, or with None no node."""
-        if place in range(len(self.told_of)):
+        if isinstance(place, int) and 0 <= place < len(self.told_of):
             self.has_met = self.told_of[place].has_met = True
             return
         for guest in (self, *self.told_of):

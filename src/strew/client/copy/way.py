@@ -100,7 +100,8 @@ class Way:
             return contact._replace(is_tunnel=True)
         raise UnavailableError(
             "cannot reach the sender, not even through the remote shell",
-            hint="check that the remote shell passes binary data on unchanged",
+            hint=f"check that no firewall there blocks {tunnel.host}, and that the remote shell "
+            "passes binary data on unchanged",
         )
 
     @asynccontextmanager

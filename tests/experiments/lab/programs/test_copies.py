@@ -73,20 +73,20 @@ async def test_each_failing_host_is_named_with_its_remedy(temporary: Path) -> No
         before = await start_sshd(bench, [good, closed, walled, full])
         only_ssh = "-A INPUT -p tcp --syn ! --dport 22 -j DROP", "-A INPUT -p udp -j DROP"
         firewall(closed.namespace, *only_ssh)
-        firewall(walled.namespace, "-A OUTPUT -p tcp --syn -j DROP")
+        firewall(walled.namespace, "-A OUTPUT -o eth0 -p tcp --syn -j DROP")
         (full.folder / "small").touch()
         mount = "if [ -e small ]; then mkdir in; mount -t tmpfs -o size=1m none in; fi"
         remote = f"{mount}; exec {shlex.join(STREW)}"  # in the mounts of that host's sshd alone
         hosts = ",".join(host.address for host in bench.machines)
         code, result = await cp(bench, before, f"{hosts}:in", "--remote-strew", remote)
         assert code == 8
-        assert [host["host"] for host in result["copied"]] == [good.address, closed.address]
+        copied = [host["host"] for host in result["copied"]]
+        assert copied == [good.address, closed.address, walled.address]
         failed = {host["host"]: host for host in result["failed"]}
-        assert "firewall" in failed[walled.address]["hint"]
         assert "sshd runs there" in failed[dead.address]["hint"]
         assert failed[full.address]["code"] == "disk" and failed[full.address]["hint"]
-        assert os.listdir(walled.folder) == []
-        assert [path.name for path in good.folder.rglob("*")] == ["in", "w"]
+        for host in (good, walled):
+            assert [path.name for path in host.folder.rglob("*")] == ["in", "w"]
 
 
 @needs_nat
