@@ -20,11 +20,13 @@ from typing import Any
 import pytest
 
 import strew
+from strew.client.copy.bundle.elf import portable
 from strew.client.copy.bundle.making import LEFT_OUT
 from strew.client.copy.bundle.parts import CODE, make_parts
 from strew.client.copy.bundle.script import FUNCTIONS
 from tests.cli.processes import PATIENCE_S, Done, until
 from tests.copy.networks import ONLY_SSH, STREW, Machine, Networks, open_networks
+from tests.copy.slurm_cluster import SUITES, cluster_of
 from tests.programs import program
 from tests.upgrade.released import LAST, released
 from tests.users import OTHER, OWNER, ROOT_ONLY
@@ -58,7 +60,7 @@ def networks() -> Iterator[Networks]:
 
 @pytest.fixture
 def sender(networks: Networks) -> Machine:
-    machine = networks.machine("sender")
+    machine = networks.machine("sender", network=2)
     (machine.folder / "weights").write_bytes(WEIGHTS)
     return machine
 
@@ -88,15 +90,16 @@ def write_program(path: Path, text: str) -> None:
 
 @pytest.mark.long
 def test_each_part_is_sent_once(networks: Networks, sender: Machine) -> None:
-    """The hosts fetch it by bash, by Python and by nc."""
+    """The hosts fetch it by bash, by Python and by nc. The sender is behind NAT."""
     lacks = (NO_PYTHON, ":", hiding("/bin/bash"), f"{NO_PYTHON}; {hiding('/bin/bash')}")
     hosts = [networks.machine(f"h{n}", setup=f"{NO_STREW}; {lack}") for n, lack in enumerate(lacks)]
     program("nc")
+    networks.nat(2)
     done = cp(sender, "h[0-3]", "--json")
     assert done.code == 0 and not events_in(done, "warning"), done.out
     (brought,) = events_in(done, "brought")
     assert brought["hosts"] == 4 and brought["sent_bytes"] == brought["size_bytes"]
-    assert sender.traffic().sent_bytes < 1.1 * brought["size_bytes"] + 4 * len(WEIGHTS)
+    assert sender.traffic().sent_bytes < 1.1 * brought["size_bytes"] + 1.5 * len(WEIGHTS)
     assert all(map(has_only_the_files, hosts))
 
 
@@ -197,6 +200,18 @@ def test_nothing_remains(networks: Networks, sender: Machine, end: str) -> None:
 
 
 @pytest.mark.long
+def test_the_nodes_of_a_slurm_job_get_it(tmp_path: Path) -> None:
+    """They have no router, and the variables of the login at which the job was submitted."""
+    with cluster_of(SUITES[0], tmp_path / "log") as cluster:
+        write_program(cluster.home / "bin/strew", "exit 1")
+        (cluster.home / "weights").write_bytes(WEIGHTS)
+        variables = "PATH=$HOME/bin:$PATH TMPDIR=/run/local SSH_CONNECTION='a 1 10.0.0.100 22'"
+        said = cluster.batch("-N2", f"{variables} {shlex.join(STREW)} cp weights :/run/local")
+        assert "brought along to 2 hosts" in said and "could not take" not in said
+        assert os.listdir(cluster.local("n1")) == os.listdir(cluster.local("n2")) == ["weights"]
+
+
+@pytest.mark.long
 async def test_the_code_has_all_that_a_host_may_import() -> None:
     """Also what strew imports only inside a function, and nothing that only tests use."""
     (part,) = await make_parts([CODE])
@@ -221,6 +236,21 @@ async def test_the_code_has_all_that_a_host_may_import() -> None:
         "obstore",
         "strew_experiments",
     }
+
+
+@pytest.mark.parametrize("tags", ["--enable-new-dtags", "--disable-new-dtags"])
+def test_a_binary_loses_its_search_paths_and_still_runs(tmp_path: Path, tags: str) -> None:
+    built = tmp_path / "program"
+    flags = ["-g", f"-Wl,{tags},-rpath,/tmp/planted", "-o", str(built), "-xc", "-"]
+    subprocess.run([program("gcc"), *flags], input=b"int main() { return 7; }", check=True)
+    showing = [program("readelf"), "--dynamic", str(built)]
+    assert b"planted" in subprocess.check_output(showing)
+    binary = portable(built)
+    assert len(binary.content) < built.stat().st_size and binary.needed[0].startswith("libc.")
+    built.write_bytes(binary.content)
+    shown = subprocess.check_output(showing)
+    assert b"NEEDED" in shown and b"PATH)" not in shown
+    assert subprocess.run([built]).returncode == 7
 
 
 SHELLS = pytest.mark.parametrize("shell", ["dash", "bash --posix", "busybox sh"])
