@@ -413,17 +413,19 @@ async def test_no_mirror_is_open_by_default() -> None:
 def test_another_node_goes_on_when_the_reader_dies(tmp_path: Path) -> None:
     size_bytes = 20_000_000
     whole = content(12, size_bytes)
-    with Members(tmp_path) as fleet, Source({"/file": whole}, rate=8e6) as source:
+    with Members(tmp_path) as fleet, Source({"/file": whole}) as source, ExitStack() as stack:
+        pause = source.pauses[3 * size_bytes // 4] = threading.Event()
         tracker = fleet.tracker("tracker")
         nodes = [fleet.member(name, *MIRROR, by=[tracker.at]) for name in NAMES]
-        with ThreadPoolExecutor() as pool:
-            got = {node: pool.submit(read, node, source.url("/file")) for node in nodes}
-            until(lambda: source.sent_bytes > size_bytes // 2, "half of it", WITHIN_S)
-            (reader,) = (node for node in nodes if source_bytes(node))
-            reader.kill()
-            for node in nodes:
-                if node is not reader:
-                    assert got[node].result() == whole
+        fleet.all_know()
+        answers = {node: stack.enter_context(opened(node, source.url("/file"))) for node in nodes}
+        begun = {node: answer.read(size_bytes // 2) for node, answer in answers.items()}
+        (reader,) = (node for node in nodes if source_bytes(node))
+        reader.kill()
+        pause.set()
+        for node in nodes:
+            if node is not reader:
+                assert begun[node] + answers[node].read() == whole
         assert source.sent_bytes < 1.5 * size_bytes, "it was not read again from the start"
 
 
