@@ -168,10 +168,20 @@ def test_ctrl_c_at_a_question(networks: Networks, sender: Machine) -> None:
 def test_without_a_terminal_no_password_is_tried(
     networks: Networks, sender: Machine, flags: tuple[str, ...]
 ) -> None:
-    host = with_password(networks, "a")
-    done = sender.run("setsid", "--wait", *STREW, *cp_words("file", "a", *flags))
+    """Also at a jump host. A key with a passphrase does not keep ssh from trying the next one."""
+    host, _ = with_password(networks, "a"), networks.machine("b")
+    jump = networks.machine("jump", forwards=True, setup=LOGGED)
+    behind = networks.machine("behind")
+    keys = sender.folder.parent
+    assert sender.run("cp", str(keys / "user"), "locked").code == 0
+    assert sender.run("ssh-keygen", "-p", "-a1", "-P", "", "-N", "secret", "-f", "locked").code == 0
+    configure(sender, "Host b\nProxyJump a\nHost behind\nProxyJump jump")
+    configure(sender, "Host jump\nIdentityFile ~/locked")
+    done = sender.run("setsid", "--wait", *STREW, *cp_words("file", "a,b,behind", *flags))
     assert done.code == 8 and "or at a terminal" in done.err
+    assert "b: ssh has no terminal for its question: user@" in done.err
     assert "Failed" not in log_of(host)
+    assert (behind.folder / "in/file").exists() and "Accepted" in log_of(jump)
 
 
 def test_a_login_that_sshd_drops_is_repeated(networks: Networks, sender: Machine) -> None:

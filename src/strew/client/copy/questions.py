@@ -37,12 +37,15 @@ class Questions:
         """Seconds, which stand still while a question is open."""
         return (self._asking_since_s or time.monotonic()) - self._asked_s
 
-    def new_line(self) -> "Line | None":
-        """None if nobody could answer: without a terminal, and in the background."""
+    def new_line(self, *, is_needed: bool) -> "Line | None":
+        """Without a terminal, and in the background, nobody could answer. A shell then gets a line
+        only if that `is_needed`, to notice its questions. None also if the system has none left."""
         with suppress(OSError, termios.error), _terminal() as terminal:
             if os.tcgetpgrp(terminal) == os.getpgrp():
                 self._modes = self._modes or termios.tcgetattr(terminal)
                 return Line(self._modes)
+        with suppress(OSError):
+            return Line(None) if is_needed else None
         return None
 
     async def relay(self, line: "Line", preface: Callable[[], str]) -> None:
@@ -79,17 +82,19 @@ class Questions:
 class Line:
     """The pseudo-terminal of one shell. It costs two descriptors, and one after the login."""
 
-    def __init__(self, modes: list[Any]) -> None:
-        """Raises OSError if the system has none left."""
+    def __init__(self, modes: list[Any] | None) -> None:
+        """`modes`: those of the user's terminal. Raises OSError if the system has none left."""
+        self.is_attended = modes is not None
         self.has_asked = False
         self.master, slave = os.openpty()
         self._login = ExitStack()
         self._login.callback(os.close, slave)  # without a slave, the master cannot be read
         self._name = os.ttyname(slave)
         os.set_blocking(self.master, False)
-        modes = [*modes]
-        modes[_OUTPUT_MODES] &= ~termios.OPOST  # the user's terminal does that
-        termios.tcsetattr(slave, termios.TCSANOW, modes)
+        if modes is not None:
+            modes = [*modes]
+            modes[_OUTPUT_MODES] &= ~termios.OPOST  # the user's terminal does that
+            termios.tcsetattr(slave, termios.TCSANOW, modes)
 
     def command(self, words: Sequence[str]) -> list[str]:
         """The command that runs `words` at this terminal, if it is started in a new session: the
@@ -99,6 +104,17 @@ class Line:
     @property
     def hides_input(self) -> bool:
         return not termios.tcgetattr(self.master)[_LOCAL_MODES] & termios.ECHO
+
+    async def question(self) -> str:
+        """Wait for a question that needs the user, and return its last line. A key with a
+        passphrase is passed over, as ssh does without a terminal."""
+        while True:
+            await _readable([self.master], None)
+            asked = os.read(self.master, READ_BYTES).decode(errors="replace").rpartition("\n")[2]
+            if "passphrase" in asked:
+                os.write(self.master, b"\n")
+            elif asked.strip():
+                return asked.strip()
 
     def end_login(self) -> None:
         self._login.close()

@@ -186,6 +186,7 @@ class Session:
         self._said = b""
         self._unread: dict[str, Any] | None = None
         self._has_started = False
+        self._refused = ""
 
     @property
     def has_ended(self) -> bool:
@@ -198,12 +199,24 @@ class Session:
         await self._listen()
         self.send(_SAY_SHELL + script)
         async with Tasks() as tasks:
-            if self._terminal is not None:
-                tasks.start(questions.relay(self._terminal, self._news))
+            if line := self._terminal:
+                tasks.start(
+                    questions.relay(line, self._news) if line.is_attended else self._refuse(line)
+                )
             await self._event(questions.clock)
         if self._terminal is not None:
             self._terminal.end_login()
-        self._has_started, self._said = True, b""
+        self._has_started = True
+
+    async def _refuse(self, line: Line) -> None:
+        """End the shell at a question that nobody can answer, before its login fails."""
+        self._refused = await line.question()
+        self._signal(signal.SIGTERM)
+
+    def _signal(self, number: int) -> None:
+        if self._process.poll() is None:
+            with suppress(OSError):
+                os.killpg(self._process.pid, number)
 
     async def _listen(self) -> None:
         loop = asyncio.get_running_loop()
@@ -293,6 +306,11 @@ class Session:
         """The error for a shell that has ended too early."""
         lines, code, strew = self._lines_said(), self._process.returncode, self._shell.strew
         last = lines[-1] if lines else f"{self._command[0]} ended with exit code {code}"
+        if self._refused:
+            return UnavailableError(
+                f"ssh has no terminal for its question: {self._refused}",
+                hint="run this at a terminal, or log in to the jump host without a prompt",
+            )
         if strew and code in (_NOT_ALLOWED, _NOT_FOUND):
             verb = "find" if code == _NOT_FOUND else "run"
             return ConfigurationError(
@@ -322,12 +340,10 @@ class Session:
                 while self._process.poll() is None:
                     await self._line()
         for number in (signal.SIGTERM, signal.SIGKILL):
-            if self._process.poll() is None:
-                with suppress(OSError):
-                    os.killpg(self._process.pid, number)
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_EVERY_S):
-                        await self._ended()
+            self._signal(number)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LOOK_EVERY_S):
+                    await self._ended()
         if self._output is not None:
             self._output.close()
         asyncio.get_running_loop().remove_reader(self._errors)
@@ -341,11 +357,13 @@ async def session_with(
     """Log in at a host, and run a line there. Raises UnavailableError if the login fails."""
     async with AsyncExitStack() as stack:
         launcher, line = shell.launcher, None
-        if isinstance(launcher, Ssh) and (line := questions.new_line()) is not None:
+        command = launcher.command(host)
+        if isinstance(launcher, Ssh) and (
+            line := questions.new_line(is_needed=launcher.tries_passwords)
+        ):
             stack.callback(line.close)
-            command = await launcher.asking_command(host)
-        else:
-            command = launcher.command(host)
+            if line.is_attended:
+                command = await launcher.asking_command(host)
         session = Session(shell, host, command, line)
         try:
             await session.start(script, questions)

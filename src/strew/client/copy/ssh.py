@@ -79,8 +79,14 @@ class Ssh:
         self._is_own = rsh is None
         self._is_ssh = os.path.basename(program) == "ssh" and _are_options(self._options)
 
+    @property
+    def tries_passwords(self) -> bool:
+        """Whether it may try empty passwords if it has no terminal. BatchMode prevents that, but
+        ssh does not pass it on to the ssh for a jump host."""
+        return self._is_ssh and not _has_askpass(os.environ)
+
     def command(self, host: str) -> list[str]:
-        """It asks nothing: without a terminal, ssh would try empty passwords."""
+        """The command for a login at which nobody could answer."""
         options = [_TIMEOUT] if self._is_own else []
         if self._is_own or not _has_askpass(os.environ):
             options.append("-oBatchMode=yes")
