@@ -562,6 +562,7 @@ class Process:
             limited=tracker is None,
             seeds=seeds,
             is_member=self._is_member,
+            has_dht=self._confinement is None,  # it would keep entries for any artifact
             reached_at=first_host(
                 self.settings.listen, seeds or (), prefers_ipv4=self._prefers_ipv4
             ),

@@ -71,6 +71,7 @@ async def narrowed(job: Job, selection: Selection, out: Listener) -> AsyncIterat
         manifest = await in_thread(excerpt.manifest, supply.digests)
         if (fleet := job.fleet) is not None:  # else the sharer would plan with this machine
             fleet = replace(fleet, settings=structs.replace(fleet.settings, follow=()))
+            fleet = replace(fleet, confinement=replace(fleet.confinement, excerpt=manifest.id))
         yield replace(job, manifest=manifest, excerpt=supply, fleet=fleet)
 
 

@@ -93,7 +93,8 @@ class Node:
 
     `host` is this node's address for trackers; by default the one that they see. `reached_at` is
     its address for members. `incarnation` must grow from one run of the node to the next. `admits`
-    says which publications are trusted. `seeds`, `is_member` and `known`: see strew.node.sources.
+    says which publications are trusted. `seeds`, `is_member`, `has_dht` and `known`: see
+    strew.node.sources.
     """
 
     def __init__(
@@ -114,6 +115,7 @@ class Node:
         limited: bool = True,
         seeds: Sequence[tuple[str, int]] | None = None,
         is_member: bool = True,
+        has_dht: bool = True,
         reached_at: str = "",
         incarnation: int = 0,
         known: Sequence[Member] = (),
@@ -141,6 +143,7 @@ class Node:
             limited=limited,
             seeds=seeds,
             is_member=is_member,
+            has_dht=has_dht,
             known=known,
             admits=admits,
         )

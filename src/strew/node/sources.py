@@ -99,7 +99,8 @@ _FOR_TRACKERS = (AnnounceAnswered, AnnounceFailed, Nudge)
 class PeerSources:
     """The trackers, gossip and hash table of one node. `seeds` are the addresses of bootstrap
     nodes; with None there is neither gossip nor hash table. A process that runs for one transfer is
-    not a member: it uses the hash table alone, and only to search."""
+    not a member: it uses the hash table alone, and only to search. A member can do without the
+    hash table (`has_dht`)."""
 
     def __init__(
         self,
@@ -112,6 +113,7 @@ class PeerSources:
         limited: bool,
         seeds: Sequence[Address] | None,
         is_member: bool = True,
+        has_dht: bool = True,
         known: Sequence[Member] = (),
         admits: Admits = admit_all,
     ) -> None:
@@ -130,8 +132,9 @@ class PeerSources:
             own_rng = random.Random(rng.getrandbits(64))
             earlier = own_rng.sample(known, min(BOOTSTRAP_MAX, len(known)))
             bootstrap = (*seeds, *((member.host, member.port) for member in earlier))
-            node_id = node_id_of(me.id)
-            self._dht = Dht(node_id, own_rng, now, me.port, bootstrap, read_only=not is_member)
+            if has_dht:
+                node_id = node_id_of(me.id)
+                self._dht = Dht(node_id, own_rng, now, me.port, bootstrap, read_only=not is_member)
             if is_member:
                 member = Member(
                     me.id, me.host, me.port, me.zone, encoded_follows(me.follows), me.incarnation

@@ -1,7 +1,8 @@
 """What the node of a ticket accepts from others: only what reading one artifact needs.
 
 A ticket has a fleet key, with which its holder could do all that a member can. So each way into
-the node asks here, and whatever is not listed is refused, also a route that is added later.
+the node asks here, and whatever is not listed is refused, also a route that is added later. Such
+a node has no part in the hash table: gossip tells it who has the artifact.
 """
 
 from dataclasses import dataclass
@@ -27,6 +28,8 @@ class Confinement:
 
     reference: str
     artifact: ArtifactId | None = None
+    excerpt: ArtifactId | None = None
+    """The files that this node has selected. It shares them with those who selected the same."""
 
     def check_request(self, op: str, artifact: str | None) -> None:
         """Raises DeniedError unless an HTTP request is allowed. `artifact` is the id in its
@@ -39,7 +42,8 @@ class Confinement:
 
     def admits_message(self, message: Wire) -> bool:
         """Whether a message of a peer is about the artifact, or about the link (swarm 0)."""
-        return self.artifact is None or message.swarm in (0, swarm_key_of(self.artifact))
+        own = self.excerpt or self.artifact
+        return own is None or message.swarm in (0, swarm_key_of(own))
 
     def admits_name(self, record: Publication) -> bool:
         """Whether a record gives the artifact its name. Evictions are withdrawn names too."""
