@@ -12,7 +12,7 @@ from tests.mirrors.pulls import App, pull, site_in
 from tests.mirrors.registry import Front, Registry, image, layer
 from tests.mirrors.runtimes import Containerd, Skopeo
 from tests.test_strict import Strict
-from tests.upgrade.conftest import last as last
+from tests.upgrade.conftest import third as third
 
 
 def use_with_certificate(containerd: Containerd, app: App, node: Machine, files: TlsFiles) -> None:
@@ -54,7 +54,7 @@ def test_in_profile_strict_a_runtime_needs_a_certificate(tmp_path: Path) -> None
 def test_images_are_pulled_in_a_fleet_with_released_processes(
     tmp_path: Path, third: tuple[str, ...], first: str
 ) -> None:
-    """A runtime whose node is of the last release goes to the registry."""
+    """A runtime whose node is of the third release goes to the registry."""
     with site_in(tmp_path) as site, Containerd(tmp_path / "containerd") as containerd:
         wrapped = third if first.startswith("released") else ()
         start = site.fleet.tracker if first.endswith("tracker") else site.fleet.member

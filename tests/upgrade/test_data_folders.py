@@ -55,7 +55,7 @@ def goes_on(members: Members, tracker: Process, node: Process, files: dict[str, 
     (members.folder / "copy").unlink()
 
 
-@pytest.mark.parametrize("release", ["old", "last"])
+@pytest.mark.parametrize("release", ["old", pytest.param("third", marks=pytest.mark.long), "last"])
 def test_each_version_opens_the_folders_of_the_other(
     tmp_path: Path, request: pytest.FixtureRequest, release: str
 ) -> None:

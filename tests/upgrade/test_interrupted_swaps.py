@@ -15,6 +15,8 @@ SCRIPT = Path(__file__).with_name("swaps.py")
     [
         *(("today", "today"), ("second", "today")),
         pytest.param("today", "second", marks=pytest.mark.long),
+        pytest.param("third", "today", marks=pytest.mark.long),
+        pytest.param("today", "third", marks=pytest.mark.long),
         pytest.param("last", "today", marks=pytest.mark.long),
         pytest.param("today", "last", marks=pytest.mark.long),
     ],
