@@ -3,7 +3,7 @@ the download without anybody's help, and fetches at most 8 chunks again.
 
 The points are all system calls of an undisturbed run, each dies on the way into its call. What a
 thread calls on the file and its claims, and on the index, is counted apart from the rest, so that
-every one of these calls is hit.
+every one of these calls is hit. Only of the many like writes, some stand for the others (STRIDES).
 """
 
 import contextlib
@@ -56,6 +56,11 @@ WITHIN_S = 60.0
 FLEETS = 2
 """Side by side: each point is two lives of a node, most of each on one core."""
 
+STRIDES = {"part": 4, "claims": 4, "index": 2, "floors": 2}
+"""Between the first and the last few writes to these files, one in so many is a point. The chunks
+in the middle of a download are alike, and SQLite writes each page of its log in two calls."""
+ENDS = 4
+
 REMOVES = "unlinkat"
 """What an old tree is removed by, in the order of its folder, which differs from life to life: at
 which of its files a life ends is chance."""
@@ -64,13 +69,18 @@ WHOLE = ("node.id", "names.json", "tokens.json", "admin.token", "incarnation", "
 """Files of a data folder that are written as a whole, by several threads."""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, order=True)
 class Point:
     """The n-th of some calls, on one kind of files or on all others."""
 
     place: str
     calls: str
     number: int
+
+    def is_tried(self, last_number: int) -> bool:
+        """Whether a node is killed here; see STRIDES."""
+        stride = STRIDES.get(self.place, 1) if self.calls == "pwrite64" else 1
+        return not (ENDS < self.number <= last_number - ENDS and self.number % stride)
 
 
 @dataclass
@@ -172,7 +182,8 @@ class Victims:
                     counted[thread, place, call[0]] += 1
                 place = touched[0] if touched else ""
                 points[Point(place, call[0], counted[thread, place, call[0]])] = None
-        return list(points), hit
+        last = {(point.place, point.calls): point.number for point in sorted(points)}
+        return [point for point in points if point.is_tried(last[point.place, point.calls])], hit
 
     def left_on_disk(self, into: Path) -> tuple[set[int], set[int]]:
         """The chunks that lie on a dead node's disk, and those of them that it could claim."""
