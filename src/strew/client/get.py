@@ -134,11 +134,9 @@ async def getting(
         if ticket is not None:
             from strew.client.tickets.fleet import joined
 
-            if request.joined is not None:
-                fleet, manifest = request.joined
-            else:
-                fleet, manifest = await running.enter_async_context(joined(ticket, settings))
-            settings = msgspec.structs.replace(fleet.settings, data=settings.data)
+            found = request.joined or await running.enter_async_context(joined(ticket, settings))
+            fleet, manifest = found
+            settings = msgspec.structs.replace(found[0].settings, data=settings.data)
             what = Found(manifest.id, manifest.name, None)
         elif wanted is None:
             origin = await running.enter_async_context(connected(settings))
