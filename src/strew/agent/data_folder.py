@@ -27,13 +27,11 @@ from strew.store.system.private import make_private_folder, remedy_for
 from strew.tasks import in_thread, running
 from strew.tracker.clock import SteadyClock, follow_system
 from strew.tracker.followers import AWAY_FOR_S
-from strew.tracker.recording_files import RecordingFiles
-from strew.tracker.service import Tracker
-from strew.tracker.sqlite import SqliteState
 from strew.tracker.state import StateStore
 
 if TYPE_CHECKING:  # its driver is an extra
     from strew.tracker.database import Database
+    from strew.tracker.service import Tracker
     from strew.tracker.sharing import Sharing
 
 PEER_ID_FILE = "node.id"
@@ -97,6 +95,10 @@ async def open_tracker(
     """A tracker with its state in `folder`, or in a `database` that it shares with others; `host`
     is where others reach this machine. `trusting` signs and verifies names. For `away_for_s` see
     strew.tracker.followers."""
+    from strew.tracker.recording_files import RecordingFiles  # nodes need none of these
+    from strew.tracker.service import Tracker
+    from strew.tracker.sqlite import SqliteState
+
     clock = SteadyClock()
     sharing: Sharing | None = None
     if database is None:

@@ -103,7 +103,6 @@ from strew.tracker.clock import SteadyClock
 from strew.tracker.fleet import FleetView
 from strew.tracker.followers import Followers
 from strew.tracker.observer import Observer
-from strew.tracker.service import Tracker
 from strew.transfer.clients import (
     CLIENTS_MAX,
     CLIENTS_PER_HOST_MAX,
@@ -117,6 +116,7 @@ from strew.transfer.port import HttpFactory, Identity
 
 if TYPE_CHECKING:
     from strew.agent.trust.securing import Security
+    from strew.tracker.service import Tracker
 
 HAND_OVER_MAX_S = 15.0
 """Timeout for passing on chunks that only this node has, when it is stopped. Lower: more of them

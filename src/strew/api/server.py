@@ -13,7 +13,6 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from strew.api.events import EventFeed
 from strew.api.gate import Gate, Handler
-from strew.api.openapi import document
 from strew.api.values import DATABASE
 from strew.content.manifest import MANIFEST_BYTES_MAX
 from strew.security.access.routes import route_of
@@ -70,6 +69,8 @@ def application(
 
     @cache  # it takes a twelfth of a node's start, and most nodes are never asked for it
     def described() -> bytes:
+        from strew.api.openapi import document
+
         return msgspec.json.encode(document(map(route_of, served)))
 
     async def readyz(request: web.Request) -> web.StreamResponse:

@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection, Mapping
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
@@ -45,7 +45,9 @@ from strew.store.system import reserve
 from strew.store.system.usage import Uses, common_folder
 from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
-from strew.tracker.service import Tracker
+
+if TYPE_CHECKING:
+    from strew.tracker.service import Tracker
 
 CHECK_EVERY_S = 30.0
 

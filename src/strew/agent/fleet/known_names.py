@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable
-from typing import Never
+from typing import TYPE_CHECKING, Never
 
 from strew.agent.driver import Driver
 from strew.discovery.announce.naming import newest_version
@@ -15,7 +15,9 @@ from strew.errors import StrewError
 from strew.logs import Logger
 from strew.protocol.name_index import JoinedNames, NameIndex
 from strew.protocol.publication import Admits, Publication
-from strew.tracker.service import Tracker
+
+if TYPE_CHECKING:
+    from strew.tracker.service import Tracker
 
 SLOW_S, IDLE_RATIO = 0.05, 5.0
 """After a run that took longer than SLOW_S, as with thousands of names, the next one waits for

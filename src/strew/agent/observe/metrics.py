@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Callable, Iterator, Mapping
-from typing import Never, get_args
+from typing import TYPE_CHECKING, Never, get_args
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, ProcessCollector
 from prometheus_client.core import (
@@ -37,11 +37,13 @@ from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import in_detached_thread
 from strew.telemetry.protocol import ChunkSource
-from strew.tracker.service import Tracker
 from strew.transfer.datagram import DatagramPort
 from strew.transfer.limits import Buckets
 from strew.transfer.port import Port
 from strew.transfer.sealing import DatagramFault
+
+if TYPE_CHECKING:
+    from strew.tracker.service import Tracker
 
 SOURCES = (ChunkSource.ORIGIN, ChunkSource.NEAR, ChunkSource.FAR, ChunkSource.LOCAL)
 STORED = ("complete", "partial")

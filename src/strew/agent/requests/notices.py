@@ -7,6 +7,7 @@ Join; strew.agent.install.early_downloads acts on it there. No tracker and no go
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.fleet.known_names import KnownNames
@@ -19,8 +20,10 @@ from strew.errors import NotFoundError, UsageError
 from strew.protocol.messages import NOTICE_BYTES_MAX
 from strew.protocol.publication import Publication
 from strew.security.trust.notice import Notice, encode_notice
-from strew.tracker.service import Tracker
 from strew.transfer.paths import is_own_address
+
+if TYPE_CHECKING:
+    from strew.tracker.service import Tracker
 
 
 class Notices:
