@@ -176,7 +176,7 @@ def test_copy(tmp_path: Path) -> None:
     program("sshd")
     follow(PAGES["docs/copy.md"], tmp_path, OWN_SYSTEM + SSHD, others=("gpu2", "gpu3", "gpu4"))
     for number in (2, 3, 4):
-        assert (tmp_path / f"machine-{number}/models/model/config.json").is_file()
+        assert (tmp_path / f"machine-{number}/models/model/weights.bin").is_file()
 
 
 def test_the_chart_accepts_the_values_of_the_guide_for_kubernetes() -> None:
