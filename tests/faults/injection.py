@@ -21,7 +21,7 @@ CHANGES = (
 _CALL = re.compile(r"^(\d+) +(\w+)\((.*)")
 _NAME = re.compile(r"\"([^\"]+)\"")
 _DESCRIPTOR = re.compile(r"<([^<>]*)>")
-_IN_PART = re.compile(r"[<\"][^<>\"]*(\.part)/[^<>\"]*[>\"]")
+_IN_PART = re.compile(r"[<\"][^<>\"]*(\.part)(?:/[^<>\"]*[>\"]|>, \"[^\"])")
 _NO_FILE = ("socket:", "pipe:", "anon_inode:", "/dev/", "TCP", "UDP", "UNIX")
 
 Call = tuple[str, str]
