@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from strew.store.chunks.claims import ClaimList
 from tests.cli.processes import Done, Running, call, environment, run, until
 from tests.machines import Fleet
 from tests.mirrors.sources import Source
@@ -184,14 +185,19 @@ def test_all_kinds_of_sources(hosts: Hosts, tmp_path_factory: pytest.TempPathFac
     assert hosts.files("a/some") == ["m", "m/sub", "m/sub/notes"]
 
 
+def claimed(hosts: Hosts) -> list[int]:
+    """The number of chunks that each unfinished download has."""
+    return [ClaimList.count(str(path)) for path in hosts.folder.glob("hosts/*/new/folder/.*.have")]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
-def test_nothing_remains_after_a_signal(hosts: Hosts, number: int) -> None:
+def test_only_the_parts_remain_after_a_signal(hosts: Hosts, number: int) -> None:
     named = "slow[1-2]" if number == signal.SIGKILL else "slow[1-2],mute"
     words = ("cp", "m", f"{named}:new/folder", *hosts.flags)
     running = Running(*words, env=hosts.env, cwd=hosts.folder)
     try:
-        until(lambda: len(list(hosts.folder.glob("hosts/*/new/folder/.*"))) >= 2, "downloads")
+        until(lambda: len(claimed(hosts)) == 2 and all(claimed(hosts)), "downloads")
         assert not [line for line in hosts.processes() if "ticket" in line]
     finally:
         code = running.stop(number)
@@ -200,7 +206,15 @@ def test_nothing_remains_after_a_signal(hosts: Hosts, number: int) -> None:
         assert len(os.listdir(hosts.folder / "tmp")) == 1
     else:
         assert code == 130 and hosts.is_clean()
-    assert hosts.files("slow1") == hosts.files("slow2") == []
+    parts = [*hosts.folder.glob("hosts/*/new/folder/*")]
+    assert len(parts) == 4 and all(part.name.startswith(".strew-m-") for part in parts)
+    if number == signal.SIGINT:
+        (hosts.folder / "hosts/slow1").rename(hosts.folder / "hosts/a")
+        assert hosts.cp("m", "a:new/folder", "--json").final["sent_bytes"] < len(WEIGHTS)
+        assert os.listdir(hosts.folder / "hosts/a/new/folder") == ["m"]
+        there = environment(hosts.folder / "hosts/slow2", TMPDIR=str(hosts.folder / "tmp"))
+        assert "part of an interrupted download" in run("gc", env=there).out
+        assert os.listdir(hosts.folder / "hosts/slow2/new/folder") == []
 
 
 @pytest.mark.long

@@ -1,9 +1,7 @@
 """The earlier version that a publisher makes patches against.
 
 A publisher's link is often the slowest, and its earlier version has usually been overwritten. So a
-push that succeeds, and was packed, leaves a copy in the data folder, one for each NAME:
-
-    DATA/pushed/KEY      the length of the manifest (8 bytes), the manifest, then the content
+push that succeeds, and was packed, leaves a copy in `DATA/pushed`, one for each NAME.
 
 Standard input is never kept: it may be a secret that its owner has kept off all disks.
 """
@@ -20,13 +18,15 @@ import time
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING
 
 from strew.client.kept import PUSHED
-from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
+from strew.client.pushed_copy import GROWTH_MAX, PushedCopy, whole
+from strew.content.manifest import Manifest
 from strew.content.sizes import format_size
-from strew.errors import NotFoundError, StrewError
+from strew.errors import StrewError
 from strew.settings.settings import Settings
+from strew.store.chunks.placement import signature_of
 from strew.store.ingest.scanning import KeptAttributes, scan
 from strew.store.system.private import make_private_folder
 from strew.store.system.textfile import expanded
@@ -46,12 +46,11 @@ KEPT_S = 14 * 86400.0
 DISK_SHARE = 0.1
 """All copies together take at most this share of their disk; the oldest are deleted first."""
 
-_LENGTH_BYTES = 8
-
 
 class LastPush:
     """Gives a publishing process its bases, and keeps a copy of `source` at `path` for the next
-    push. Without a path nothing is kept. `out` is told of a copy that stays."""
+    push. Without a path nothing is kept. `out` is told of a copy that stays. `earlier` is the
+    one at that path, which is extended if little has changed."""
 
     def __init__(
         self,
@@ -60,6 +59,7 @@ class LastPush:
         bases: list[Base],
         given: str | None,
         out: Listener | None = None,
+        earlier: PushedCopy | None = None,
     ) -> None:
         self.given = given
         """The path of `--base`."""
@@ -68,6 +68,7 @@ class LastPush:
         self._part = path.with_suffix(f".{secrets.token_hex(4)}") if path is not None else None
         self._bases = bases
         self._out = out
+        self._earlier = earlier
         self._tasks = Tasks()
         self._has_packed = asyncio.Event()
         self._copying: asyncio.Task[None] | None = None
@@ -86,7 +87,7 @@ class LastPush:
             assert self._part is not None and self._path is not None
             await self._copying
             try:
-                await in_thread(self._part.replace, self._path)
+                await in_thread(self._put, self._part, self._path)
             except OSError:
                 return  # there was no room, or it is in place already
             if self._out is not None:
@@ -108,7 +109,38 @@ class LastPush:
     async def _copy(self, part: Path) -> None:
         await self._has_packed.wait()
         with contextlib.suppress(OSError, StrewError):  # the next push is then only compressed
-            await stoppable(partial(_write, part, self._source.manifest, self._source.store))
+            await stoppable(partial(self._write, part))
+
+    def _write(self, part: Path, step: Step) -> None:
+        """Write a copy, or what extends the earlier one. Raises OSError or StrewError."""
+        manifest, store = self._source.manifest, self._source.store
+        read_chunk = partial(store.read, manifest.id)
+        pieces = self._earlier.update(manifest, read_chunk) if self._earlier else None
+        if pieces is None:
+            self._earlier, pieces = None, whole(manifest, read_chunk)
+        make_private_folder(part.parent)
+        if not _make_room(part.parent, manifest, store, is_new=self._earlier is None):
+            return
+        try:
+            with part.open("xb") as file:
+                for piece in pieces:
+                    step()
+                    file.write(piece)
+        except BaseException:
+            part.unlink(missing_ok=True)
+            raise
+
+    def _put(self, part: Path, path: Path) -> None:
+        """Raises OSError if there is no part, or the earlier copy has gone."""
+        if self._earlier is None:
+            part.replace(path)
+            return
+        with part.open("rb") as update, path.open("r+b") as file:
+            if signature_of(os.fstat(file.fileno())) != signature_of(self._earlier.status):
+                raise FileExistsError("another push has replaced it")
+            file.seek(0, os.SEEK_END)
+            shutil.copyfileobj(update, file)
+        part.unlink()
 
 
 @contextlib.asynccontextmanager
@@ -129,12 +161,14 @@ async def last_push(
     path = settings.data / PUSHED / key if settings.data is not None else None
     with contextlib.ExitStack() as stack:
         bases = [await stoppable(partial(_read_base, expanded(base), kept))] if base else []
+        earlier = None
         if path is not None and settings.pack != "never":
             await in_thread(delete_old, path.parent)
             with contextlib.suppress(OSError, StrewError):
-                bases.append(await in_thread(_kept_base, stack.enter_context(path.open("rb"))))
+                earlier = await in_thread(PushedCopy, stack.enter_context(path.open("rb")))
+                bases.append(await in_thread(_as_base, earlier))
 
-        last = LastPush(source, None if is_piped else path, bases, base, out)
+        last = LastPush(source, None if is_piped else path, bases, base, out, earlier)
         async with contextlib.aclosing(last):
             yield last
             await last.keep()
@@ -160,42 +194,18 @@ def _read_base(path: Path, kept: KeptAttributes, step: Step) -> Base:
     return Base(manifest, range_reader(manifest, Path(source.root)))
 
 
-def _kept_base(file: BinaryIO) -> Base:
-    """Raises IntegrityError if the file is no copy."""
+def _as_base(copy: PushedCopy) -> Base:
     from strew.packing.bases import Base
 
-    length_bytes = min(int.from_bytes(file.read(_LENGTH_BYTES)), MANIFEST_BYTES_MAX)
-    manifest = Manifest.parse(file.read(length_bytes))
-
-    start_bytes = _LENGTH_BYTES + length_bytes
-
-    def read(offset_bytes: int, wanted_bytes: int) -> bytes:
-        with contextlib.suppress(OSError):
-            data = os.pread(file.fileno(), wanted_bytes, start_bytes + offset_bytes)
-            if len(data) == wanted_bytes:
-                return data
-        raise NotFoundError(f"the copy of the last push, {file.name!r}, is damaged")
-
-    return Base(manifest, read)
+    return Base(copy.manifest, copy.read)
 
 
-def _write(part: Path, manifest: Manifest, store: DiskStore, step: Step) -> None:
-    """Write a copy, if there is room for it. It is not flushed, because damage costs
-    only some patches. Raises OSError or StrewError."""
-    folder = part.parent
-    make_private_folder(folder)
-    bytes_left = DISK_SHARE * shutil.disk_usage(folder).total - manifest.size_bytes
-    if bytes_left < 0:
-        return
-    delete_old(folder, bytes_left)
-    if shutil.disk_usage(folder).free < 2 * manifest.size_bytes + store.keep_free_bytes(folder):
-        return
-    try:
-        with part.open("xb") as file:
-            file.write(len(manifest.raw).to_bytes(_LENGTH_BYTES) + manifest.raw)
-            for index in range(manifest.chunk_count):
-                step()
-                file.write(store.read(manifest.id, index))
-    except BaseException:
-        part.unlink(missing_ok=True)
-        raise
+def _make_room(folder: Path, manifest: Manifest, store: DiskStore, *, is_new: bool) -> bool:
+    """Whether a copy, or an update of one, may be written. Older copies give way to a new one."""
+    need_bytes = (2 if is_new else GROWTH_MAX - 1) * manifest.size_bytes
+    if is_new:
+        bytes_left = DISK_SHARE * shutil.disk_usage(folder).total - manifest.size_bytes
+        if bytes_left < 0:
+            return False
+        delete_old(folder, bytes_left)
+    return shutil.disk_usage(folder).free >= need_bytes + store.keep_free_bytes(folder)

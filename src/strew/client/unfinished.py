@@ -29,10 +29,13 @@ def update_unfinished(data: Path, anchor: str) -> None:
 
 
 def unfinished_in(data: Path) -> Iterator[str]:
-    """The listed targets of this machine. Others may share the data folder."""
+    """The listed targets of this machine that still have parts. Others may share the folder."""
     for link in sorted((data / FOLDER).glob(f"{_machine()}-*")):
         with contextlib.suppress(OSError):
-            yield os.readlink(link)
+            if parts_for(anchor := os.readlink(link)):
+                yield anchor
+            else:
+                link.unlink()
 
 
 def _machine() -> str:

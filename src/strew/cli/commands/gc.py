@@ -20,6 +20,7 @@ from strew.cli.inputs.stores import data_folders, names_in
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
+from strew.client import unfinished
 from strew.client.kept import KEPT, Leftover, leftovers
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_reference
@@ -39,8 +40,8 @@ app = command_app(
     "no longer published, until the rest fits; what came through mirrors goes first. "
     "Installed and published files are never deleted. A running node or serve does this by "
     "itself: this command then only lists.\n\n"
-    "Without ids, it also deletes what 'strew cp', share and push have kept of their sources, and "
-    "the temporary folders of killed commands.",
+    "Without ids, it also deletes what 'strew cp', share and push have kept of their sources, the "
+    "parts of interrupted downloads, and the temporary folders of killed commands.",
 )
 
 ARTIFACTS_MAX = 1000
@@ -162,6 +163,7 @@ def _require_data_folder(survey: StoreInspection, unused: list[Leftover]) -> Non
         survey.exists
         or any((folder / name).is_dir() for name in KEPT)
         or any(leftover.path.parent == folder for leftover in unused)
+        or (folder / unfinished.FOLDER).is_dir()
     ):
         raise NotFoundError(f"no store in {str(survey.folder)!r}", hint="check --data")
 

@@ -191,7 +191,7 @@ class MergingStore(DiskStore):
         found = self._other_parts(artifact)
         for part in found:
             with contextlib.suppress(OSError):
-                self._catalogue.leftovers.remove_part(part)
+                leftovers.remove_unused_part(part)
         return any(not kind_at(part) for part in found)
 
 

@@ -21,7 +21,7 @@ from functools import partial
 from strew.limits.bounded import BoundedMap
 from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.copy import OldVersion
-from strew.store.system.folders import OPEN_SAFELY, open_folder, remove_in
+from strew.store.system.folders import OPEN_SAFELY, folder_of, open_folder, remove_in
 from strew.store.target import hidden
 from strew.store.target.deletion import ABANDONED_S, Deletion
 from strew.store.target.parts import hide_old
@@ -73,11 +73,6 @@ class Leftovers:
         for name in self._names_in(folder):
             if hidden.is_part(name) and hidden.is_of(name, target):
                 self._remove(folder, target, name, 0.0)
-
-    def remove_part(self, path: str) -> None:
-        """Delete a download at once, unless a process uses it. Raises OSError if that fails."""
-        folder, name = os.path.split(path)
-        self._remove_part(folder, hidden.stem_of(name), name, 0.0)
 
     def _names_in(self, folder: str) -> list[str]:
         """Names of downloads, probes and old versions in a folder."""
@@ -131,6 +126,20 @@ def parts_for(root: str) -> list[str]:
     except OSError:
         return []
     return [os.path.join(folder, name) for name in names if hidden.is_of(name, target)]
+
+
+def is_unused_part(path: str) -> bool:
+    """Whether no process writes to a download."""
+    with contextlib.suppress(OSError), folder_of(path) as (folder_fd, name):
+        return not ClaimList.is_locked(folder_fd, f"{name.removesuffix('.part')}.have")
+    return False
+
+
+def remove_unused_part(path: str) -> None:
+    """Delete a download, unless a process uses it. If it turns out to be an old version, the next
+    download to its target deletes that. Raises OSError if a file cannot be deleted."""
+    with folder_of(path) as (folder_fd, name):
+        _remove_unused(folder_fd, hidden.stem_of(name), name, 0.0)
 
 
 def _remove_unused(folder_fd: int, target: str, name: str, idle_s: float) -> str:

@@ -104,6 +104,7 @@ fetch() {
 # start ARGUMENTS: runs strew. The shell stays, to delete the folder.
 start() {
   set -- -I -S -B "$own/code" "$@"
+  export STREW_DATA="$own/data"
   if [ -d "$own/libc" ]; then
     LD_PRELOAD= "$own/libc/loader" --library-path "$own/lib:$own/libc" \
       "$own/bin/python" -X utf8 "$@"
