@@ -98,8 +98,6 @@ async def _say_alive(out: Listener) -> Never:
 
 async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> None:
     """Download, and serve the other hosts until cancelled."""
-    # without a data folder, its state is in a temporary one
-    settings = msgspec.structs.replace(settings, data=None)
     ticket, output = parse_ticket(order.ticket), os.fsdecode(order.folder).rstrip("/") + "/"
     own = await _source_in(expanded(output), order.source)
     # the sharer's own machine may be one of the hosts
