@@ -28,7 +28,7 @@ def test_ssh_leaves_out_what_is_set_up_for_interactive_logins(tmp_path: Path) ->
 
 
 @pytest.mark.skipif(not shutil.which("ssh"), reason="needs ssh")
-@pytest.mark.parametrize("rsh", [None, "ssh -4v"])
+@pytest.mark.parametrize("rsh", [None, "ssh -4v -tt"])
 @pytest.mark.parametrize(
     ("host", "settings"),
     [
@@ -42,7 +42,9 @@ def test_ssh_gets_the_user_and_the_port_of_an_inventory(
 ) -> None:
     ssh, *words = Ssh(rsh).command(host)
     shown = subprocess.run([ssh, "-G", "-F", "none", *words], capture_output=True, text=True).stdout
-    assert settings | {"batchmode yes", "controlmaster false"} <= set(shown.splitlines())
+    assert settings | {"batchmode yes", "controlmaster false", "requesttty false"} <= set(
+        shown.splitlines()
+    )
 
 
 @pytest.mark.parametrize("rsh", ["sshpass -e ssh", "ssh gateway docker exec -i", "ssh --", "rsh"])

@@ -54,6 +54,14 @@ def test_a_folder_of_the_user_keeps_its_other_files(source: Path, target: Path) 
     assert (target / "sub/b").stat().st_nlink == 1 and not done.merged.in_one_step
 
 
+def test_a_private_folder_is_not_opened_unnoticed(source: Path, target: Path) -> None:
+    source.chmod(0o755)
+    for folder in (target, home := target.with_name("home")):
+        write(folder, {"secret": "mine"}).chmod(0o700)
+    assert merge(source, home).notes == "" and home.stat().st_mode & 0o777 == 0o700
+    assert "was opened to other users" in merge(source, target).notes
+
+
 def test_a_file_that_was_there_already_never_becomes_strews(source: Path, target: Path) -> None:
     write(target, {"sub/b": "2"})
     merge(source, target)
@@ -140,6 +148,38 @@ def test_kept_files_do_not_pile_up(source: Path, target: Path) -> None:
         done = merge(source, target)
     assert (kept(target), kept(target, "last")) == ({"a": "edit 0"}, {"a": "edit 4"})
     assert "only the first and the latest" in done.notes
+
+
+def test_a_kept_file_never_takes_the_place_of_a_kept_folder(source: Path, target: Path) -> None:
+    for mine in ({"a": "first"}, {"a/inner": "only copy"}, {"a": "last"}):
+        shutil.rmtree(target, ignore_errors=True)
+        merge(source, write(target, mine), replaces=True)
+    assert sorted(texts(target.parent / ".before-strew").values()) == ["first", "last", "only copy"]
+
+
+def test_an_edit_with_the_published_time_is_not_lost(source: Path, target: Path) -> None:
+    merge(write(source, {"c": "3"}), target, times=True)
+    for name in ("a", "c"):
+        time_ns = (target / name).stat().st_mtime_ns
+        (target / name).write_text("X")
+        os.utime(target / name, ns=(time_ns, time_ns))
+    (source / "c").unlink()
+    merge(write(source, {"a": "new"}), target, times=True)
+    assert kept(target) == {"a": "X"} and texts(target)["c"] == "X"
+
+
+def test_delete_keeps_nothing_of_an_edited_file(source: Path, target: Path) -> None:
+    merge(source, target)
+    merge(source, write(target, {"a": "edited"}), deletes="all")
+    assert texts(target.parent) == {"m/a": "1", "m/sub/b": "2"}
+
+
+def test_a_program_that_has_the_old_folder_open_is_reported(source: Path, target: Path) -> None:
+    merge(source, target)
+    job = ["sh", "-c", 'exec 3< "$0"; echo; read x', target]
+    with subprocess.Popen(job, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as running:
+        running.stdout.readline()
+        assert "still uses the previous" in merge(write(source, {"a": "new"}), target).notes
 
 
 def test_a_single_file_is_kept_where_no_wildcard_finds_it(tmp_path: Path, target: Path) -> None:

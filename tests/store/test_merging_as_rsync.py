@@ -55,7 +55,7 @@ def files(found: dict[str, tuple]) -> dict[str, tuple]:
 @pytest.mark.parametrize("deletes", ["none", "all"])
 def test_the_target_ends_as_with_rsync(tmp_path: Path, seed: int, deletes: str) -> None:
     rng = random.Random(seed)
-    source, ours, theirs = tmp_path / "source", tmp_path / "a/m", tmp_path / "b/m"
+    source, ours, theirs = tmp_path / "source/m", tmp_path / "a/m", tmp_path / "b/m"
     times, excluded = rng.random() < 0.5, rng.choice(((), (), ("*.log",), ("/b/", ".env")))
     flags = [*(f"--exclude={each}" for each in excluded), *["--delete"] * (deletes == "all")]
     for _ in range(4):

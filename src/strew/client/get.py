@@ -132,11 +132,8 @@ async def getting(
             return
         model = fleet = None
         if ticket is not None:
-            from strew.client.tickets.fleet import joined
-
-            found = request.joined or await running.enter_async_context(joined(ticket, settings))
-            fleet, manifest = found
-            settings = msgspec.structs.replace(found[0].settings, data=settings.data)
+            fleet, manifest = await _fleet_of(ticket, request, settings, running)
+            settings = msgspec.structs.replace(fleet.settings, data=settings.data)
             what = Found(manifest.id, manifest.name, None)
         elif wanted is None:
             origin = await running.enter_async_context(connected(settings))
@@ -188,6 +185,16 @@ async def getting(
             outcome = msgspec.structs.replace(outcome, artifact=manifest.id)
         reference = what.reference if wanted else ""
         yield Got(job, outcome, {"reference": reference, **outcome.facts()})
+
+
+async def _fleet_of(
+    ticket: Ticket, request: Get, settings: Settings, running: AsyncExitStack
+) -> "tuple[TicketFleet, Manifest]":
+    from strew.client.tickets.fleet import joined
+
+    if request.joined is not None:
+        return request.joined
+    return await running.enter_async_context(joined(ticket, settings))
 
 
 async def _downloaded_earlier(request: Get, settings: Settings, artifact: ArtifactId) -> Got | None:

@@ -108,7 +108,7 @@ async def cp(
     request = Copy(
         share=share,
         hosts=tuple(named or _hosts_of_job()),
-        folder=folder,
+        folder=folder if named or rsh else _for_srun(folder),
         shell=shell_for(rsh, remote_strew, is_job=not named),
         replace=merge.replace,
         rules=structs.replace(rules, keeps_manifest=True, listed_max=LISTED_MAX),
@@ -156,6 +156,11 @@ def _check_folder(source: str, file_name: str | None, folder: str, out: Output) 
         )
     if last and last == name:
         out.warn(f"{quoted(folder)} is taken as the folder above, so the copy becomes {path}")
+
+
+def _for_srun(folder: str) -> str:
+    """On a node that lacks the working folder, srun would begin in /tmp."""
+    return folder if folder.startswith("~") else os.path.join(os.getcwd(), folder)
 
 
 def _hosts_of_job() -> list[str]:

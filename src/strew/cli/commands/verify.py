@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
@@ -44,14 +45,17 @@ from strew.client.download import Job, download
 from strew.client.fleetkey import fleet_key, listens
 from strew.client.listener import run_with_progress
 from strew.client.text import counted
+from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Link, Reference, parse_reference
-from strew.errors import ConfigurationError, IntegrityError, NotFoundError, UsageError
+from strew.errors import ConfigurationError, IntegrityError, NotFoundError, StrewError, UsageError
 from strew.protocol.publication import Publication, Signature
 from strew.settings.config import Configuration, Precedence
 from strew.settings.quantity import format_size
 from strew.store.inspection import Damage, inspect
+from strew.store.merge.place import Place
 from strew.store.merge.rules import MergeRules
+from strew.store.target.mark import Record
 
 app = command_app(
     "verify",
@@ -155,8 +159,8 @@ async def _subject(found: Configuration, what: str, expected: str | None, out: O
 async def _subject_at(
     found: Configuration, path: Path, expected: str | None, out: Output
 ) -> _Subject:
-    """The expected artifact at a path: given by --as, known to a store, or the newest of that
-    name."""
+    """The expected artifact at a path: given by --as, known to a store or to its mark, or the
+    newest of that name."""
     if expected is not None:
         reference = parse_reference(expected)
         async with connected(found.settings, reference) as tracker:
@@ -168,6 +172,8 @@ async def _subject_at(
     if known is not None:
         signatures = kept_signatures(found, known.manifest.id)
         return _Subject(known.manifest, path, None, signatures)
+    if (recorded := await _recorded_at(found, path)) is not None:
+        return recorded
     name = _name_of(path)
     settings = found.settings
     with open_trust(settings, fleet_key(settings, *settings.at)) as trusting:
@@ -186,6 +192,23 @@ async def _subject_at(
             raw = await tracker.manifest(newest.artifact)
             signatures = await stored_signatures(tracker, newest.artifact)
     return _Subject(Manifest.parse(raw), path, None, signatures)
+
+
+async def _recorded_at(found: Configuration, path: Path) -> _Subject | None:
+    """What `strew get` or `strew cp` has put at a path, by its mark."""
+    with suppress(OSError, StrewError):
+        record = _record_at(path)
+        raw = record.manifest
+        if not raw and record.artifact.startswith(ARTIFACT_ID_PREFIX):
+            async with connected(found.settings) as tracker:
+                raw = await tracker.manifest(ArtifactId(record.artifact))
+        if raw and (manifest := Manifest.parse(raw)).id == record.artifact:
+            return _Subject(manifest, path, None, kept_signatures(found, manifest.id))
+    return None
+
+
+def _record_at(path: Path) -> Record:
+    return Place.of(path.resolve(), is_tree=path.is_dir()).read_mark().record
 
 
 async def _believed(found: Configuration, tracker: NodeClient, reference: Reference) -> Found:

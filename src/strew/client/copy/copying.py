@@ -175,6 +175,7 @@ class _Copying:
 
     async def _send_order(self, session: Session) -> None:
         _, order = await asyncio.shield(self._shared)
+        await self._logins.until_brought()
         session.send(order)
 
     async def _tunnel_for(self, host: Host, session: Session) -> SenderEnd:

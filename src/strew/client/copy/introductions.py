@@ -31,7 +31,7 @@ SINGLE_SCOUTS: Final = 2
 """After so many have failed, two go for each that fails: the cause may be the same on all hosts."""
 
 UNSHARED: Final = (
-    "no connection to the other hosts, so this machine sent a whole copy there (open a port "
+    "no connection to the other hosts, so this machine sent all that it needed (open a port "
     "between the hosts for TCP and UDP, and give --listen :PORT)"
 )
 

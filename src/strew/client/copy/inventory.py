@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from strew.client.copy.hosts import check_count, expand_hosts, is_host
+from strew.client.text import first_few
 from strew.content.reference import Address
 from strew.errors import UsageError, quoted
 
@@ -67,6 +68,7 @@ class Inventory:
     def __init__(self) -> None:
         self._section = ("ungrouped", "hosts")
         self._mentions = 0
+        self._ignored_ports: list[str] = []
         self._hosts: dict[str, _Variables] = {}
         self._groups_of: dict[str, set[str]] = defaultdict(set)
         self._parents: dict[str, set[str]] = {"all": set(), "ungrouped": set()}
@@ -118,6 +120,8 @@ class Inventory:
         for host, is_new in self.add_hosts(pattern, group).items():
             if port and is_new:  # as in Ansible, it counts only where the host is first named
                 self._hosts[host]["ansible_port"] = port
+            elif port and port.text != self._hosts[host].get("ansible_port", ("",))[0]:
+                self._ignored_ports.append(f"{host}:{port.text} (line {number})")
             self._hosts[host] |= variables
 
     def add_hosts(self, pattern: str, group: str = "ungrouped") -> dict[str, bool]:
@@ -145,6 +149,11 @@ class Inventory:
                     unapplied.setdefault(name, value.line)
         if unapplied:
             warn(_warning([f"{name} (line {line})" for name, line in unapplied.items()]))
+        if self._ignored_ports:
+            warn(
+                "as in Ansible, only the first port of a host counts, and not "
+                f"{first_few(self._ignored_ports, 3)} (name each machine, with ansible_host=)"
+            )
         return logins
 
     def _inherited(self) -> dict[str, list[tuple[_Rank, str, _Value]]]:

@@ -3,7 +3,7 @@
 import asyncio
 import random
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Final
 
 from strew.client.copy.bundle.bringing import Bringing, UnfitError
@@ -38,6 +38,9 @@ LOGIN_PAUSES: Final = Backoff(0.5, 8.0)
 ASKING_TRIES: Final = 2
 """The same if the user has to answer each time. sshd drops a login that waits for too long."""
 
+BROUGHT_WITHIN_S: Final = 30.0
+"""How long a host that is ready waits for those that still get the bundle. One may hang."""
+
 
 class Logins:
     """The logins of one copy. `rate` limits how fast this machine sends strew itself."""
@@ -48,6 +51,9 @@ class Logins:
         self._rng = random.Random()
         self._questions = Questions()
         self._bringing = Bringing(rate)
+        self._being_brought = 0
+        self._all_brought = asyncio.Event()
+        self._all_brought.set()
         self._broken: list[str] = []
         """The hosts whose own strew does not start."""
 
@@ -93,6 +99,8 @@ class Logins:
         return await self._session(host, self._shell.script(), stack)
 
     async def _bring(self, host: str, session: Session) -> None:
+        self._being_brought += 1
+        self._all_brought.clear()
         try:
             await self._bringing.start(host, session)
         except UnfitError as error:
@@ -100,6 +108,17 @@ class Logins:
                 f"it has no working strew, and none can be brought along: {error.message}",
                 hint=", or ".join(filter(None, (error.hint, how_to_install()))),
             ) from None
+        finally:
+            self._being_brought -= 1
+            if not self._being_brought:
+                self._all_brought.set()
+
+    async def until_brought(self) -> None:
+        """Wait while the bundle is on its way to hosts. The files would take most of the links from
+        it, and a copy ends only when the host that began last has them all."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(BROUGHT_WITHIN_S):
+                await self._all_brought.wait()
 
     def report(self, out: Listener) -> None:
         """Say which hosts have not run a strew of their own."""

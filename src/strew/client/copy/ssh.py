@@ -15,14 +15,14 @@ from strew.tasks import in_thread
 CONNECT_WITHIN_S: Final = 15
 
 _OPTIONS: Final = (
-    *("-T", "-x", "-a"),
+    *("-x", "-a"),
     *("-oRemoteCommand=none", "-oPermitLocalCommand=no", "-oClearAllForwardings=yes"),
 )
 """As scp does, it turns off what ~/.ssh/config sets up for interactive logins."""
 
-_NO_MASTER: Final = "-oControlMaster=no"
-"""It uses a shared connection that exists. A new one would stay, and give later logins its
-options."""
+_ALWAYS: Final = ("-T", "-oControlMaster=no")
+"""A terminal on the host would change binary data. A shared connection is used if it exists; a new
+one would stay, and give later logins its options."""
 
 _TIMEOUT: Final = f"-oConnectTimeout={CONNECT_WITHIN_S}"
 
@@ -108,7 +108,7 @@ class Ssh:
         if found := _WITH_PORT.fullmatch(host):
             user = ["-l", found["user"]] if found["user"] else []
             login = [*user, "-p", found["port"], found["name"]]
-        return [self.program, *self._options, *options, _NO_MASTER, *login, "sh"]
+        return [self.program, *self._options, *options, *_ALWAYS, *login, "sh"]
 
 
 def _are_options(words: list[str]) -> bool:

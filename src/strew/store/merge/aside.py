@@ -19,10 +19,10 @@ from strew.store.system.folders import (
     kind_in,
     open_below,
     open_folder,
-    remove_in,
 )
 from strew.store.system.linking import copy_file
 from strew.store.system.posix import keeps_modes
+from strew.store.target.hidden import free_aside
 
 _FIRST, _LAST = "first", "last"
 
@@ -51,9 +51,10 @@ class Aside:
         """Keep what has this name in an open folder. `path` is that within the target; '' for the
         target itself. The name may go on to exist, for the caller to replace or remove."""
         *steps, last = filter(None, f"{self._place.name}/{path}".split("/"))
-        to_fd = self._free_place(_FIRST, steps, last)
+        is_folder = kind_in(folder_fd, name) == "dir"
+        to_fd = self._free_place(_FIRST, steps, last, is_folder=is_folder)
         if to_fd is None:
-            to_fd = self._free_place(_LAST, steps, last)
+            to_fd = self._free_place(_LAST, steps, last, is_folder=is_folder)
         assert to_fd is not None
         try:
             os.link(name, last, src_dir_fd=folder_fd, dst_dir_fd=to_fd, follow_symlinks=False)
@@ -69,7 +70,9 @@ class Aside:
             os.close(self._fd)
             self._fd = -1
 
-    def _free_place(self, shelf: str, steps: list[str], name: str) -> int | None:
+    def _free_place(
+        self, shelf: str, steps: list[str], name: str, *, is_folder: bool
+    ) -> int | None:
         """The open folder in which a name is free. Only the last shelf makes room for it."""
         if shelf not in self._shelves:
             self._shelves[shelf] = OpenFolders(self._open())
@@ -80,21 +83,30 @@ class Aside:
             folder_fd = self._fd
             for depth, step in enumerate(steps, 1):
                 kind = kind_in(folder_fd, step)
-                if kind not in ("", "dir") and not self._make_room(shelf, folder_fd, step):
+                if kind not in ("", "dir") and not self._make_room(
+                    shelf, folder_fd, step, is_folder=True
+                ):
                     return None
                 if kind != "dir":
                     os.mkdir(step, OWNER_FOLDER, dir_fd=folder_fd)
                 folder_fd = folders.open("/".join(steps[:depth]))
-        if kind_in(folder_fd, name) and not self._make_room(shelf, folder_fd, name):
+        if kind_in(folder_fd, name) and not self._make_room(
+            shelf, folder_fd, name, is_folder=is_folder
+        ):
             return None
         self._used.add(shelf)
         return folder_fd
 
-    def _make_room(self, shelf: str, folder_fd: int, name: str) -> bool:
-        if shelf == _LAST:
-            remove_in(folder_fd, name)
+    def _make_room(self, shelf: str, folder_fd: int, name: str, *, is_folder: bool) -> bool:
+        """Only a file gives way to a file. Anything else has other paths, and gets another name."""
+        if shelf == _FIRST:
+            return False
+        if is_folder or kind_in(folder_fd, name) == "dir":
+            os.rename(name, free_aside(folder_fd, name), src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+        else:
+            os.unlink(name, dir_fd=folder_fd)
             self.has_dropped = True
-        return shelf == _LAST
+        return True
 
     def _open(self) -> int:
         """Users who share the parent folder get one each. Raises DiskError if none is private."""

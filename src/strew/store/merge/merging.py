@@ -52,6 +52,8 @@ class Merging:
         self.plan = plan
         self.aside = Aside(plan.survey.place)
         self.is_one_step = False
+        self.old: OldVersion | None = None
+        """The old version of a folder, if it has a hidden name now."""
         self._survey = survey = plan.survey
         self._manifest, self._place = survey.manifest, survey.place
         self.signatures = survey.signatures[:]
@@ -59,15 +61,14 @@ class Merging:
         self.refusals: list[str] = []
         """Paths whose permissions or times this user may not set."""
 
-    def take_place(self, copy: LocalCopy) -> OldVersion | None:
-        """Move the files of a verified download to the target. Returns the old version of a folder,
-        if it has a hidden name now."""
+    def take_place(self, copy: LocalCopy) -> None:
+        """Move the files of a verified download to the target."""
         self.is_one_step = self.plan.is_one_step()
         with contextlib.closing(self.aside):
             if self.is_one_step:
-                return self._in_one_step(copy)
-            self._file_by_file(copy)
-            return None
+                self.old = self._in_one_step(copy)
+            else:
+                self._file_by_file(copy)
 
     def _in_one_step(self, copy: LocalCopy) -> OldVersion | None:
         assert copy.signatures is not None
@@ -142,7 +143,7 @@ class Merging:
 
     def settle_root(self) -> None:
         """Give the folder itself its permissions and time, after its mark, which may be in it."""
-        if self._manifest.is_tree:
+        if self._manifest.is_tree and (self.plan.sets_root or self.is_one_step):
             self._adjust(self._manifest.root, ".")
             self._survey.placement.close_files()
 

@@ -1,14 +1,16 @@
 """The warnings of a merge and of a dry run, a line each."""
 
+import math
 import os
 from collections.abc import Sequence
 
 from strew.content.paths import ASIDE_FOLDER
 from strew.errors import NoRoomError
+from strew.store.chunks.copy import OldVersion
 from strew.store.merge.aside import Aside
 from strew.store.merge.place import Place
 from strew.store.merge.plan import Plan
-from strew.store.system.usage import is_working_folder
+from strew.store.system.usage import is_used, is_working_folder
 
 PATHS_NAMED = 3
 
@@ -35,6 +37,11 @@ def of_merge(plan: Plan, aside: Aside | None, *, in_one_step: bool) -> list[str]
         )
     if aside is not None and aside.has_dropped:
         lines.append(f"{where!r} keeps only the first and the latest file of each path")
+    if plan.opened and not in_one_step:
+        lines.append(
+            f"{_named(plan.opened)} {_was(plan.opened, aside)} opened to other users, as in the "
+            "source (if that is not meant, change the permissions of the source, and copy again)"
+        )
     if plan.spared_files:
         lines.append(
             f"the source has no files, so nothing is removed from {place.root!r} (if it is on a "
@@ -47,6 +54,17 @@ def of_merge(plan: Plan, aside: Aside | None, *, in_one_step: bool) -> list[str]
             "replaced one at a time: restart it if it must not mix two versions"
         )
     return lines
+
+
+def of_old_version(old: OldVersion | None, place: Place) -> list[str]:
+    """A line if a program still has something open in the folder that was replaced."""
+    path = os.path.join(os.path.dirname(place.root), old.name) if old is not None else ""
+    if not (os.path.isdir(path) and is_used(path, math.inf)):  # only a program that is seen counts
+        return []
+    return [
+        f"a running program still uses the previous {place.root!r}, which is now {path!r}: "
+        "restart it; files that it creates there move to the new version with the next copy"
+    ]
 
 
 def of_refusals(paths: Sequence[str], place: Place) -> list[str]:

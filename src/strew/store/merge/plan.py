@@ -65,6 +65,11 @@ class Plan:
         self._deletes = "none" if rules.deletes == "own" and not has_files else rules.deletes
         self.spared_files = 0
         """Files of strew's that stay only because the artifact has none."""
+        self.opened: list[str] = []
+        """The folders of the user that get wider permissions."""
+        is_users = not mark.has_root() and rules.deletes != "all"
+        self.sets_root = not is_users or survey.place.name == manifest.root.path
+        """False for a folder that only gets the files, such as the user's home."""
         self._has_own_left = False
         self._judged: set[tuple[int, int, int]] = set()
         self._is_alone = True
@@ -141,6 +146,8 @@ class Plan:
             root_fd = self.survey.placement.open_folder("")
             try:
                 self._look_into(root_fd, "", self.rules.selection.top())
+                if self.sets_root and not self._mark.has_root():
+                    self._note_if_opened(self._manifest.root, "", os.fstat(root_fd))
             finally:
                 os.close(root_fd)
         emptied = {each.path for each in self.leaving if each.is_folder}
@@ -151,8 +158,8 @@ class Plan:
                 self.actions[index] = action
                 if status is not None:
                     self._judged.add(signature_of(status))
+            self._is_alone &= status is None or bool(self.is_own[index])
             self.is_own[index] |= action not in (None, "adjust")
-            self._is_alone &= bool(self.is_own[index])
         paths = [self._manifest.entries[i].path for i, a in self.actions.items() if a != "adjust"]
         paths += (each.path for each in self.leaving)
         if self._manifest.is_tree and not self._is_missing:
@@ -168,6 +175,8 @@ class Plan:
         is_own = self._mark.has(survey.path_in_mark(entry), status, link)
         self.is_own[index] = is_own
         self._has_own_left |= is_own and not is_folder
+        if is_folder and entry.kind == "dir" and not is_own:
+            self._note_if_opened(entry, entry.path, status)
         content = self._content_of(index, entry, status, link)
         if content == Content.SAME and (entry.kind != "file" or survey.may_stay(index, status)):
             if entry.kind != "hard":
@@ -185,10 +194,21 @@ class Plan:
                 f"{self._shown(entry.path)!r} is a folder with other files, where a file should go",
                 hint="move it away, or have it kept aside with --replace",
             )
-        is_lost = content != Content.SAME and (self.is_other_source or not is_own)
+        is_lost = content != Content.SAME and (
+            self.is_other_source or not is_own or survey.hides_edit(entry.path)
+        )
         return (
             "replace and keep" if is_folder or (is_lost and self._deletes != "all") else "replace"
         )
+
+    def _note_if_opened(self, entry: Entry, path: str, status: os.stat_result) -> None:
+        is_wider = entry.mode & ~status.st_mode & (stat.S_IRWXG | stat.S_IRWXO)
+        if (
+            is_wider
+            and status.st_uid == os.geteuid()
+            and not self.survey.has_metadata(entry, status)
+        ):
+            self.opened.append(self._shown(path))
 
     def _content_of(self, index: int, entry: Entry, status: os.stat_result, link: str) -> Content:
         survey = self.survey
@@ -263,6 +283,8 @@ class Plan:
         except FileNotFoundError:
             return False
         is_own = self._mark.has(path, status, link)
+        if is_own and match.is_selected and self._deletes == "own":
+            is_own = not self.survey.hides_edit(path)
         if match.is_selected and (self._deletes == "all" or (is_own and self._deletes == "own")):
             self._is_alone &= is_own
             self._judged.add(signature_of(status))

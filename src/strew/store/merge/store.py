@@ -79,9 +79,8 @@ class MergingStore(DiskStore):
         if former is None:
             former = filling.from_content(root, survey.is_earlier_content)
         else:
-            placement = Placement(self._catalogue.pool, root, former.is_tree)
             if former is not survey.manifest:
-                filling.from_listed(former, placement, range(former.chunk_count))
+                filling.from_listed(former, survey.placement_before, range(former.chunk_count))
             filling.from_content(root, survey.is_unlisted_content)
         if former is not None and former is not survey.manifest:
             on_content(former, Path(root))
@@ -161,9 +160,9 @@ class MergingStore(DiskStore):
         self, copy: LocalCopy, former: LocalCopy | None, keep: Callable[[str], None] | None
     ) -> OldVersion | None:
         assert self._merging is not None
-        old = self._merging.take_place(copy)
+        self._merging.take_place(copy)
         copy.set_signatures(self._merging.signatures[:])
-        return old
+        return self._merging.old
 
     def _settle(self, merging: Merging) -> None:
         plan, in_one_step = merging.plan, merging.is_one_step
@@ -178,6 +177,7 @@ class MergingStore(DiskStore):
                 if plan.has_new_entries:
                     self._notes.append(messages.of_lost_mark(error, self._place))
             merging.settle_root()
+        self._notes += messages.of_old_version(merging.old, self._place)
         self._notes += messages.of_refusals(merging.refusals, self._place)
 
     def _other_parts(self, artifact: ArtifactId | None) -> list[str]:

@@ -51,6 +51,10 @@ class Survey:
     def __init__(self, place: Place, manifest: Manifest, mark: Mark, pool: FilePool) -> None:
         self.place, self.manifest, self.mark = place, manifest, mark
         self.placement = Placement(pool, place.anchor, manifest.is_tree)
+        self.placement_before = Placement(pool, place.anchor, manifest.is_tree)
+        """The same files, by the entries of `former`."""
+        self._damaged: dict[int, bool] = {}
+        """The chunks of `former` that were hashed."""
         self.contents = bytearray(len(manifest.entries))
         self.signatures = array("Q", bytes(8 * SIGNATURE_WORDS * len(manifest.entries)))
         self.chunks = Bitfield(manifest.chunk_count)
@@ -91,6 +95,35 @@ class Survey:
         """Whether something has the permissions and the time of its entry."""
         has_mode = entry.kind == "link" or not (status.st_mode ^ entry.mode) & MODE_MASK
         return (has_mode or not self._has_modes) and entry.time_ns in (None, status.st_mtime_ns)
+
+    def hides_edit(self, path: str) -> bool:
+        """Whether a file that fits the mark may have been edited all the same. If times were
+        published, another build can have the same length and time, so the file is read."""
+        former = self.former
+        if former is None or not (self.mark.needs_inodes and former.is_tree):
+            return False
+        try:
+            index = former.find(path)
+        except KeyError:
+            return False
+        chunks = former.chunks_of_file(index) if former.entries[index].kind == "file" else ()
+        try:
+            unseen = [chunk for chunk in chunks if chunk not in self._damaged]
+            self._damaged.update(dict.fromkeys(unseen, False))
+            wanted = [chunk for chunk in unseen if self._fits_mark(former, chunk)]
+            self._damaged.update(
+                (c, not good) for c, good in compare(self.placement_before, former, wanted)
+            )
+        finally:
+            self.placement_before.close_files()
+        return any(self._damaged.get(chunk) for chunk in chunks)
+
+    def _fits_mark(self, former: Manifest, chunk: int) -> bool:
+        """Whether all files of a former chunk do. Otherwise its digest says nothing of any one."""
+        paths = (former.entries[span.entry_index].path for span in former.spans(chunk))
+        return all(
+            (found := self.status(path)) and self.mark.knows_file(path, found) for path in paths
+        )
 
     def is_earlier_content(self, path: str, status: os.stat_result) -> bool:
         """Whether a file or folder at the target belongs to the earlier version: the mark or the

@@ -1,5 +1,5 @@
 """Brings a bundle to hosts. Each part crosses this machine's link once: a host that has it serves
-it to a few others at a time, and so do these."""
+it to one other host after another, and so do these."""
 
 import asyncio
 import os

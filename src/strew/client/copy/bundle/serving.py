@@ -14,8 +14,9 @@ from typing import Final
 
 from strew.store.system.temporary import lock_folder
 
-FANOUT: Final = 4
-"""How many hosts fetch a part from one host at once."""
+FANOUT: Final = 1
+"""How many hosts fetch a part from one host at once. With one, the holders double in the time of
+one copy; more would share a link, and all get it later."""
 
 STALLED_S: Final = 10.0
 
