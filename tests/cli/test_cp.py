@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from strew.errors import IntegrityError
 from strew.store.chunks.claims import ClaimList
 from tests.cli.processes import Done, Running, call, environment, run, until
 from tests.machines import Fleet
@@ -368,4 +369,6 @@ def test_only_checksum_finds_an_edit_that_keeps_the_time(hosts: Hosts) -> None:
     notes.write_text("TEXT")
     os.utime(notes, ns=(status.st_atime_ns, status.st_mtime_ns))
     assert hosts.cp("m", "a:").code == 0 and notes.read_text() == "TEXT"
+    verified = run("verify", "hosts/a/m", "--json", env=hosts.env, cwd=hosts.folder)
+    assert verified.code == IntegrityError.exit_code
     assert hosts.cp("m", "a:", "--checksum").code == 0 and notes.read_text() == "text"

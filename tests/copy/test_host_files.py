@@ -143,6 +143,13 @@ def test_variables_that_are_not_applied_are_named_without_their_values(tmp_path:
     assert len(warnings) == 1 and named in warnings[0] and "hunter2" not in warnings[0]
 
 
+def test_a_second_port_of_a_host_is_named(tmp_path: Path) -> None:
+    (tmp_path / "hosts").write_text("[vms]\ngw:2201\ngw:2202\n[more]\ngw:2201\n")
+    warnings: list[str] = []
+    assert read_hosts(tmp_path / "hosts", warnings.append) == ["ssh://gw:2201"]
+    assert len(warnings) == 1 and "and not gw:2202 (line 3) (" in warnings[0]
+
+
 def test_a_variable_in_capitals_is_named(tmp_path: Path) -> None:
     (tmp_path / "hosts").write_text("a ANSIBLE_USER=me\n")
     warnings: list[str] = []
@@ -255,5 +262,6 @@ def logins_by_ansible(path: Path) -> set[str]:
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 def test_an_inventory_means_what_it_means_to_ansible(tmp_path: Path, seed: int) -> None:
-    hosts = hosts_in(tmp_path, generated_inventory(random.Random(seed)))
+    (tmp_path / "hosts").write_text(generated_inventory(random.Random(seed)))
+    hosts = read_hosts(tmp_path / "hosts", lambda _: None)
     assert len(hosts) > 20 and set(hosts) == logins_by_ansible(tmp_path / "hosts")

@@ -124,6 +124,14 @@ def test_a_copy_reaches_a_heterogeneous_job_without_an_environment(cluster: Clus
 
 
 @pytest.mark.long
+def test_a_relative_folder_is_the_same_on_a_node_without_it(cluster: Cluster) -> None:
+    copy = "w=$PWD/weights; mkdir /run/local/job; cd /run/local/job; strew cp $w :x"
+    cluster.batch("-N3", copy)
+    for node in NODES:
+        assert (cluster.local(node) / "job/x/weights").read_bytes() == WEIGHTS
+
+
+@pytest.mark.long
 def test_a_job_that_has_ended_is_named(cluster: Cluster) -> None:
     job = "SLURM_JOB_ID=99999 SLURM_JOB_NODELIST=n1"
     assert "the job has ended" in cluster.run(f"{job} strew cp weights :x 2>&1; [ $? = 8 ]")
