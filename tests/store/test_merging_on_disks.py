@@ -83,32 +83,40 @@ def test_a_disk_without_hard_links_or_attributes(top: Path, monkeypatch) -> None
     assert len(list(top.glob("srv/.*.mark"))) == 1
 
 
-def test_read_only_folders_are_updated_and_stay_so(top: Path) -> None:
-    source, target = top / "s/m", top / "srv/m"
+@pytest.mark.parametrize("added", [{}, {"log": "mine"}])
+def test_read_only_folders_are_updated_and_stay_so(top: Path, added: dict[str, str]) -> None:
+    source, target = top / "s/m", top / "srv/m/m"
 
     def work() -> None:
-        write(target, {"log": "mine"})
-        for text in ("2", "3"):
+        write(target, added)
+        for text in ("2", "3", "4"):
             write(source, {"sub/b": text})
-            (source / "sub").chmod(0o555)
-            merge(source, target)
+            for folder in (source, source / "sub"):
+                folder.chmod(0o555)
+            assert merge(source, target).notes == ""
             assert picture(source).items() <= picture(target).items()
 
-    assert as_user(OWNER, work) == 0
+    assert as_user(OWNER, work) == 0 and os.listdir(target.parent) == ["m"]
 
 
 def test_what_belongs_to_another_user_is_refused_before_any_change(top: Path) -> None:
     os.chown(write(top / "srv/m/sub", {"b": "theirs"}), OTHER, OTHER)
+    write(top / "srv/tmp", {"a": "theirs"}).chmod(0o1777)
+    (top / "srv/m/lost").mkdir(0o700)
     (top / "srv/link").symlink_to("m")
     os.lchown(top / "srv/link", OTHER, OTHER)
 
     def work() -> None:
         with pytest.raises(DiskError, match="belongs to another user"):
             merge(top / "s/m", top / "srv/m")
+        with pytest.raises(DiskError, match="/tmp/a': it belongs to another user"):
+            merge(top / "s/m", top / "srv/tmp")
+        with pytest.raises(DiskError, match="/lost': this user may not read it"):
+            merge(top / "s/m", top / "srv/m", deletes="all")
         with pytest.raises(UsageError, match="another user's link"):
             merge(top / "s/m", top / "srv/link")
 
-    assert as_user(OWNER, work) == 0 and os.listdir(top / "srv/m") == ["sub"]
+    assert as_user(OWNER, work) == 0 and sorted(os.listdir(top / "srv/m")) == ["lost", "sub"]
 
 
 def test_an_update_without_room_says_how_to_go_on(top: Path, mount: Callable[..., None]) -> None:

@@ -163,8 +163,11 @@ class Plan:
         paths = [self._manifest.entries[i].path for i, a in self.actions.items() if a != "adjust"]
         paths += (each.path for each in self.leaving)
         if self._manifest.is_tree and not self._is_missing:
-            for folder in {path.rpartition("/")[0] for path in paths}:
-                self._require_writable(folder)
+            by_folder: dict[str, list[str]] = {}
+            for path in paths:
+                by_folder.setdefault(path.rpartition("/")[0], []).append(path)
+            for folder, inside in by_folder.items():
+                self._require_writable(folder, inside)
 
     def _action_for(self, index: int, entry: Entry, status: os.stat_result | None) -> Action | None:
         """None if the entry is there as it should be."""
@@ -264,7 +267,10 @@ class Plan:
                     goes = self._look_into(folder_fd, path, match) and not is_mounted
             except PermissionError:
                 if takes_all:
-                    raise
+                    raise DiskError(
+                        f"cannot delete {self._shown(path)!r}: this user may not read it",
+                        hint="leave it out with --exclude",
+                    ) from None
         is_selected = match.is_selected or len(self.leaving) > count
         may_go = takes_all or (is_own and self._deletes == "own")
         if goes and (is_in_the_way or (may_go and is_selected)):
@@ -301,15 +307,20 @@ class Plan:
         index = self.survey.index_of(path)
         return "" if index is None else self._manifest.entries[index].kind
 
-    def _require_writable(self, folder: str) -> None:
-        """A folder of this user is made writable for the time of the merge."""
-        status = self.survey.status(folder or ".")
-        if status is None or not stat.S_ISDIR(status.st_mode) or status.st_uid == os.geteuid():
+    def _require_writable(self, folder: str, paths: list[str]) -> None:
+        """A folder of this user is made writable for the time of the merge. In a sticky one, only
+        its owner can replace a file."""
+        status, user = self.survey.status(folder or "."), os.geteuid()
+        if status is None or not stat.S_ISDIR(status.st_mode) or status.st_uid == user:
             return
-        if not os.access(self._shown(folder), os.W_OK | os.X_OK):
+        refused = [] if os.access(self._shown(folder), os.W_OK | os.X_OK) else [folder]
+        if status.st_mode & stat.S_ISVTX and user != 0:
+            found = ((path, self.survey.status(path)) for path in paths)
+            refused += (path for path, there in found if there and there.st_uid != user)
+        if refused:
             raise DiskError(
-                f"cannot change {self._shown(folder)!r}: it belongs to another user",
-                hint="check owner and permissions of the folder",
+                f"cannot change {self._shown(refused[0])!r}: it belongs to another user",
+                hint="check its owner and permissions, or leave it out with --exclude",
             )
 
     def _shown(self, path: str) -> str:

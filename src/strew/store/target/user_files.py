@@ -20,6 +20,7 @@ from strew.store.system.folders import (
     OWNER_FOLDER,
     chmod_in,
     folder_of,
+    give_open_mode,
     join,
     kind_in,
     opened_folder,
@@ -194,6 +195,8 @@ def delete_ours(
     `shared` has the sorted inodes of files that the next version has too, with all edits; they are
     deleted without a look. Raises OSError if a file cannot be deleted, and InterruptedError if
     `is_over` returns true."""
+    if (mode := stat.S_IMODE(os.fstat(folder_fd).st_mode)) & OWNER_FOLDER != OWNER_FOLDER:
+        give_open_mode(folder_fd, mode | OWNER_FOLDER)
     for parent_fd, entry, path in walk(folder_fd, unlocks=True):
         if is_over():
             raise InterruptedError
