@@ -32,6 +32,9 @@ case $host in
     echo '{"type":"error","code":"usage","message":"unknown command '"'cp'"'"}'; exit 2;;
   busy) [ -e dropped ] || { touch dropped
     echo "kex_exchange_identification: read: Connection reset by peer" >&2; exit 255; };;
+  masked) mkdir -p hosts/masked/m; umask 177;;
+  wrong) export STREW_RATE=1;;
+  terminal) set -- script -qec "$*" /dev/null;;
   slow*) export STREW_RATE_DOWN=100kB;;
 esac
 mkdir -p hosts/$host; cd hosts/$host
@@ -214,7 +217,7 @@ def test_only_the_parts_remain_after_a_signal(hosts: Hosts, number: int) -> None
         assert hosts.cp("m", "a:new/folder", "--json").final["sent_bytes"] < len(WEIGHTS)
         assert os.listdir(hosts.folder / "hosts/a/new/folder") == ["m"]
         there = environment(hosts.folder / "hosts/slow2", TMPDIR=str(hosts.folder / "tmp"))
-        assert "part of an interrupted download" in run("gc", env=there).out
+        assert "part of an interrupted download" in run("gc", env=there, cwd=hosts.folder).out
         assert os.listdir(hosts.folder / "hosts/slow2/new/folder") == []
 
 
@@ -230,6 +233,14 @@ def test_a_host_without_strew(hosts: Hosts) -> None:
     done = hosts.cp("m", "a:", "--remote-strew", "/nowhere/strew")
     assert done.code == 8
     assert "a: cannot find '/nowhere/strew' there (check --remote-strew)" in done.err
+
+
+@pytest.mark.long
+def test_hosts_with_an_odd_umask_a_terminal_or_a_wrong_setting(hosts: Hosts) -> None:
+    done = hosts.cp("m", "masked,terminal,wrong:", "--json")
+    assert [host["host"] for host in done.final["copied"]] == ["masked", "terminal"]
+    assert done.final["failed"][0]["message"].startswith("STREW_RATE")
+    assert "brought" not in [event["type"] for event in done.events]
 
 
 CROWD = """#!/bin/sh

@@ -118,6 +118,20 @@ def test_hosts_that_cannot_share_get_it_through_their_login(
 
 
 @pytest.mark.long
+def test_it_passes_through_the_port_that_the_user_has_opened(
+    networks: Networks, sender: Machine
+) -> None:
+    opened = [f"-A INPUT -p {kind} --dport 7311 -j ACCEPT" for kind in ("tcp", "udp")]
+    hosts = [networks.machine(name, setup=NO_STREW) for name in ("a", "b")]
+    for host in hosts:
+        host.firewall(*opened, *ONLY_SSH)
+    done = cp(sender, "a,b", "--listen", ":7311", "--json")
+    assert done.code == 0 and not events_in(done, "warning")
+    (brought,) = events_in(done, "brought")
+    assert brought["sent_bytes"] == brought["size_bytes"] and all(map(has_only_the_files, hosts))
+
+
+@pytest.mark.long
 def test_a_host_with_nothing_but_busybox(networks: Networks, sender: Machine) -> None:
     """It has no C library that it could name, so that is brought too."""
     busybox, root = program("busybox"), sender.folder.with_name("root")
@@ -194,7 +208,7 @@ def test_nothing_remains(networks: Networks, sender: Machine, end: str) -> None:
             copy.send_signal(signal.SIGINT)
             assert copy.wait(PATIENCE_S) == 130 and is_clean(host)
         else:
-            sender.kill("ssh -T")
+            sender.kill("-oControlMaster=no")
             assert copy.wait(PATIENCE_S) == 8
             until(lambda: is_clean(host), "the host to clean up")
 

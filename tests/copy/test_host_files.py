@@ -147,7 +147,7 @@ def test_a_second_port_of_a_host_is_named(tmp_path: Path) -> None:
     (tmp_path / "hosts").write_text("[vms]\ngw:2201\ngw:2202\n[more]\ngw:2201\n")
     warnings: list[str] = []
     assert read_hosts(tmp_path / "hosts", warnings.append) == ["ssh://gw:2201"]
-    assert len(warnings) == 1 and "and not gw:2202 (line 3) (" in warnings[0]
+    assert len(warnings) == 1 and "count: port 2202 of gw (line 3) (" in warnings[0]
 
 
 def test_a_variable_in_capitals_is_named(tmp_path: Path) -> None:

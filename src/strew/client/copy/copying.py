@@ -97,7 +97,9 @@ class _Copying:
         self._guests = {host.name: Guest(host) for host in self.hosts}
         self._introductions = Introductions()
         self._has_tunnel = False
-        self._logins = Logins(request.shell, settings.rate_up_bytes_per_s)
+        self._logins = Logins(
+            request.shell, settings.rate_up_bytes_per_s, request.share.listen.port
+        )
         self._seats = asyncio.Semaphore(_hosts_at_once())
         self._unseated = self._unfinished = len(self.hosts)
         self._manifest: Manifest | None = None

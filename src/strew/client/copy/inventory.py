@@ -68,7 +68,7 @@ class Inventory:
     def __init__(self) -> None:
         self._section = ("ungrouped", "hosts")
         self._mentions = 0
-        self._ignored_ports: list[str] = []
+        self._ignored: list[str] = []
         self._hosts: dict[str, _Variables] = {}
         self._groups_of: dict[str, set[str]] = defaultdict(set)
         self._parents: dict[str, set[str]] = {"all": set(), "ungrouped": set()}
@@ -121,7 +121,10 @@ class Inventory:
             if port and is_new:  # as in Ansible, it counts only where the host is first named
                 self._hosts[host]["ansible_port"] = port
             elif port and port.text != self._hosts[host].get("ansible_port", ("",))[0]:
-                self._ignored_ports.append(f"{host}:{port.text} (line {number})")
+                self._ignored.append(f"port {port.text} of {host} (line {number})")
+            for name in filter(_PLACE.fullmatch, variables.keys() & self._hosts[host].keys()):
+                if (before := self._hosts[host][name]).text != variables[name].text:
+                    self._ignored.append(f"{name} of {host} (line {before.line})")
             self._hosts[host] |= variables
 
     def add_hosts(self, pattern: str, group: str = "ungrouped") -> dict[str, bool]:
@@ -149,10 +152,10 @@ class Inventory:
                     unapplied.setdefault(name, value.line)
         if unapplied:
             warn(_warning([f"{name} (line {line})" for name, line in unapplied.items()]))
-        if self._ignored_ports:
+        if self._ignored:
             warn(
-                "as in Ansible, only the first port of a host counts, and not "
-                f"{first_few(self._ignored_ports, 3)} (name each machine, with ansible_host=)"
+                "as in Ansible, lines with the same name are one host, so these do not count: "
+                f"{first_few(self._ignored, 3)} (give each machine a name of its own)"
             )
         return logins
 

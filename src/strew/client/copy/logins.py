@@ -4,7 +4,7 @@ import asyncio
 import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from typing import Final
+from typing import Any, Final
 
 from strew.client.copy.bundle.bringing import Bringing, UnfitError
 from strew.client.copy.questions import Questions
@@ -42,15 +42,20 @@ BROUGHT_WITHIN_S: Final = 30.0
 """How long a host that is ready waits for those that still get the bundle. One may hang."""
 
 
-class Logins:
-    """The logins of one copy. `rate` limits how fast this machine sends strew itself."""
+def _is_about_settings(event: dict[str, Any]) -> bool:
+    return event.get("type") == "error" and str(event.get("message")).startswith("STREW_")
 
-    def __init__(self, shell: Shell, rate: Rate = None) -> None:
+
+class Logins:
+    """The logins of one copy. `rate` limits how fast this machine sends strew itself, and
+    `port` is that of --listen."""
+
+    def __init__(self, shell: Shell, rate: Rate, port: int) -> None:
         self._shell = shell
         self._turns = asyncio.Semaphore(LOGINS_MAX)
         self._rng = random.Random()
         self._questions = Questions()
-        self._bringing = Bringing(rate)
+        self._bringing = Bringing(rate, port)
         self._being_brought = 0
         self._all_brought = asyncio.Event()
         self._all_brought.set()
@@ -69,7 +74,8 @@ class Logins:
             except StrewError:
                 event = {"type": "error"}
             is_bare = event.get("type") == "bare"
-            if is_bare or event.get("merges"):
+            # a wrong setting on the host would stop the bundle too
+            if is_bare or event.get("merges") or _is_about_settings(event):
                 stack.push_async_exit(first.pop_all())
                 if is_bare:
                     await self._bring(host, session)

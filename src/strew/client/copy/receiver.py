@@ -12,6 +12,7 @@ from typing import Final, Never
 
 import msgspec
 
+from strew.client.copy.bundle.serving import release_port
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import HostEnd
 from strew.client.copy.way import Way
@@ -100,6 +101,7 @@ async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> N
     """Download, and serve the other hosts until cancelled."""
     ticket, output = parse_ticket(order.ticket), os.fsdecode(order.folder).rstrip("/") + "/"
     own = await _source_in(expanded(output), order.source)
+    release_port()
     # the sharer's own machine may be one of the hosts
     port = order.port if is_free(order.port) else 0
     if order.has_tunnel:

@@ -133,7 +133,7 @@ def _by_text(hosts: Iterable[Host], texts_of: Callable[[Host], list[str]]) -> di
     """The names of the hosts for each text, so that what holds for a thousand is said once."""
     names: dict[str, list[str]] = {}
     for host in hosts:
-        for text in texts_of(host):
+        for text in dict.fromkeys(texts_of(host)):
             names.setdefault(text, []).append(host.name)
     return names
 

@@ -47,7 +47,8 @@ SAID_BYTES_MAX: Final = 4 << 10
 
 _EVENT: Final = '{"type":'
 
-_SAY_SHELL: Final = b"""echo '{"type":"shell"}'; """
+_SAY_SHELL: Final = b"""umask u=rwx; [ ! -t 0 ] || stty raw -echo; echo '{"type":"shell"}'; """
+"""A remote shell may give `sh` a terminal, which would change and repeat what it is sent."""
 
 SAY_BARE: Final = b"""echo '{"type":"bare"}'\n"""
 """In place of `Shell.script`, it passes over the host's own strew."""

@@ -2,6 +2,7 @@
 it to one other host after another, and so do these."""
 
 import asyncio
+import itertools
 import os
 import re
 import secrets
@@ -62,7 +63,7 @@ class _Serving(msgspec.Struct):
     """The event of strew.client.copy.bundle.serving."""
 
     addresses: list[str]
-    ports: dict[str, int]
+    ports: list[int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +72,7 @@ class _Holder:
 
     session: Session
     addresses: Sequence[str]
-    port: int
+    ports: Sequence[int]
 
 
 class _Seats:
@@ -108,10 +109,11 @@ class _Seats:
 
 class Bringing:
     """The bundle of one copy. It is made when the first host needs it. `rate` limits what this
-    machine sends."""
+    machine sends. `port` is the one that the user has opened between the hosts, or 0."""
 
-    def __init__(self, rate: Rate) -> None:
+    def __init__(self, rate: Rate, port: int) -> None:
         self._rate = rate
+        self._port = port
         self._parts: dict[str, Part | ConfigurationError] = {}
         self._making = asyncio.Lock()
         self._sending = asyncio.Lock()
@@ -148,12 +150,11 @@ class Bringing:
                         seats.give_back(seat)
                 if seat is None or is_missed:
                     await self._send(host, session, part)
-            serving = _read(await _call(session, "start", *RECEIVE), _Serving)
+            serving = _read(await _call(session, "start", self._port, *RECEIVE), _Serving)
             addresses = serving.addresses[:ADDRESSES_MAX]
             addresses = [each for each in addresses if re.fullmatch(r"[\w:][\w:.-]*", each)]
-            for part in parts:
-                if port := serving.ports.get(part.name):
-                    self._seats[part.name].offer(_Holder(session, addresses, port))
+            for part in parts if serving.ports else ():
+                self._seats[part.name].offer(_Holder(session, addresses, serving.ports[:2]))
         finally:
             for seats in seeded:
                 seats.drop()
@@ -208,7 +209,7 @@ class Bringing:
             out.warn(
                 f"{first_few(list(self._alone), 5)} could not take strew from another host, so "
                 f"this machine sent {format_size(self._sent_bytes)} of it (install strew there, or "
-                "let the hosts connect to each other)"
+                "open a port between the hosts, and give --listen :PORT)"
             )
 
 
@@ -247,8 +248,8 @@ async def _settle(session: Session, room_bytes: int) -> None:
 
 async def _fetch(session: Session, part: Part, holder: _Holder) -> bool:
     """Whether the host has got the part from the holder."""
-    for address in holder.addresses:
-        words = (part.name, part.sha256, len(part.archive), address, holder.port)
+    for port, address in itertools.product(holder.ports, holder.addresses):
+        words = (part.name, part.sha256, len(part.archive), address, port)
         if (await _call(session, "fetch", *words))["type"] == "unpacked":
             return True
     return False

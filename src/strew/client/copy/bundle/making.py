@@ -64,7 +64,7 @@ _MAIN: Final = """\
 import gc, sys
 gc.disable()
 from strew.client.copy.bundle.serving import serve_parts
-serve_parts(sys.path[0])
+serve_parts(sys.path[0], int(sys.argv.pop(1)))
 from strew.cli.main import main
 sys.exit(main())
 """

@@ -81,27 +81,28 @@ take() {
   unpack "$1"
 }
 
-# read_port ADDRESS PORT
+# read_port ADDRESS PORT PART
 read_port() {
   if has bash && has timeout; then
     timeout 3 bash -c ': <"/dev/tcp/$0/$1"' "$1" "$2" &&
-      timeout 45 bash -c 'exec cat <"/dev/tcp/$0/$1"' "$1" "$2"
+      timeout 45 bash -c 'exec <>"/dev/tcp/$0/$1" && echo "$2" >&0 && exec cat' "$@"
   elif has python3; then
     python3 -I -S -c 'import shutil, socket, sys
-link = socket.create_connection(tuple(sys.argv[1:]), 3)
+link = socket.create_connection(tuple(sys.argv[1:3]), 3)
+link.sendall(sys.argv[3].encode() + b"\n")
 shutil.copyfileobj(link.makefile("rb"), sys.stdout.buffer)' "$@"
   else
-    nc -w 3 "$1" "$2"
+    echo "$3" | nc -w 3 "$1" "$2"
   fi
 }
 
 # fetch PART SHA256 BYTES ADDRESS PORT: from another host.
 fetch() {
-  { read_port "$4" "$5" | head -c "$3" >"$own/$1.tgz"; } </dev/null 2>/dev/null
+  { read_port "$4" "$5" "$1" | head -c "$3" >"$own/$1.tgz"; } </dev/null 2>/dev/null
   if is_right "$1" "$2"; then unpack "$1"; else say missed; fi
 }
 
-# start ARGUMENTS: runs strew. The shell stays, to delete the folder.
+# start PORT ARGUMENTS: runs strew, which serves the parts. The shell stays, to delete the folder.
 start() {
   set -- -I -S -B "$own/code" "$@"
   export STREW_DATA="$own/data"
