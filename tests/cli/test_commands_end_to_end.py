@@ -175,8 +175,8 @@ def test_get_replaces_what_it_put_there_and_nothing_else(
     mine.write_text("a letter")
     done = fleet.run("get", "app:2", "-o", "mine.bin")
     assert same_content(mine, fleet.folder / "new/app.bin")
-    (kept,) = set(os.listdir(fleet.folder)) - before
-    assert (fleet.folder / kept).read_text() == "a letter" and kept in done.err
+    (kept,) = fleet.folder.glob(".before-strew/*/mine.bin")
+    assert kept.read_text() == "a letter" and str(kept) in done.err
 
 
 def test_a_node_that_was_named_and_has_not_got_it_is_named(
@@ -275,7 +275,7 @@ def test_get_goes_where_it_is_reported(fleet: Fleet, published: dict[str, Any]) 
     assert from_node["from_origin_ratio"] == 1.0
 
 
-def test_a_folder_arrives_whole_and_is_not_put_over_a_stranger(fleet: Fleet) -> None:
+def test_a_folder_arrives_whole_and_leaves_other_files(fleet: Fleet) -> None:
     tree = fleet.folder / "tree"
     (tree / "bin").mkdir(parents=True)
     (tree / "bin/tool").write_bytes(random.Random(2).randbytes(100_000))
@@ -288,9 +288,8 @@ def test_a_folder_arrives_whole_and_is_not_put_over_a_stranger(fleet: Fleet) -> 
     assert (fleet.folder / "copy/bin/tool").stat().st_mode & 0o777 == 0o750
     (fleet.folder / "mine").mkdir()
     (fleet.folder / "mine/precious").touch()
-    refused = fleet.run("get", "tree:1", "-o", "mine")
-    assert refused.code == 2 and "other content" in refused.err
-    assert os.listdir(fleet.folder / "mine") == ["precious"]
+    fleet.json("get", "tree:1", "-o", "mine")
+    assert sorted(os.listdir(fleet.folder / "mine")) == ["bin", "empty", "link", "precious"]
     (fleet.folder / "copy/bin/tool").chmod(0o700)
     broken = fleet.run("verify", "copy", "--as", "tree:1", "--json")
     assert broken.code == 4

@@ -43,7 +43,8 @@ def change(rng: random.Random, top: Path, count: int) -> None:
 
 
 def rsync(source: Path, target: Path, *flags: str) -> bool:
-    command = ["rsync", "-aHI", *flags, f"{source}/", str(target)]
+    """With incremental recursion, rsync 3.5 hangs if a folder is in the way of a hard link."""
+    command = ["rsync", "-aHI", "--no-inc-recursive", *flags, f"{source}/", str(target)]
     return subprocess.run(command, capture_output=True).returncode == 0
 
 
