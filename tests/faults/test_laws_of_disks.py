@@ -162,6 +162,8 @@ class Disk(RuleBasedStateMachine):
         began to come."""
         manifest, files = self.versions[which]
         users = set(self.into.users)
+        # a touched file that shares a chunk with a deleted one has been taken for edited
+        has_asides = any(self.into.at.glob("app/**/*.before-strew*"))
 
         def act() -> None:
             if isinstance(event, int):
@@ -185,7 +187,7 @@ class Disk(RuleBasedStateMachine):
                 self.into.untidy = True
         else:
             raise AssertionError("a passing error lasts")
-        if "app" in files and self.into.users:
+        if "app" in files and (self.into.users or has_asides):
             self.kept.discard(self.installed)  # a folder with users' files is set aside whole
         self.installed = which
         self.into.comes(files, meanwhile=self.into.users.keys() - users)
