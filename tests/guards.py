@@ -17,9 +17,6 @@ SUBJECTS = re.compile(
 MEASURING = ("tests/experiments", "tests/faults/test_soak.py", "tests/faults/test_stragglers.py")
 """These take such subjects to measure them."""
 
-EXAMPLES = "test_the_example_for_"
-"""These show strew with a large library, such as torch, and guard nothing."""
-
 
 @cache
 def cited() -> tuple[str, ...]:
@@ -29,8 +26,6 @@ def cited() -> tuple[str, ...]:
 
 def is_guard(path: str, name: str) -> bool:
     """`path` is that of a test's file in the repository, and `name` that of its function."""
-    if name.startswith(EXAMPLES):
-        return False
     if _is_in(path, (*FOLDERS, *cited())):
         return True
     return not _is_in(path, MEASURING) and any(map(SUBJECTS.search, (path, name)))

@@ -1,9 +1,11 @@
 """The examples and the manual's code, run and checked as users do."""
 
+import importlib.util
 import os
 import random
 import re
 import runpy
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -188,3 +190,29 @@ def test_importing_all_names_leaves_pythons_list(module: str) -> None:
     exec(f"from {module} import *", names)
     assert "get" in names and "list" not in names
     assert callable(sys.modules[module].list)
+
+
+@pytest.mark.long
+def test_the_example_for_torch(here: Path) -> None:
+    if importlib.util.find_spec("torch") is None:
+        pytest.skip("torch is not installed")
+    example = EXAMPLES / "distributed.py"
+    write_model(here / "m")
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        job = {
+            "MASTER_ADDR": "127.0.0.1",
+            "MASTER_PORT": str(free.getsockname()[1]),
+            "WORLD_SIZE": "2",
+        }
+    ranks = [
+        subprocess.Popen(
+            [sys.executable, example, "m", f"machine-{rank}"],
+            env=os.environ | job | {"RANK": str(rank), "LOCAL_RANK": "0"},
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        for rank in range(2)
+    ]
+    for rank, process in enumerate(ranks):
+        assert process.communicate(timeout=200)[0].endswith(f"rank {rank} has 4 files\n")
+        assert Path(f"machine-{rank}/w.bin").read_bytes() == WEIGHTS

@@ -1,11 +1,8 @@
 """Tickets in Python: `share`, `sharing`, and `get` of a ticket."""
 
 import asyncio
-import importlib.util
 import os
 import socket
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
@@ -103,24 +100,3 @@ async def test_without_tls_in_an_event_loop_and_with_ranks_that_share_a_folder()
             assert (first.fetched_bytes > len(WEIGHTS), second.fetched_bytes) == (True, 0)
         assert not parse_ticket(ticket).encrypts
     assert sorted(os.listdir("one")) == ["sub dir", "w.bin"]
-
-
-@pytest.mark.long
-def test_the_example_for_torch() -> None:
-    if importlib.util.find_spec("torch") is None:
-        pytest.skip("torch is not installed")
-    example = Path(__file__).parents[2] / "examples/distributed.py"
-    with socket.create_server((LOCAL, 0)) as free:
-        job = {"MASTER_ADDR": LOCAL, "MASTER_PORT": str(free.getsockname()[1]), "WORLD_SIZE": "2"}
-    ranks = [
-        subprocess.Popen(
-            [sys.executable, example, "m", f"machine-{rank}"],
-            env=os.environ | job | {"RANK": str(rank), "LOCAL_RANK": "0"},
-            stdout=subprocess.PIPE,
-            text=True,
-        )
-        for rank in range(2)
-    ]
-    for rank, process in enumerate(ranks):
-        assert process.communicate(timeout=200)[0].endswith(f"rank {rank} has 4 files\n")
-        assert Path(f"machine-{rank}/w.bin").read_bytes() == WEIGHTS
