@@ -106,7 +106,7 @@ class Job:
     fleet: TicketFleet | None = None
     """The fleet of a ticket, of which the download's node is a member."""
     keeps_store: bool = True
-    """Whether its store and its lock are in the data folder. Else that is not even created."""
+    """Whether its store and its lock are in the data folder. If not, no data folder is created."""
     is_recorded: bool = False
     """Whether it writes and believes the records of strew.client.downloads."""
     idle_s: float | None = None

@@ -122,7 +122,9 @@ async def ingested(
             for warning in await in_thread(pattern_warnings, path, manifest.name, kept):
                 out.warn(warning)
         if known is not None and known.failure:
-            out.warn(f"cannot write {str(known.path)!r}: {known.failure}; the next copy reads all")
+            out.warn(
+                f"cannot write {str(known.path)!r}: {known.failure}; the next copy reads all files"
+            )
         elif known is not None and known.is_new:
             out.note(
                 f"kept the digests of {manifest.name} in {known.path}; 'strew gc' deletes them"

@@ -119,7 +119,8 @@ class Survey:
         return any(self._damaged.get(chunk) for chunk in chunks)
 
     def _fits_mark(self, former: Manifest, chunk: int) -> bool:
-        """Whether all files of a former chunk do. Otherwise its digest says nothing of any one."""
+        """Whether all files of a chunk of the former version fit the mark. If one does not, a wrong
+        digest of the chunk says nothing about the other files."""
         paths = (former.entries[span.entry_index].path for span in former.spans(chunk))
         return all(
             (found := self.status(path)) and self.mark.knows_file(path, found) for path in paths
@@ -137,8 +138,8 @@ class Survey:
         return is_known or self.index_of(path) is not None
 
     def is_unlisted_content(self, path: str, status: os.stat_result) -> bool:
-        """Whether it may also have missing chunks that `former` does not find: it was edited, or
-        was cut with other parameters."""
+        """Whether a file of the earlier version may have missing chunks that the former manifest
+        does not list: the file was edited, or was cut with other parameters."""
         if (index := self.index_of(path)) is not None and self.contents[index]:
             return False
         is_cut_alike = self.former is not None and self.former.params == self.manifest.params
