@@ -219,7 +219,7 @@ class _Copying:
             if guest.could_not_share:
                 guest.host.notes += (UNSHARED,)
         sent = Sent(self._manifest, self._sent_bytes, self._saved_bytes)
-        return report(self.hosts, sent, self._out)
+        return report(self.hosts, sent, self._out, is_dry_run=self._request.rules.is_dry_run)
 
 
 _UPDATE: Final = "install the same version of strew on all hosts"

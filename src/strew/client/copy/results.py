@@ -41,11 +41,9 @@ class Host:
     after_s: float = 0.0
     notes: tuple[str, ...] = ()
     """Warnings about the host that this machine has, beside those in its `outcome`."""
-    is_dry_run: bool = False
 
     def greet(self, ready: Mapping[str, Any], rules: MergeRules) -> None:
         """Take the first event of strew there. Raises ProtocolError if it would ignore a flag."""
-        self.is_dry_run = rules.is_dry_run
         if ready.get("merges"):
             return
         if flag := rules.flag:
@@ -88,14 +86,13 @@ def reached(hosts: Sequence[Host]) -> Reached:
     return Reached(have, f"it is missing on {first_few(lacking, HOSTS_NAMED)}")
 
 
-def report(hosts: Sequence[Host], sent: Sent, out: Listener) -> int:
+def report(hosts: Sequence[Host], sent: Sent, out: Listener, *, is_dry_run: bool) -> int:
     """Give the result, and name each host that has failed. Returns the exit code."""
     manifest, sent_bytes, saved_bytes = sent
     copied = [host for host in hosts if host.outcome is not None]
     failed = [host for host in hosts if host.outcome is None]
     for text, names in _by_text(hosts, Host.warnings).items():
         out.warn(f"{_named(names)}: {one_line(text)}")
-    is_dry_run = any(host.is_dry_run for host in copied)
     seconds = max((host.after_s for host in copied), default=0.0)
     if is_dry_run:
         for text, names in _by_text(copied, _plan_of).items():
