@@ -49,5 +49,5 @@ class Rumours:
         key = swarm_key_of(artifact)
         self.bring(Held(peer_id(number), key, have, chunk_count, b"", self._sequence + 1, state))
 
-    def publish(self, record: Publication) -> None:
-        self.gossip.handle(PublicationAdded(record, (Holder(ME.id, ME.host, ME.port),)), 0.0)
+    def publish(self, record: Publication, at: Member = ME) -> None:
+        self.gossip.handle(PublicationAdded(record, (Holder(at.id, at.host, at.port),)), 0.0)

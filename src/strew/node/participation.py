@@ -187,7 +187,7 @@ def ranges_of(bits: int) -> str:
 def inactive_holding(event: StateChanged) -> Holding | None:
     """The entry in an announce for an artifact that is in no swarm, because its fetch paused or
     failed. None if its manifest is not known."""
-    if event.chunk_count == 0:
+    if event.chunk_count is None:
         return None
     return Holding(
         artifact=event.artifact,

@@ -21,6 +21,7 @@ from typing import Any
 
 from blake3 import blake3
 
+from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import NEWEST_FORMAT
 from strew.discovery.announce.announcer import (
@@ -285,13 +286,14 @@ class PeerSources:
     def _held(self, part: Participation) -> Held:
         """What members get to know of one artifact."""
         state, count = part.reported
-        digest = blake3(part.swarm.have.to_wire()).digest(8)
+        digest = _digest_of(part.swarm.have)
         return Held(self._me.id, part.swarm.key, count, part.chunk_count, digest, 0, state)
 
     def _held_inactive(self, holding: Holding) -> Held:
         """What members get to know of an artifact whose fetch is paused or failed."""
         key, have, count = swarm_key_of(holding.artifact), holding.have_chunks, holding.chunk_count
-        return Held(self._me.id, key, have, count, b"", 0, holding.state)
+        digest = b"" if count else _digest_of(Bitfield(0))  # see Held.is_deleted
+        return Held(self._me.id, key, have, count, digest, 0, holding.state)
 
     @property
     def own_holder(self) -> Holder:
@@ -420,3 +422,8 @@ def _in_hex(table: DhtSnapshot) -> dict[str, Any]:
     for record in facts["records"]:
         record["target"] = f"{record['target']:040x}"
     return facts
+
+
+def _digest_of(have: Bitfield) -> bytes:
+    """The `digest` of a holding."""
+    return blake3(have.to_wire()).digest(8)

@@ -583,13 +583,13 @@ class Declined(Event, frozen=True, gc=False):
 
 class StateChanged(Event, frozen=True, gc=False):
     """The state of an artifact here, for announces. It includes the counts, because a paused or
-    failed artifact may be in no swarm."""
+    failed artifact may be in no swarm. Without `chunk_count` it only concerns an open swarm."""
 
     artifact: ArtifactId
     state: str
     reason: str = ""
     have_chunks: int = 0
-    chunk_count: int = 0
+    chunk_count: int | None = None
 
 
 class Closed(Event, frozen=True, gc=False):

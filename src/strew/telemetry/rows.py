@@ -167,7 +167,7 @@ class Row:
             return self.state
         if not self.follows or self.left_s is None or now - self.left_s > LEFT_COUNTED_S:
             return None
-        if self.have_chunks == self.chunk_count and self.left_as != "failed":
+        if self.part == 1.0 and self.left_as != "failed":
             return "seeding"
         if superseded(self):
             return None
@@ -175,8 +175,10 @@ class Row:
 
     @property
     def part(self) -> float:
-        """Share of the chunks that it has."""
-        return self.have_chunks / self.chunk_count if self.chunk_count else 1.0
+        """Share of the chunks that it has. It has all of an empty artifact once it has begun."""
+        if self.chunk_count:
+            return self.have_chunks / self.chunk_count
+        return float((self.state if self.is_live else self.left_as) != "waiting")
 
     def add_announce(self, announce: MachineAnnounce, now: float) -> None:
         """Process an announce. Counters from recent telemetry are newer."""

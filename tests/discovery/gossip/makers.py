@@ -68,4 +68,5 @@ def named_rumour(
 
 def held(number: int, swarm: int = 7, have: int = 1, *, chunks: int = 4, sequence: int = 1) -> Held:
     state: HoldingState = "seeding" if have == chunks else "fetching"
-    return Held(peer_id(number), swarm, have, chunks, b"12345678", sequence, state)
+    digest = b"12345678" if chunks else b""  # without chunks it is a deletion
+    return Held(peer_id(number), swarm, have, chunks, digest, sequence, state)

@@ -161,7 +161,7 @@ class Reports:
     def _report_stuck(self, transfer: Transfer, state: str) -> None:
         """Report to the fleet why a transfer is paused or has failed, also before it has joined its
         swarm."""
-        count = transfer.followed.publication.chunk_count if transfer.followed is not None else 0
+        count = transfer.followed.publication.chunk_count if transfer.followed is not None else None
         if transfer.manifest is not None:
             count = transfer.manifest.chunk_count
         have = 0

@@ -311,15 +311,15 @@ class Gossip:
     def holdings_of(self, peer: PeerId) -> list[Held]:
         """What one node has of each artifact."""
         known = self._holdings.by_node.get(peer, {})
-        return [held for held in known.values() if held.chunk_count]
+        return [held for held in known.values() if not held.is_deleted]
 
     def holders(self, swarm: SwarmKey) -> list[tuple[Member, Held]]:
-        """Living members that have chunks of an artifact."""
+        """Living members that have chunks of an artifact, or all of an empty one."""
         table = self._membership.table
         return [
             (member, held)
             for held in self._holdings.in_swarm(swarm)
-            if held.have_chunks
+            if (held.have_chunks or held.whole)
             and (member := table.get(held.id)) is not None
             and member.state < GONE
         ]

@@ -69,10 +69,10 @@ class Holdings:
         entries[held.swarm] = held
         self.digests.add(held)
         self.count += 1
-        if held.chunk_count:
-            self._by_swarm.setdefault(held.swarm, {})[held.id] = held
-        else:
+        if held.is_deleted:
             self._forget_in_swarm(held)
+        else:
+            self._by_swarm.setdefault(held.swarm, {})[held.id] = held
         return True
 
     def _has_room(self, entries: dict[int, Held], held: Held) -> bool:
@@ -111,7 +111,7 @@ class Holdings:
             self._by_swarm.pop(held.swarm, None)
 
     def in_swarm(self, swarm: int) -> list[Held]:
-        """Entries of all nodes that have chunks of this artifact."""
+        """Entries of all nodes that have or download this artifact."""
         return list(self._by_swarm.get(swarm, {}).values())
 
 
@@ -179,7 +179,7 @@ class OwnHoldings:
             return None  # this run's own report, which a full table did not store
         self._sequence = max(self._sequence, claimed.sequence)
         if sent is None:
-            return self._deleted(claimed.swarm) if claimed.chunk_count else claimed
+            return claimed if claimed.is_deleted else self._deleted(claimed.swarm)
         newest = self._newest(claimed.swarm)
         self.sent[claimed.swarm] = claimed
         if self._numbered(newest, claimed.sequence) != claimed:

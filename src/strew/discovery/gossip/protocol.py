@@ -129,7 +129,7 @@ class Named(msgspec.Struct, frozen=True, array_like=True, tag=2, gc=False):
 
 
 class Held(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
-    """What a node has of an artifact. `chunk_count` is 0 after the node deleted it.
+    """What a node has of an artifact, or that it has deleted it.
 
     `swarm` is the artifact's swarm key, `digest` the first 8 bytes of the bitfield's digest. The
     holding with the highest `sequence` counts."""
@@ -146,6 +146,12 @@ class Held(msgspec.Struct, frozen=True, array_like=True, tag=3, gc=False):
     def whole(self) -> bool:
         """Whether the node has the whole artifact installed."""
         return self.state == "seeding"
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether the node has deleted the artifact. An empty artifact has no chunks either, but
+        its holding always has a digest."""
+        return not (self.chunk_count or self.digest)
 
 
 Rumour = Member | Named | Held

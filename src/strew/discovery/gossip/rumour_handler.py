@@ -203,7 +203,7 @@ class RumourHandler:
         self._queue_held(held)
 
     def _queue_held(self, held: Held) -> None:
-        ends = held.whole or not held.chunk_count
+        ends = held.whole or held.is_deleted
         few = self._membership.living <= HELD_AT_ONCE_MAX
         priority = SendOrder.SOON if ends and few else SendOrder.LAZY
         self._queue.push(f"{held.id}{held.swarm:x}", held, priority)
