@@ -1,14 +1,18 @@
 """The states of the command that a node runs after it installed a version."""
 
+import os
 import signal
 from pathlib import Path
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
 from strew.agent.install import hooks
 from strew.settings.command import HookCommand
+from strew.tasks import in_thread
 from tests.agent.gossiping_fleet import content, member, publish, until, write
+from tests.agent.test_holds import Stalling
 
 
 def running(into: Path, line: str) -> dict[str, Any]:
@@ -125,3 +129,38 @@ async def test_a_failure_is_reported_by_its_cause_and_not_by_the_advice_after_it
     ):
         publish(origin, write(tmp_path / "1/app", b"1"), "app:1")
         await until(lambda: "Access denied" in ended_text(data))
+
+
+@pytest.mark.parametrize("is_served", [True, False])
+async def test_a_command_that_ends_while_its_version_is_replaced_leaves_no_trace(
+    tmp_path: Path, is_served: bool
+) -> None:
+    """The store has replaced the version, and the event loop has not heard of that yet. Another
+    download that ends meanwhile may have closed its swarm."""
+    os.mkfifo(gate := tmp_path / "gate")
+    settings = running(tmp_path / "into", f'[ "$STREW_TAG" = 2 ] || cat "{gate}"')
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, store=Stalling, **settings) as node,
+    ):
+        assert node.driver.node is not None
+        sources = node.driver.node._discovery.sources
+
+        def releases() -> list[tuple[str, str]]:
+            deployment = sources.deployment
+            return [(each.tag, each.state) for each in deployment.releases] if deployment else []
+
+        with capture_logs() as logs:
+            first = publish(origin, write(tmp_path / "1/app", b"1"), "app:1")
+            await until(lambda: releases() == [("1", "running")])
+            node.store.stall("finish", after=True)
+            publish(origin, write(tmp_path / "2/app", b"2"), "app:2")
+            await until(node.store.has_stalled.is_set)
+            if not is_served:
+                node.artifacts.stop_serving(first.artifact)
+            await in_thread(gate.write_bytes, b"")
+            await until(lambda: releases() == [("1", "done")])
+            node.store.go_on.set()
+            await until(lambda: releases() == [("2", "done")])
+        assert [line for line in logs if line["log_level"] == "error"] == []
+        assert not node.driver.node.snapshot(node.driver.now())["inactive"]

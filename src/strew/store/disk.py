@@ -535,8 +535,8 @@ class DiskStore:
 
     def notes(self, artifact: ArtifactId) -> tuple[str, ...]:
         """Messages for the user about the installation, a line each: files that were moved aside,
-        and copies of edited files."""
-        return self._catalogue.index.notes(self._catalogue.row(artifact).artifact)
+        and copies of edited files. A version that was replaced or deleted has none."""
+        return self._catalogue.index.notes(artifact)
 
     def lent_bytes(self) -> int:
         """The size of deleted versions from which others still borrow chunks (see `reuse`). `gc`

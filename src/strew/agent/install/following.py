@@ -219,6 +219,9 @@ class Follower:
         if self._activator is not None:
             self._due.set()  # it may have to be activated
             return False
+        replaced = self._hooks.at(publication.name)
+        if replaced is not None and replaced != publication.artifact:
+            self._swarms.withdraw_report(replaced)  # of its command, or of edited files
         named = self._names.index().of_artifact(publication.artifact)
         version = version_in(name_of(publication.reference), named) or publication
         pushed = [
@@ -377,7 +380,7 @@ class Follower:
         transfer = self._artifacts.transfers.get(artifact)
         if transfer is not None and transfer.outcome == "done":
             # it got another name since, or its name is followed again
-            if transfer.version < publication.version or not self._hooks.has(publication.name):
+            if transfer.version < publication.version or not self._hooks.at(publication.name):
                 transfer.version = max(transfer.version, publication.version)
                 path = transfer.finished.result()
                 if path is not None and self._activator is None:

@@ -117,12 +117,14 @@ class Started(msgspec.Struct, frozen=True):
 
 class Installed(NamedTuple):
     """A version in its place. `name` is that of the version, `record` the newest that puts it
-    there, `pushed` the one for which the command runs."""
+    there, `pushed` the one for which the command runs. `notes` are the store's messages about it:
+    the store may have replaced the version by the time its command ends."""
 
     name: Name
     record: Publication
     path: Path
     pushed: Publication
+    notes: tuple[str, ...] = ()
 
     @property
     def artifact(self) -> ArtifactId:
@@ -180,14 +182,15 @@ class Hooks:
         if not (self._commands or self._ended):
             self._ended = self._file.load() or {}
         self._commands = settings.run
-        for place, (name, record, path, pushed) in list(self._installed.items()):
+        for place, (name, record, path, pushed, _) in list(self._installed.items()):
             if self._releases[place].state == "failed" and not command_for(settings.run, str(name)):
                 self._tell(record, "seeding", "")
             self.installed(place, name, record, path, pushed=pushed, urgent=True)
 
-    def has(self, place: str) -> bool:
-        """Whether a version is known to be installed at a place."""
-        return place in self._installed
+    def at(self, place: str) -> ArtifactId | None:
+        """The artifact that is known to be installed at a place."""
+        installed = self._installed.get(place)
+        return installed.artifact if installed is not None else None
 
     def installed(
         self,
@@ -204,7 +207,8 @@ class Hooks:
 
         Returns whether this reports the state of the artifact to the fleet. If not, `urgent` says
         whether to report at once that it is installed."""
-        installed = self._installed[place] = Installed(name, record, path, pushed or record)
+        installed = Installed(name, record, path, pushed or record, self._notes(record.artifact))
+        self._installed[place] = installed
         if not command_for(self._commands, str(name)):
             self.on_success(name.name, installed.artifact)
             self._report(place, installed, "done", urgent=urgent)
@@ -321,7 +325,7 @@ class Hooks:
             return
         self.on_success(installed.name.name, installed.artifact)
         self._report(place, installed, "done", ended.line)
-        notes = (*self._notes(installed.artifact), ended.line)
+        notes = (*installed.notes, ended.line)
         self._tell(installed.record, "seeding", "; ".join(filter(None, notes)))
 
     def _tell(self, record: Publication, state: str, reason: str) -> None:
