@@ -125,7 +125,8 @@ def containing(lines: list[str], text: str) -> list[str]:
 
 
 class Board:
-    """The swarm of node `m` with `chunks` chunks of 1000 bytes, at time 100 s."""
+    """The swarm of node `m` with `chunks` chunks of 1000 bytes, at time 100 s. An origin has
+    all chunks, unless it `fills`."""
 
     def __init__(
         self,
@@ -133,6 +134,7 @@ class Board:
         *,
         have: Iterable[int] | str = (),
         origin: bool = False,
+        fills: bool = False,
         zone: str = "",
         fit: bool = True,
         slots: int = 3,
@@ -149,7 +151,7 @@ class Board:
             KEY,
             PeerId(me),
             [chunk_bytes] * chunks,
-            self.bits(ALL if origin else have),
+            self.bits(ALL if origin and not fills else have),
             self.slots,
             random.Random(1),
             zone=zone,
@@ -162,6 +164,8 @@ class Board:
         """The plans that the swarm sent to neighbours."""
         self.targets: list[str] = []
         """The machines that it wanted to be connected with."""
+        self.messages: list[tuple[str, Wire]] = []
+        """All messages that it has sent, each with its receiver."""
 
     def bits(self, have: Iterable[int] | str) -> Bitfield:
         field = Bitfield.full(self.chunks) if have == ALL else Bitfield(self.chunks)
@@ -180,6 +184,7 @@ class Board:
 
     def play(self, event: Event) -> list[str]:
         actions = [*self.swarm.handle(event, self.now), *self.swarm.decide(self.now)]
+        self.messages += [(a.peer, a.message) for a in actions if isinstance(a, Send)]
         for action in actions:
             match action:
                 case Drop():

@@ -1,8 +1,8 @@
 """The states of chunks and peers.
 
-`tests/swarm/test_states.py` checks that the classes and attributes in these tables exist.
-`SwarmState.state_of` derives the state of a chunk. `tests/laws` run whole fleets and check that it
-changes only on the events that are listed here.
+`SwarmState.state_of` derives the state of a chunk. `tests/swarm/test_states.py` checks that it
+changes on each event that is listed here and on no other, and that the classes and attributes in
+these tables exist. `tests/laws` check the same events in whole fleets.
 """
 
 from __future__ import annotations
