@@ -4,6 +4,8 @@ import asyncio
 import os
 import socket
 from collections.abc import Iterator
+from contextlib import nullcontext
+from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
@@ -11,6 +13,7 @@ import pytest
 
 import strew
 from strew.client.connection import member_clients
+from strew.client.get import Get, getting
 from strew.client.push import Push
 from strew.client.tickets.fleet import NAME, joined
 from strew.client.tickets.share import Share, shared
@@ -67,17 +70,22 @@ async def test_a_ticket_needs_tls_and_does_not_allow_to_publish() -> None:
                 await sharer.publish(NAME, ArtifactId(manifest.id))
 
 
-@pytest.mark.long
 async def test_no_holder_of_the_ticket_can_have_the_files_of_others_deleted() -> None:
-    """Each of them could sign the withdrawal of the name."""
-    settings, out = load().settings, Reporter(None)
+    """Each of them could sign the withdrawal of the name. A node refuses that record, and would
+    keep its files even if it had taken it."""
+    settings, out, nodes = load().settings, Reporter(None), []
     request = Share(push=Push(source="m"), listen=Address(LOCAL, 0))
-    async with (
-        shared(request, settings, out) as source,
-        strew.aio.sharing(source.ticket.text, "one"),
-    ):
-        await source.process.publisher.withdraw(str(NAME))
-        await asyncio.sleep(8)  # gossip and deletion take less
+    async with shared(request, settings, out) as source, joined(source.ticket, settings) as found:
+        fleet = replace(found[0], escort=lambda node: nullcontext(nodes.append(node)))
+        get = Get(reference=source.ticket.text, output="one", stays=True, joined=(fleet, found[1]))
+        async with getting(get, settings, out):
+            [node], artifact = nodes, source.manifest.id
+            withdrawal = await source.process.publisher.withdraw(str(NAME), draft=True)
+            assert not fleet.confinement.admits_name(withdrawal)
+            node.retention.named(withdrawal)
+            assert node.names.index().was_withdrawn(artifact)
+            await node.retention.check()
+            assert node.swarms.has_all(artifact)
     assert sorted(os.listdir("one")) == sorted(os.listdir("m")) == ["empty", "sub dir", "w.bin"]
 
 
