@@ -1,0 +1,198 @@
+"""How `strew cp` leads its hosts. The source is really shared, and the test speaks for the
+hosts."""
+
+import asyncio
+import resource
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strew.client.connection import Deadline
+from strew.client.copy import copying
+from strew.client.copy.copying import DESCRIPTORS_EACH, DESCRIPTORS_OWN, Copy, run_copy
+from strew.client.copy.introductions import UNSHARED
+from strew.client.copy.receiver import ORDER_BYTES_MAX, Order
+from strew.client.copy.shells import Shell
+from strew.client.copy.ssh import Ssh
+from strew.client.download import Downloaded
+from strew.client.push import Push
+from strew.client.tickets.share import Share
+from strew.client.tickets.ticket import parse_ticket
+from strew.content.reference import Address
+from strew.content.selection import EVERYTHING, Selection
+from strew.errors import PartialError, UnavailableError, UsageError
+from strew.settings.config import load
+from strew.store.ingest.scanning import KeptAttributes
+from strew.store.merge.rules import MergeRules
+from strew.tasks import Tasks
+from tests.agent.gossiping_fleet import until, write
+from tests.copy.listening import Heard
+from tests.library.test_sharing import LOCAL
+from tests.library.test_sharing import alone as alone
+
+READY = {"type": "ready", "merges": True}
+FETCHED = {"type": "fetched", **Downloaded("id", "/there/src", 5, 5, 0, 1.0, 1.0).facts()}
+SERVING = {"type": "serving", "hosts": [LOCAL], "port": 7301}
+
+
+class Session:
+    """The remote shell of one host."""
+
+    def __init__(self):
+        self.events, self.received, self.state = asyncio.Queue(), [], "waiting"
+        self.send = self.received.append
+
+    async def event(self):
+        event = await self.events.get()
+        if isinstance(event, Exception):
+            raise event
+        return event
+
+    async def says(self, *events):
+        """Returns when the sender has dealt with them."""
+        for event in events:
+            self.events.put_nowait(event)
+        await until(lambda: self.events.empty() or self.state == "closed")
+
+    async def order(self):
+        await self.says(READY)
+        await until(lambda: self.received)
+        return msgspec.json.decode(self.received[0], type=Order)
+
+
+class Hosts(dict):
+    """The sessions by host, in place of strew.client.copy.logins.Logins."""
+
+    async def log_in(self, host, stack):
+        self[host].state = "open"
+        stack.callback(setattr, self[host], "state", "closed")
+        return self[host]
+
+    async def until_brought(self):
+        pass
+
+    def report(self, out):
+        pass
+
+    def states(self):
+        return [session.state for session in self.values()]
+
+    @asynccontextmanager
+    async def copying(self, names, selection=EVERYTHING, **fields):
+        """Gives the task of the copy."""
+        self.update((name, Session()) for name in names)
+        self.out, self.limit = Heard(), Deadline()
+        push = Push(source="src", kept=KeptAttributes(selection=selection))
+        share = Share(push=push, listen=Address(LOCAL, 0))
+        request = Copy(
+            share=share, hosts=tuple(names), folder="/there", shell=Shell(Ssh(None)), **fields
+        )
+        async with Tasks() as tasks:
+            yield tasks.submit(run_copy(request, load().settings, self.out, self.limit))
+
+
+@pytest.fixture
+def hosts(alone, monkeypatch):
+    write(Path("src/notes"), b"notes")
+    hosts = Hosts()
+    monkeypatch.setattr(copying, "Logins", lambda *arguments: hosts)
+    return hosts
+
+
+async def test_the_order_has_all_that_the_user_has_asked_for(hosts):
+    selection, rules = Selection(exclude=("*.bin",)), MergeRules(deletes="all")
+    async with hosts.copying("a", selection, replace=True, rules=rules):
+        order = await hosts["a"].order()
+    assert (order.folder, order.replace, order.selection) == (b"/there", True, selection)
+    assert order.rules.deletes == "all" and order.rules.source
+    assert order.source.is_target(Path("src")) and order.has_tunnel
+    assert parse_ticket(order.ticket).encrypts
+
+
+async def test_a_host_that_has_the_files_serves_until_the_last_has_them(hosts):
+    async with hosts.copying("abc") as task:
+        await hosts["a"].order()
+        await hosts["a"].says(FETCHED, {"type": "alive"}, {"type": "alive"})
+        await hosts["b"].says(READY, FETCHED, UnavailableError("the connection has ended"))
+        assert hosts.states() == ["open", "closed", "open"]
+        assert hosts.limit.reached()[0] == "2 of 3 hosts have it"
+        await hosts["c"].says(READY, FETCHED)
+        assert await task == 0 and hosts.states() == ["closed"] * 3
+    assert [event["host"] for event in hosts.out.all("copied")] == list("abc")
+    assert hosts.out.final["size_bytes"] == 5 and not hosts.out.warnings
+
+
+async def test_a_host_that_has_the_files_leaves_only_for_one_that_needs_its_seat(
+    hosts, monkeypatch
+):
+    limit = DESCRIPTORS_OWN + 3 * DESCRIPTORS_EACH
+    monkeypatch.setattr(copying, "raise_descriptor_limit", lambda: None)
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: (limit, resource.RLIM_INFINITY))
+    monkeypatch.setattr(resource, "setrlimit", lambda kind, limits: None)
+    async with hosts.copying("abcd"):
+        await hosts["a"].order()
+        assert hosts.states() == ["open", "open", "open", "waiting"]
+        await hosts["a"].says(FETCHED)
+        await hosts["d"].says(READY, FETCHED, {"type": "alive"})
+        assert hosts.states() == ["closed", "open", "open", "open"]
+
+
+async def test_each_host_that_fails_is_named_with_its_reason(hosts):
+    failures = {
+        "full": [READY, {"type": "error", "code": "disk", "message": "no room", "hint": "free"}],
+        "old": [{"type": "error", "code": "usage", "message": "unknown command 'cp'"}],
+        "odd": [READY, {"type": "fetched"}],
+        "before --delete": [{"type": "ready"}],
+    }
+    async with hosts.copying([*failures, "good"], rules=MergeRules(deletes="all")) as task:
+        await hosts["good"].order()
+        for name, events in failures.items():
+            await hosts[name].says(*events)
+        await until(lambda: hosts.states() == ["closed"] * 4 + ["open"])
+        await hosts["good"].says(FETCHED)
+        assert await task == PartialError.exit_code
+    full, *others = hosts.out.final["failed"]
+    assert full == {"host": "full", "code": "disk", "message": "no room", "hint": "free"}
+    assert [host["message"] for host in others] == [
+        "strew there is too old",
+        "cannot read its answer",
+        "strew there is too old for --delete",
+    ]
+    assert len(hosts.out.all("failed")) == 4 and not hosts["before --delete"].received
+
+
+async def test_the_progress_is_that_of_the_slowest_host(hosts):
+    async with hosts.copying("abcd"):
+        await hosts["a"].order()
+        await hosts["a"].says(FETCHED)
+        await hosts["b"].says(UnavailableError("no answer"))
+        await hosts["c"].says(READY, {"type": "progress", "done_bytes": 4})
+        await hosts["d"].says(READY, {"type": "progress", "done_bytes": 2})
+    shown = hosts.out.shown[-1]
+    assert (shown.done_bytes, shown.note) == (2, "1 of 4 hosts done, failed: b, slowest: d")
+
+
+@pytest.mark.parametrize("place", [0, None])
+async def test_hosts_are_told_of_those_that_still_serve(hosts, place):
+    async with hosts.copying("abc") as task:
+        for port, name in enumerate("abc", 7301):
+            await hosts[name].order()
+            await hosts[name].says(SERVING | {"port": port})
+            if name == "a":
+                await hosts["a"].says(UnavailableError("no answer"))
+                await until(lambda: hosts["a"].state == "closed")
+        assert b"7302" in hosts["c"].received[1] and b"7301" not in hosts["c"].received[1]
+        await hosts["c"].says({"type": "met", "place": place}, FETCHED)
+        await hosts["b"].says(FETCHED)
+        await task
+    notes = [host["notes"] for host in hosts.out.final["copied"]]
+    assert notes == 2 * [[UNSHARED] if place is None else []]
+
+
+async def test_patterns_that_no_host_could_read_are_refused(hosts):
+    patterns = tuple(f"{number:0200}/{number:0200}" for number in range(ORDER_BYTES_MAX // 400))
+    with pytest.raises(UsageError, match="too long"):
+        async with hosts.copying("a", Selection(exclude=patterns)) as task:
+            await task

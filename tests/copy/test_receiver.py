@@ -1,0 +1,129 @@
+"""A host of `strew cp` carries out its order. It runs in the process of the test, as does the
+sharer."""
+
+import os
+import socket
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strew.client.copy.receiver import Order, receive
+from strew.client.copy.source import Source
+from strew.client.push import Push
+from strew.client.tickets.share import Share, shared
+from strew.content.reference import Address
+from strew.content.selection import EVERYTHING, Selection
+from strew.errors import StrewError, UsageError
+from strew.settings.config import load
+from strew.store.ingest.scanning import KeptAttributes
+from strew.store.merge.rules import MergeRules
+from strew.tasks import Tasks
+from tests.agent.gossiping_fleet import content, write
+from tests.cli.test_cp import portrait
+from tests.copy.listening import Heard
+from tests.library.test_sharing import LOCAL
+from tests.library.test_sharing import alone as alone
+
+
+@pytest.fixture(autouse=True)
+def source(alone):
+    for name in ("notes", "weights.bin"):
+        write(Path("top/src", name), name.encode())
+
+
+@asynccontextmanager
+async def host_with(line):
+    """A host that finds a line on its standard input, which ends with the context."""
+    out, (reading, writing), saved = Heard(), os.pipe(), os.dup(0)
+    os.dup2(reading, 0)
+    try:
+        async with Tasks() as tasks:
+            with open(writing, "wb", buffering=0) as pipe:  # noqa: ASYNC230
+                pipe.write(line)
+                task = tasks.submit(receive(load().settings, out))
+                yield out, task
+            await task
+    finally:
+        os.dup2(saved, 0)
+        os.close(saved), os.close(reading)
+
+
+@asynccontextmanager
+async def sharing(selection=EVERYTHING):
+    """Gives a function that makes the order for a folder."""
+    push = Push(source="top/src", kept=KeptAttributes(selection=selection))
+    async with shared(
+        Share(push=push, listen=Address(LOCAL, 0)), load().settings, Heard()
+    ) as offer:
+        source = Source.of(Path("top/src"), offer.manifest)
+
+        def order(folder, **fields):
+            fields = {"selection": selection, "source": source, **fields}
+            return msgspec.json.encode(Order(offer.ticket.text, folder.encode(), **fields)) + b"\n"
+
+        yield order
+
+
+async def fetched(line):
+    async with host_with(line) as (out, task):
+        return await out.first("fetched", task)
+
+
+async def test_a_host_serves_at_the_given_port_until_its_input_ends():
+    with socket.create_server((LOCAL, 0)) as free:
+        port = free.getsockname()[1]
+    async with sharing() as order:
+        async with host_with(order("new/folder", port=port)) as (out, task):
+            result = await out.first("fetched", task)
+            assert out.events[0] == {"type": "ready", "merges": True}
+            assert result["path"] == f"{os.getcwd()}/new/folder/src"
+            with pytest.raises(OSError, match="in use"):
+                socket.create_server((LOCAL, port))
+            assert not task.done()
+        with socket.create_server((LOCAL, port)):  # another program may have the port
+            assert await fetched(order("other", port=port))
+    assert os.listdir("new/folder") == ["src"]
+    assert content(Path("new/folder/src/notes")) == b"notes"
+
+
+async def test_files_that_the_patterns_leave_out_are_not_deleted():
+    for name in ("weights.bin", "stale"):
+        write(Path("host/src", name), b"mine")
+    async with sharing(Selection(exclude=("*.bin",))) as order:
+        await fetched(order("host", rules=MergeRules(deletes="all")))
+    assert sorted(os.listdir("host/src")) == ["notes", "weights.bin"]
+    assert content(Path("host/src/weights.bin")) == b"mine"
+
+
+async def test_a_host_that_has_the_source_itself_leaves_it_alone():
+    before = portrait(Path("top"))
+    async with sharing(Selection(exclude=("*.bin",))) as order:
+        result = await fetched(order("top", replace=True))
+        assert (result["fetched_bytes"], result["reused_bytes"]) == (0, len("notes"))
+        assert (result["path"], result["merged"]) == (f"{os.getcwd()}/top/src", None)
+        with pytest.raises(UsageError, match="is inside the source"):
+            await fetched(order("top/src"))
+        assert portrait(Path("top")) == before
+        os.utime("top/src/notes", (0, 0))
+        with pytest.raises(UsageError, match="its files differ"):
+            await fetched(order("top"))
+
+
+async def test_a_file_in_the_way_is_only_replaced_by_order():
+    write(Path("host/src"), b"mine")
+    async with sharing() as order:
+        with pytest.raises(StrewError) as raised:
+            await fetched(order("host", source=None))
+        assert "--replace" in raised.value.hint and content(Path("host/src")) == b"mine"
+        await fetched(order("host", source=None, replace=True))
+    assert content(Path("host/src/notes")) == b"notes"
+
+
+async def test_a_host_without_an_order_ends_and_one_with_a_damaged_order_says_so():
+    async with host_with(b"") as (out, _):
+        pass
+    assert [event["type"] for event in out.events] == ["ready"]
+    with pytest.raises(UsageError, match="cannot read the order"):
+        await fetched(b'{"ticket": 1}\n')
