@@ -126,9 +126,7 @@ async def test_versions_of_a_name_grow_whatever_the_clock_says(
     async with fleet(tmp_path, 1) as [agent], client_of(agent) as client:
         versions = []
         for number, now_s in enumerate((2e9, 1e9, 1e9)):
-            monkeypatch.setattr(
-                "strew.agent.fleet.gossip_fleet.time.time", lambda now_s=now_s: now_s
-            )
+            monkeypatch.setattr("strew.clocks.unix_s", lambda now_s=now_s: now_s)
             (tmp_path / f"{number}").with_suffix(".in").write_bytes(bytes([number]) * 1000)
             manifest = agent.store.ingest(tmp_path / f"{number}.in")
             agent.artifacts.serve(manifest, origin=True)

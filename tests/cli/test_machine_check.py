@@ -139,7 +139,7 @@ def test_few_descriptors_are_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_clock_that_was_never_set_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(machine.time, "time", lambda: 0.0)
+    monkeypatch.setattr(machine.clocks, "unix_s", lambda: 0.0)
     assert findings("clock", settings_with())[0].level == "failed"
 
 

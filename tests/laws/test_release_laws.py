@@ -343,7 +343,7 @@ def run_seeds(seeds: range, folder: Path, monkeypatch: pytest.MonkeyPatch) -> Co
         monkeypatch.setattr(f"strew.{module}.in_thread", at_once)
     monkeypatch.setattr("strew.store.system.saved.write_whole", Path.write_bytes)
     monkeypatch.setattr("strew.api.turns.perf_counter", lambda: 0.0)
-    monkeypatch.setattr("strew.client.activate.time", SimpleNamespace(time=now_s))
+    monkeypatch.setattr("strew.client.activate.clocks", SimpleNamespace(unix_s=now_s))
     monkeypatch.setattr(rollout, "POLL_S", TICK_S / 2)
     for seed in seeds:
         with asyncio.Runner(loop_factory=lambda: VirtualLoop(SkippingSelector())) as runner:

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -239,7 +240,7 @@ async def test_an_answer_is_later_than_the_one_it_replaces_whatever_the_clocks(
 ) -> None:
     ahead, other = site.nodes
     with monkeypatch.context() as patch:
-        patch.setattr("strew.mirrors.engine.reading.time", type("Clock", (), {"time": lambda: 4e9}))
+        patch.setattr("strew.mirrors.engine.reading.clocks", SimpleNamespace(unix_s=lambda: 4e9))
         await ahead.tag(OLD)
     await other.tag(NEW)
     assert await ahead.tag(None) == NEW

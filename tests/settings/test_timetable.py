@@ -6,6 +6,7 @@ from datetime import datetime
 
 import pytest
 
+from strew import clocks
 from strew.errors import UsageError
 from strew.settings.config import load
 from strew.settings.keys import KEYS, shown
@@ -20,13 +21,12 @@ SetClock = Callable[[str, str], None]
 @pytest.fixture
 def set_clock() -> Iterator[SetClock]:
     """Sets the time zone and the time, which is given in UTC."""
-    localtime = time.localtime
     with pytest.MonkeyPatch.context() as patch:
 
         def set_to(zone: str, utc: str) -> None:
             now_s = datetime.fromisoformat(f"{utc}Z").timestamp()
             patch.setenv("TZ", zone)
-            patch.setattr(time, "localtime", lambda *given: localtime(*given or (now_s,)))
+            patch.setattr(clocks, "local_now", lambda: time.localtime(now_s))
 
         yield set_to
     time.tzset()

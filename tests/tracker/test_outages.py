@@ -210,7 +210,7 @@ def test_a_server_may_answer_while_another_thread_looks_how_long_it_was_silent(
         return 0.0
 
     monkeypatch.setattr(database_module, "QUIET_S", 0.01)
-    monkeypatch.setattr(database_module, "time", SimpleNamespace(monotonic=answered))
+    monkeypatch.setattr(database_module, "clocks", SimpleNamespace(monotonic_s=answered))
     holder = threading.Thread(target=hold)
     holder.start()
     held.wait(WITHIN_S)

@@ -75,8 +75,8 @@ async def test_a_tracker_with_a_wrong_clock_does_not_confuse_the_others(
         b = await stack.enter_async_context(sharing(database_url, tmp_path / "b"))
         with monkeypatch.context() as wrong, capture_logs() as logs:
             real = time.time
-            fake = SimpleNamespace(time=lambda: real() + wrong_s, monotonic=time.monotonic)
-            wrong.setattr(clock, "time", fake)
+            fake = SimpleNamespace(unix_s=lambda: real() + wrong_s, monotonic_s=time.monotonic)
+            wrong.setattr(clock, "clocks", fake)
             a = await stack.enter_async_context(sharing(database_url, tmp_path / "a"))
         assert wrong_s in [log.get("seconds") for log in logs]
         for number, first, second in ((2, a, b), (3, b, a)):

@@ -11,7 +11,6 @@ import contextlib
 import random
 import resource
 import secrets
-import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
@@ -22,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 from aiohttp import web
 from msgspec import structs
 
+from strew import clocks
 from strew.agent.artifacts.cached import CachedSwarms
 from strew.agent.artifacts.deleting import Deleter, NameHolds
 from strew.agent.artifacts.feeding import Feeds
@@ -567,7 +567,9 @@ class Process:
                 self.settings.listen, seeds or (), prefers_ipv4=self._prefers_ipv4
             ),
             incarnation=(
-                next_incarnation(self.settings.data_folder, time.time()) if self.saved_names else 0
+                next_incarnation(self.settings.data_folder, clocks.unix_s())
+                if self.saved_names
+                else 0
             ),
             admits=self._admits,
         )

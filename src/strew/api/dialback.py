@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-import time
 from typing import Any, Final
 
 import msgspec
 
-from strew import __version__
+from strew import __version__, clocks
 from strew.api.values import ProbeReport, ProbeRequest
 from strew.discovery.announce.protocol import decoded
 from strew.errors import UnavailableError
@@ -76,7 +75,7 @@ class PortProber:
             tcp = not reason
         return ProbeReport(
             version=__version__,
-            at_s=time.time(),
+            at_s=clocks.unix_s(),
             host=host,
             tcp=tcp,
             udp=udp,

@@ -9,7 +9,6 @@ address: a rack behind one address stays in the fleet whatever one of its machin
 import asyncio
 import ipaddress
 import re
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -20,6 +19,7 @@ import msgspec
 from aiohttp import hdrs, web
 from prometheus_client import CollectorRegistry, Counter, Histogram
 
+from strew import clocks
 from strew.api.bodies import BODIES_BYTES_MAX, Room, with_room
 from strew.api.bodies import body_of as body_of  # for handlers
 from strew.api.problem import CONTENT_TYPE, HttpRefusal, Problem, refusal_of_error
@@ -226,9 +226,9 @@ class Gate:
 
     def _guarded(self, row: Route, handler: Handler) -> Handler:
         async def handle(request: web.Request) -> web.StreamResponse:
-            started = time.perf_counter()
+            started = clocks.monotonic_s()
             response = await self._answer(row, handler, request)
-            seconds = None if row.held else time.perf_counter() - started
+            seconds = None if row.held else clocks.monotonic_s() - started
             self._metrics.count(row.op, response.status, seconds)
             return response
 
@@ -401,7 +401,7 @@ class Gate:
 
     def _charge(self, request: web.Request, budgets: Budgets) -> None:
         """Count a request against its source's budget."""
-        wait_s = budgets.take(source_of(request), time.monotonic())
+        wait_s = budgets.take(source_of(request), clocks.monotonic_s())
         if wait_s:
             raise HttpRefusal(
                 429,

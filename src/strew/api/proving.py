@@ -12,7 +12,6 @@ check that answer; with `signed_only` it shows no token then.
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any, Final
@@ -21,6 +20,7 @@ import aiohttp
 from aiohttp import hdrs
 from yarl import URL
 
+from strew import clocks
 from strew.api.problem import error_of_answer
 from strew.content.reference import Address
 from strew.errors import DeniedError, ProtocolError, UnavailableError
@@ -60,13 +60,13 @@ class Servers:
         """What to sign with, OLDER, or None if that is to be asked."""
         nonce, at_s = self._known.get(address, (None, 0.0))
         lasts_s = OLDER_S if nonce == OLDER else NONCE_USED_S
-        return nonce if time.monotonic() - at_s < lasts_s else None
+        return nonce if clocks.monotonic_s() - at_s < lasts_s else None
 
     def note(self, address: Address, nonce: str | None) -> None:
         """Remember what an answer said, or forget what is known."""
         self._known.pop(address, None)
         if nonce is not None:
-            self._known[address] = nonce, time.monotonic()
+            self._known[address] = nonce, clocks.monotonic_s()
 
 
 class Prover:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Awaitable, Callable, Mapping
 
 import msgspec
 from aiohttp import hdrs, web
 
+from strew import clocks
 from strew.api.bodies import body_of
 from strew.api.gate import Gate, Handler, sealed_for_caller, shown_by, source_of
 from strew.api.problem import HttpRefusal
@@ -143,7 +143,7 @@ class TokenHandlers:
         record = self._vault.record(joining.id)
         if record is None or record.role != "join":
             self._gate.count_wrong(request)
-        challenge = self._challenges.make(joining, time.monotonic(), secrets.token_bytes(16))
+        challenge = self._challenges.make(joining, clocks.monotonic_s(), secrets.token_bytes(16))
         return json_response(ChallengeAnswer(challenge))
 
     async def _join(self, request: web.Request) -> web.Response:
@@ -155,7 +155,7 @@ class TokenHandlers:
 
     def _count_failed(self, source: str) -> None:
         """Refusal if too many attempts failed."""
-        wait_s = self._attempts.take(source, time.monotonic())
+        wait_s = self._attempts.take(source, clocks.monotonic_s())
         if wait_s:
             raise HttpRefusal(
                 429,
@@ -170,7 +170,7 @@ class TokenHandlers:
         said = decoded(await body_of(request, REQUEST_BYTES_MAX), _join_decoder, "request to join")
         record = self._vault.record(said.id)
         verifier = record.verifier if record is not None else secrets.token_bytes(32)
-        is_fresh = self._challenges.holds(said, time.monotonic())
+        is_fresh = self._challenges.holds(said, clocks.monotonic_s())
         if not (proves(verifier, said) and is_fresh and record is not None):
             raise _denied("unknown join token")
         if not await in_thread(self._vault.use, said.id, source):

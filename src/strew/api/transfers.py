@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -10,6 +9,7 @@ from typing import Any, Protocol
 import msgspec
 from aiohttp import web
 
+from strew import clocks
 from strew.api.bodies import body_of
 from strew.api.gate import Gate, Handler, check_readable, named_in, port_of, reference_of
 from strew.api.names import require_final
@@ -94,7 +94,7 @@ class TransferHandlers:
     """Their routes."""
 
     def __init__(
-        self, transfers: Transfers, gate: Gate, clock: Callable[[], float] = time.time
+        self, transfers: Transfers, gate: Gate, clock: Callable[[], float] = clocks.unix_s
     ) -> None:
         self._transfers = transfers
         self._gate = gate

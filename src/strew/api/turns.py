@@ -10,12 +10,12 @@ import gc
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from time import perf_counter
 from typing import Any, Final, TypeVar
 
 import msgspec
 from aiohttp import hdrs, web
 
+from strew import clocks
 from strew.api.gate import limit_of_caller
 from strew.telemetry.steps import ROWS, Steps
 
@@ -47,13 +47,13 @@ class LoopTurns:
     """Lets everything else on the loop have its turn in the middle of long work."""
 
     def __init__(self) -> None:
-        self._until_s = perf_counter() + TURN_S
+        self._until_s = clocks.monotonic_s() + TURN_S
 
     async def step(self) -> None:
         """To be called after each small part of the work."""
-        if perf_counter() >= self._until_s:
+        if clocks.monotonic_s() >= self._until_s:
             await asyncio.sleep(0)
-            self._until_s = perf_counter() + TURN_S
+            self._until_s = clocks.monotonic_s() + TURN_S
 
 
 class Turns:

@@ -1,11 +1,11 @@
 """Makes a version that is already on the machines the active one, wave by wave."""
 
 import asyncio
-import time
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from strew import clocks
 from strew.api.client import NodeClient
 from strew.client import waiting
 from strew.client.away import away_from, away_text, finish
@@ -144,7 +144,7 @@ class _Waves:
 
     async def _until_ready(self) -> Readiness:
         """Find out which machines have the version. Raises PartialError if too few have it."""
-        readiness, published, now_s = await self._readiness(), self._published, time.time()
+        readiness, published, now_s = await self._readiness(), self._published, clocks.unix_s()
         if not all(wave.is_all for wave in self._request.waves):
             # a machine that installs at once would take part in the first wave
             await require_staging(self._process, Name(self._name.name, CURRENT))
@@ -254,7 +254,7 @@ class _Waves:
         `began_s` continues by the wall clock, which may differ from that of the tracker."""
         left_s = self._request.pause_s
         if began_s is not None:
-            left_s = min(left_s, began_s + left_s - time.time())
+            left_s = min(left_s, began_s + left_s - clocks.unix_s())
         if left_s <= 0:
             return False
         text = wave.rule.text

@@ -2,13 +2,13 @@
 its swarm: those with a token for reading, and those of some of its files."""
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Protocol
 
 import msgspec
 
+from strew import clocks
 from strew.api.client import NodeClient
 from strew.api.connection import NoAnswerError
 from strew.client.connection import connected, connected_by_token, member_clients
@@ -59,7 +59,7 @@ class ChunkSources:
         self._token = token
         self._sources = sources
         self._origins = origins
-        self.rate = ByteRate(rate_now(job.settings.rate_down_bytes_per_s), time.monotonic)
+        self.rate = ByteRate(rate_now(job.settings.rate_down_bytes_per_s), clocks.monotonic_s)
         self.fetched_bytes = self.origin_bytes = 0
 
     async def read(self, index: int, accept: Accept) -> None:
@@ -67,7 +67,7 @@ class ChunkSources:
         IntegrityError if all send a wrong one."""
         self.rate.take(self._manifest.length(index))
         await asyncio.sleep(self.rate.wait_s())
-        began_s = time.monotonic()
+        began_s = clocks.monotonic_s()
         while True:
             errors: dict[Address, PeerError | NotFoundError] = {}
             for source in list(self._sources):
@@ -82,7 +82,7 @@ class ChunkSources:
                     self.fetched_bytes += len(chunk)
                     self.origin_bytes += len(chunk) if source.address in self._origins else 0
                     return
-            self._give_up_if_hopeless(errors, time.monotonic() - began_s)
+            self._give_up_if_hopeless(errors, clocks.monotonic_s() - began_s)
             await asyncio.sleep(RETRY_S)
 
     def _give_up_if_hopeless(

@@ -6,7 +6,6 @@ take as long as most commands (tests/cli/test_start.py)."""
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
@@ -15,6 +14,7 @@ from typing import TYPE_CHECKING, NamedTuple
 import aiohttp
 import msgspec
 
+from strew import clocks
 from strew.agent.trust.profile import security_for
 from strew.api.client import Clients, NodeClient
 from strew.api.failover import FailoverClient, TrackerChoice
@@ -180,7 +180,7 @@ async def resolve(
         if publication.reference != str(name):
             raise IntegrityError(f"{client.address} answered with {publication.reference}")
         if trusting is not None:
-            await in_thread(trusting.require, publication, time.time())
+            await in_thread(trusting.require, publication, clocks.unix_s())
         return Found(publication.artifact, publication.reference, publication)
     return Found(reference, "", None)
 
@@ -203,7 +203,7 @@ async def require_trusted(publication: Publication, settings: Settings, key: Fle
 
     def require() -> None:
         with open_trust(settings, key) as trusting:
-            trusting.require(publication, time.time())
+            trusting.require(publication, clocks.unix_s())
 
     await in_thread(require)
 

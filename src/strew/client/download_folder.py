@@ -10,12 +10,12 @@ import fcntl
 import os
 import shutil
 import socket
-import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Final
 
+from strew import clocks
 from strew.client.listener import Listener
 from strew.client.shared_turn import SharedTurn
 from strew.client.state_folder import short_digest, state_folder
@@ -98,7 +98,7 @@ def _clear(folder: Path) -> None:
                 left = Turn(place)
                 if left.begin():
                     left.end()
-            elif time.time() - _used_unix_s(place) > ABANDONED_S:
+            elif clocks.unix_s() - _used_unix_s(place) > ABANDONED_S:
                 store = DiskStore(place)
                 try:
                     for stored in store.artifacts():

@@ -8,13 +8,13 @@ import asyncio
 import math
 import random
 import socket
-import time
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import NamedTuple
 
+from strew import clocks
 from strew.api.values import SwarmNode
 from strew.client.datafolders import is_local
 from strew.content.reference import Address
@@ -128,12 +128,12 @@ async def round_trips_to(addresses: Iterable[Address]) -> dict[Address, float]:
     """The round trips to those that accept a connection about as soon as the first. Nothing is
     sent on the connections."""
     found: dict[Address, float] = {}
-    loop, began_s = asyncio.get_running_loop(), time.monotonic()
+    loop, began_s = asyncio.get_running_loop(), clocks.monotonic_s()
 
     async def measure(address: Address, limit: asyncio.Timeout) -> None:
         with suppress(OSError):
             transport, _ = await loop.create_connection(asyncio.Protocol, *address)
-            took_s = time.monotonic() - began_s
+            took_s = clocks.monotonic_s() - began_s
             if not found and not limit.expired():
                 limit.reschedule(loop.time() + (AS_QUICK_RATIO - 1.0) * took_s + LATE_S)
             found[address] = min_rtt_s(transport.get_extra_info("socket")) or took_s

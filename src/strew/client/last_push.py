@@ -14,12 +14,12 @@ import hashlib
 import os
 import secrets
 import shutil
-import time
 from collections.abc import AsyncIterator
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from strew import clocks
 from strew.client.kept import PUSHED
 from strew.client.pushed_copy import GROWTH_MAX, PushedCopy, whole
 from strew.content.manifest import Manifest
@@ -180,7 +180,7 @@ def delete_old(folder: Path, bytes_max: float = float("inf")) -> None:
         found = [(path.stat(), path) for path in folder.iterdir()]
         for status, path in sorted(found, key=lambda pair: -pair[0].st_mtime):
             bytes_max -= status.st_size
-            if bytes_max < 0 or time.time() - status.st_mtime > KEPT_S:
+            if bytes_max < 0 or clocks.unix_s() - status.st_mtime > KEPT_S:
                 path.unlink(missing_ok=True)
 
 

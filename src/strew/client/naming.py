@@ -5,11 +5,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from typing import TYPE_CHECKING
 
 import msgspec
 
+from strew import clocks
 from strew.api.client import NodeClient
 from strew.api.values import UPLOAD_MAX_S
 from strew.client.fleetkey import fleet_key
@@ -140,7 +140,7 @@ async def _signed(
 ) -> Publication:
     """Sign the name here and hand it in. The process proposes version and sizes, which are not
     trusted: sizes come from the manifest, and the version must be close to this machine's clock."""
-    now_s = time.time()
+    now_s = clocks.unix_s()
     draft = await client.draft(name, artifact)
     raw = await client.manifest(artifact)
     facts = ArtifactFacts.from_manifest(Manifest.parse(raw), now_s)
@@ -177,7 +177,7 @@ async def _hand_in_withdrawal(
     process: NodeClient, present: Publication, signatory: Signatory
 ) -> Publication:
     """Withdraw a name with a record signed here."""
-    name, now_s = parse_name(present.reference), time.time()
+    name, now_s = parse_name(present.reference), clocks.unix_s()
     try:
         draft = await process.withdraw(name, draft=True)
     except UsageError:  # version 0.1 lacks this route, but accepts such a record

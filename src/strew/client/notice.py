@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import time
 from typing import TYPE_CHECKING
 
+from strew import clocks
 from strew.api.client import NodeClient
 from strew.api.failover import MovedError
 from strew.api.values import NoticeRequest, PriorityRequest
@@ -101,6 +101,6 @@ class UploadNotice:
         last = 0
         with contextlib.suppress(NotFoundError):
             last = (await self._client.resolve(self.name)).version
-        now_s = time.time()
+        now_s = clocks.unix_s()
         version = next_version(last, now_s)
         return self._signatory.sign_notice(str(self.name), manifest, version, now_s)

@@ -8,13 +8,13 @@ belong to the event loop, and all files share them."""
 import asyncio
 import os
 import threading
-import time
 from collections import OrderedDict
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Never
 
+from strew import clocks
 from strew.api.client import Clients, NodeClient
 from strew.client.connection import Found, connected, trackers_of, unopened_clients
 from strew.client.datafolders import is_local
@@ -145,8 +145,8 @@ class _Pool:
         files = settings.tls_ca, settings.tls_cert, settings.tls_key
         kind = key.fingerprint(), settings.profile, settings.signed_requests, *files
         known = self._clients.get(kind)
-        if known is None or time.monotonic() > known[1]:
-            known = unopened_clients(settings, key), time.monotonic() + HOLDERS_FOR_S
+        if known is None or clocks.monotonic_s() > known[1]:
+            known = unopened_clients(settings, key), clocks.monotonic_s() + HOLDERS_FOR_S
             known[0].session = self._owner.session
             self._clients[kind] = known
         return known[0]
@@ -193,8 +193,8 @@ class Located:
         """Machines to read from: the closest first (strew.client.holders). Without an answer of
         the tracker, the earlier ones."""
         known, trackers = self.known, trackers_of(self.settings, self.reference)
-        if time.monotonic() >= known.listed_until_s:
-            known.listed_until_s = time.monotonic() + HOLDERS_FOR_S
+        if clocks.monotonic_s() >= known.listed_until_s:
+            known.listed_until_s = clocks.monotonic_s() + HOLDERS_FOR_S
             with suppress(StrewError):
                 known.holders = await self._list_holders()
         return [*known.holders, *trackers]
@@ -346,7 +346,7 @@ class FileReading:
 
     async def _from_anywhere(self, index: int) -> bytes:
         """Other machines are only listed if the nodes of this one cannot give it."""
-        located, began_s = self._located, time.monotonic()
+        located, began_s = self._located, clocks.monotonic_s()
         while True:
             errors: dict[Address, StrewError] = {}
             if (chunk := await self._from_one(self._nodes, index, errors)) is not None:
@@ -363,7 +363,7 @@ class FileReading:
                 )
                 if is_refused or isinstance(error, IntegrityError):
                     raise error
-            waited_s = time.monotonic() - began_s
+            waited_s = clocks.monotonic_s() - began_s
             if waited_s > GONE_AFTER_S and await located.is_gone():
                 raise gone(located.found)
             if waited_s > NO_PEER_S:
@@ -385,24 +385,24 @@ class FileReading:
         """A chunk from the first that sends it; if it `avoids`, from none that failed lately."""
         avoided = self._located.known.avoided_until_s
         for address in addresses:
-            if address in errors or (avoids and time.monotonic() < avoided.get(address, 0.0)):
+            if address in errors or (avoids and clocks.monotonic_s() < avoided.get(address, 0.0)):
                 continue
             if address != self._source:
                 self._source = address
                 self._window.set_round_trip(self._located.known.round_trips_s.get(address, 0.0))
-            began_s = time.monotonic()
+            began_s = clocks.monotonic_s()
             try:
                 chunk = await self._request(address, index)
             except StrewError as error:
                 _log.info("chunk not received", node=str(address), chunk=index, reason=str(error))
                 errors[address] = error
-                now_s, for_s = time.monotonic(), HOLDERS_FOR_S
+                now_s, for_s = clocks.monotonic_s(), HOLDERS_FOR_S
                 if isinstance(error, NotFoundError | UnavailableError) and address in self._nodes:
                     for_s = min(for_s, max(RETRY_S, AVOIDED_PER_WAIT * (now_s - began_s)))
                 with _memory.lock:
                     avoided[address] = now_s + for_s
             else:
-                self._window.on_chunk(len(chunk), began_s, time.monotonic())
+                self._window.on_chunk(len(chunk), began_s, clocks.monotonic_s())
                 return chunk
         return None
 

@@ -5,11 +5,11 @@ one that has created it touches it regularly, and the others delete it if that s
 
 import asyncio
 import os
-import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Never
 
+from strew import clocks
 from strew.store.target.hidden import NAME_BYTES_MAX, cut
 from strew.tasks import in_thread
 
@@ -56,8 +56,8 @@ class SharedTurn:
         with self._path.open("rb") as file:  # opening makes NFS ask its server for the time
             status, holder = os.fstat(file.fileno()), file.read(_HOLDER_BYTES_MAX)
         if (status.st_ino, status.st_mtime_ns) != self._seen:
-            self._seen, self._seen_s = (status.st_ino, status.st_mtime_ns), time.monotonic()
-        return holder == self._holder or time.monotonic() - self._seen_s > SILENT_S
+            self._seen, self._seen_s = (status.st_ino, status.st_mtime_ns), clocks.monotonic_s()
+        return holder == self._holder or clocks.monotonic_s() - self._seen_s > SILENT_S
 
     async def keep(self) -> Never:
         """Show the other machines that this one is alive, until cancelled."""

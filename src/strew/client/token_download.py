@@ -6,10 +6,10 @@ compares each with its digest.
 """
 
 import secrets
-import time
 from contextlib import AsyncExitStack, closing
 from functools import partial
 
+from strew import clocks
 from strew.client.chunk_sources import Supply, chunk_sources, for_each
 from strew.client.connection import (
     Found,
@@ -42,7 +42,7 @@ async def locate(settings: Settings, wanted: Reference) -> tuple[Found, Manifest
 async def download_by_token(job: Job, store: DiskStore, out: Listener) -> Downloaded:
     """Download and install an artifact. Raises DeniedError if the token does not open its files,
     UnavailableError if no node sends them, and IntegrityError if they send only wrong chunks."""
-    manifest, artifact, began_s = job.manifest, job.manifest.id, time.monotonic()
+    manifest, artifact, began_s = job.manifest, job.manifest.id, clocks.monotonic_s()
     async with AsyncExitStack() as stack:
         supply: Supply
         if job.excerpt is not None:
@@ -71,7 +71,7 @@ async def download_by_token(job: Job, store: DiskStore, out: Listener) -> Downlo
         size_bytes=manifest.size_bytes,
         fetched_bytes=fetched_bytes,
         reused_bytes=manifest.size_bytes - fetched_bytes,
-        seconds=time.monotonic() - began_s,
+        seconds=clocks.monotonic_s() - began_s,
         from_origin_ratio=supply.origin_bytes / max(1, supply.fetched_bytes),
         notes=store.notes(artifact),
     )

@@ -12,7 +12,6 @@ could neither run a script nor send data elsewhere.
 from __future__ import annotations
 
 import hashlib
-import time
 from collections.abc import Iterator
 from importlib.resources import files
 from importlib.resources.abc import Traversable
@@ -21,6 +20,7 @@ from typing import Final, NamedTuple
 import msgspec
 from aiohttp import hdrs, web
 
+from strew import clocks
 from strew.api.bodies import body_of
 from strew.api.gate import Handler
 from strew.api.responses import condition_status
@@ -83,12 +83,12 @@ def handlers(key: FleetKey) -> dict[str, Handler]:
         """Exchange the token of a printed link for a session token."""
         body = await body_of(request, SESSION_BYTES_MAX)
         session = decoded(body, _session_decoder, "request for a session")
-        if not is_open(key, LINK, session.link, time.time()):
+        if not is_open(key, LINK, session.link, clocks.unix_s()):
             raise DeniedError(
                 "this link has expired: links are valid for a day",
                 hint="run 'strew token new --role read' on that machine for a new token",
             )
-        answer = SessionAnswer(session_token(key, time.time()))
+        answer = SessionAnswer(session_token(key, clocks.unix_s()))
         return web.Response(body=msgspec.json.encode(answer), content_type="application/json")
 
     async def page(request: web.Request) -> web.Response:

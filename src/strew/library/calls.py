@@ -11,7 +11,6 @@ import math
 import os
 import sys
 import threading
-import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine
 from concurrent.futures import Future
@@ -19,6 +18,7 @@ from dataclasses import dataclass
 from functools import wraps
 from typing import Any, Generic, ParamSpec, TypeVar
 
+from strew import clocks
 from strew.client.connection import Deadline, deadline
 from strew.client.listener import TransferState, Watch
 from strew.client.text import one_line
@@ -145,10 +145,10 @@ class Reporter:
     def update(self, key: str, transfer: TransferState) -> None:
         done, total, last = transfer.done_bytes, transfer.total_bytes, self._last
         progress = Progress(name=key, stage=transfer.stage, done_bytes=done, total_bytes=total)
-        is_due = time.monotonic() - self._last_s >= PROGRESS_EVERY_S
+        is_due = clocks.monotonic_s() - self._last_s >= PROGRESS_EVERY_S
         is_edge = last is None or last.stage != progress.stage or (0 < total == done)
         if self._on_progress is not None and (is_due or (is_edge and progress != last)):
-            self._last, self._last_s = progress, time.monotonic()
+            self._last, self._last_s = progress, clocks.monotonic_s()
             self._on_progress(progress)
 
     def close(self) -> None:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -18,6 +17,7 @@ from typing import Literal
 
 import msgspec
 
+from strew import clocks
 from strew.logs import Logger
 from strew.store.system.private import keep_private, make_private_folder
 
@@ -59,7 +59,7 @@ class AuditLog:
     def __init__(
         self,
         folder: Path,
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = clocks.unix_s,
         bytes_max: int = AUDIT_BYTES_MAX,
     ) -> None:
         self._path = folder / AUDIT_FILE

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
+from strew import clocks
 from strew.fleet import LETTER, FleetKey, Role, bearer_of
 from strew.security.access.links import SESSION, is_open
 from strew.security.access.signing import SIGNATURE, Freshness, Nonces, Signed, read, seal
@@ -40,7 +40,7 @@ class Credentials:
         vault: Vault | None = None,
         *,
         strict: bool = False,
-        clock: Callable[[], float] = time.monotonic,
+        clock: Callable[[], float] = clocks.monotonic_s,
     ) -> None:
         self._key = key
         self._vault = vault
@@ -81,7 +81,7 @@ class Credentials:
         role = self._key.role_of(token)
         if role is not None:
             return self._member(role)
-        if token.startswith(SESSION) and is_open(self._key, SESSION, token, time.time()):
+        if token.startswith(SESSION) and is_open(self._key, SESSION, token, clocks.unix_s()):
             return Grant(Role.READ)
         return self._vault.check(token) if self._vault is not None else Fault.UNKNOWN
 

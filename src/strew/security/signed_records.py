@@ -11,13 +11,13 @@ Several processes may open it: a running node, and commands that read.
 
 import sqlite3
 import threading
-import time
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from strew import clocks
 from strew.content.digest import ArtifactId
 from strew.errors import ConfigurationError, DiskError
 from strew.protocol.publication import Signature, Signatures
@@ -182,13 +182,16 @@ class SignedRecords:
     def _switch_to_wal(self) -> None:
         """If several processes switch a new file at once, SQLite refuses all but one without
         waiting. The others wait for the write lock, and then find the file switched."""
-        deadline_s = time.monotonic() + LOCK_WAIT_S
+        deadline_s = clocks.monotonic_s() + LOCK_WAIT_S
         while True:
             try:
                 self._db.execute("PRAGMA journal_mode=WAL")
                 return
             except sqlite3.OperationalError as error:
-                if error.sqlite_errorcode != sqlite3.SQLITE_BUSY or time.monotonic() > deadline_s:
+                if (
+                    error.sqlite_errorcode != sqlite3.SQLITE_BUSY
+                    or clocks.monotonic_s() > deadline_s
+                ):
                     raise
             self._db.executescript("BEGIN IMMEDIATE; ROLLBACK")
 

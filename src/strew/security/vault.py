@@ -9,13 +9,13 @@ from __future__ import annotations
 
 import secrets
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
 
+from strew import clocks
 from strew.errors import ConfigurationError, DiskError, StrewError
 from strew.security.access.tokens import (
     ID_BYTES,
@@ -60,7 +60,7 @@ class Vault:
     version.
     """
 
-    def __init__(self, folder: Path, clock: Callable[[], float] = time.time) -> None:
+    def __init__(self, folder: Path, clock: Callable[[], float] = clocks.unix_s) -> None:
         self._folder = folder
         self._path = folder / TOKENS_FILE
         self._clock = clock

@@ -13,6 +13,7 @@ import re
 import time
 from dataclasses import dataclass, field
 
+from strew import clocks
 from strew.errors import UsageError, quoted
 from strew.settings.quantity import UNLIMITED, parse_rate
 
@@ -61,7 +62,7 @@ def rate_now(rate: Rate) -> int | None:
     if not isinstance(rate, Timetable):
         return rate
     time.tzset()  # the machine's time zone may have been changed
-    return rate.at(time.localtime())
+    return rate.at(clocks.local_now())
 
 
 def parse_rate_or_timetable(text: str) -> Rate:

@@ -8,10 +8,10 @@ process runs. So the clock follows the date, and leases are moved with it.
 from __future__ import annotations
 
 import asyncio
-import time
 from dataclasses import replace
 from typing import Final
 
+from strew import clocks
 from strew.discovery.announce.records import PutNode
 from strew.logs import Logger
 from strew.tracker.state import StateStore
@@ -28,14 +28,14 @@ class SteadyClock:
     """Seconds since 1970. It goes on from the system's date at the start until it is set."""
 
     def __init__(self) -> None:
-        self._origin_s = time.time() - time.monotonic()
+        self._origin_s = clocks.unix_s() - clocks.monotonic_s()
 
     def __call__(self) -> float:
-        return self._origin_s + time.monotonic()
+        return self._origin_s + clocks.monotonic_s()
 
     def set(self, unix_s: float) -> None:
         """Go on from this time."""
-        self._origin_s = unix_s - time.monotonic()
+        self._origin_s = unix_s - clocks.monotonic_s()
 
 
 def follow(clock: SteadyClock, date_s: float, state: StateStore | None = None) -> bool:
@@ -68,4 +68,4 @@ async def follow_system(clock: SteadyClock, state: StateStore | None = None) -> 
     """Follow the system's date, until cancelled."""
     while True:
         await asyncio.sleep(LOOK_EVERY_S)
-        follow(clock, time.time(), state)
+        follow(clock, clocks.unix_s(), state)

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 
+from strew import clocks
 from strew.errors import ConfigurationError, DatabaseAwayError
 from strew.logs import Logger
 
@@ -144,7 +144,7 @@ class ConnectionLock:
             )  # the other thread changes them meanwhile
             if failed is not None:
                 raise failed[1].with_traceback(None)  # else it grows
-            if silent_since_s is not None and time.monotonic() - silent_since_s > QUIET_S:
+            if silent_since_s is not None and clocks.monotonic_s() - silent_since_s > QUIET_S:
                 raise _away("it has been silent for some time")
 
     def __exit__(self, *_exception: object) -> None:
@@ -158,14 +158,14 @@ class ConnectionLock:
 
     def limited(self, work: Work) -> Work:
         """What a connection does, until the server is silent for too long."""
-        self.silent_since_s = time.monotonic()
+        self.silent_since_s = clocks.monotonic_s()
         try:
             wanted = next(work)
             while True:
                 ready = yield wanted
                 if ready:
-                    self.silent_since_s = time.monotonic()
-                elif time.monotonic() - self.silent_since_s > SILENT_S:
+                    self.silent_since_s = clocks.monotonic_s()
+                elif clocks.monotonic_s() - self.silent_since_s > SILENT_S:
                     raise SilentError(f"no answer for {SILENT_S:.0f} s")
                 wanted = work.send(ready)
         except StopIteration as ended:
@@ -239,7 +239,7 @@ class Database:
                     self.moves += 1
                 failure = self.failure(error)
                 if isinstance(error, SilentError):
-                    self.turns.failed = (time.monotonic(), failure)
+                    self.turns.failed = (clocks.monotonic_s(), failure)
                 raise failure from None
 
     def close(self) -> None:
@@ -269,14 +269,14 @@ class Database:
 
     def _connected(self) -> Any:
         failed = self.turns.failed
-        if failed is not None and time.monotonic() - failed[0] < AWAY_S:
+        if failed is not None and clocks.monotonic_s() - failed[0] < AWAY_S:
             raise failed[1].with_traceback(None)
         if self._connection is None or self._connection.closed:
-            self.turns.silent_since_s = time.monotonic()
+            self.turns.silent_since_s = clocks.monotonic_s()
             try:
                 self._connection = _Connection.connect(**self.arguments, autocommit=True)
             except psycopg.Error as error:
-                self.turns.failed = (time.monotonic(), self.failure(error))
+                self.turns.failed = (clocks.monotonic_s(), self.failure(error))
                 raise
             finally:
                 self.turns.silent_since_s = None

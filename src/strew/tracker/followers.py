@@ -11,13 +11,13 @@ them, they are neither here nor away, and clients that wait for all followers mu
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from strew import clocks
 from strew.api.values import NodeReport
 from strew.discovery.announce.patterns import follower_of, follows
 from strew.discovery.announce.protocol import MachineFacts
@@ -75,7 +75,7 @@ class Followers:
         folder: Path | None,
         clock: Callable[[], float],
         away_for_s: float = AWAY_FOR_S,
-        steady: Callable[[], float] = time.monotonic,
+        steady: Callable[[], float] = clocks.monotonic_s,
     ) -> None:
         self._file: SavedFile[Saved] = SavedFile(folder / FILE if folder else None, Saved)
         self._clock = clock

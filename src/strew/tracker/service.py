@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -20,6 +19,7 @@ from typing import TYPE_CHECKING, Protocol
 import msgspec
 from prometheus_client import CollectorRegistry, Gauge
 
+from strew import clocks
 from strew.api.announces import AnnounceHandlers
 from strew.api.client import Clients
 from strew.api.events import EventFeed
@@ -240,7 +240,7 @@ class Tracker:
         if self._sharing is not None and clients is not None:
             sharing = self._sharing
             self._cut_off = CutOff(
-                clients, lambda: sharing.away_s, lambda: sharing.known_others, time.monotonic
+                clients, lambda: sharing.away_s, lambda: sharing.known_others, clocks.monotonic_s
             )
         return {
             **FleetHandlers(self.fleet, self.observer.swarm, clients=clients).handlers(),
@@ -328,11 +328,11 @@ class Tracker:
 
     async def _watch_names(self) -> None:
         """Apart from the leases, as it may wait for a database."""
-        prune_due_s = time.monotonic() + PRUNE_EVERY_S
+        prune_due_s = clocks.monotonic_s() + PRUNE_EVERY_S
         while True:
             await self._take_over_names()
-            if time.monotonic() >= prune_due_s:
-                prune_due_s = time.monotonic() + PRUNE_EVERY_S
+            if clocks.monotonic_s() >= prune_due_s:
+                prune_due_s = clocks.monotonic_s() + PRUNE_EVERY_S
                 await self._prune(self.clock())
             await asyncio.sleep(GOSSIP_EVERY_S)
 
@@ -347,7 +347,7 @@ class Tracker:
         spent_s = 0.0
         while True:
             await asyncio.sleep(max(PROGRESS_EVERY_S, spent_s / PROGRESS_SHARE))
-            began_s = time.monotonic()
+            began_s = clocks.monotonic_s()
             wanted = [artifact for artifact in self._changed if self.feed.wanted("swarm", artifact)]
             self._changed = dict.fromkeys(wanted[PROGRESS_SWARMS_MAX:])
             for artifact in wanted[:PROGRESS_SWARMS_MAX]:
@@ -355,7 +355,7 @@ class Tracker:
                     await self._send_summary(artifact)
                 except Exception:  # a bug must not stop the events of other swarms
                     _log.exception("cannot send the progress of a transfer", artifact=artifact)
-            spent_s = time.monotonic() - began_s
+            spent_s = clocks.monotonic_s() - began_s
 
     async def _send_summary(self, artifact: ArtifactId) -> None:
         try:

@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import math
 import secrets
-import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -22,6 +21,7 @@ from typing import Final, Protocol
 
 import psycopg
 
+from strew import clocks
 from strew.content.reference import Address
 from strew.discovery.announce.records import NodeRecord
 from strew.errors import DatabaseAwayError, StrewError
@@ -79,9 +79,9 @@ def _date_of(database: Database) -> float:
     """Trackers compare the times at which they heard of a node, and date names: so all have the
     time of the database. Raises DatabaseAwayError."""
     with database.transaction() as cursor:
-        sent_s = time.monotonic()
+        sent_s = clocks.monotonic_s()
         cursor.execute("SELECT extract(epoch FROM clock_timestamp())::float8")
-        return float(cursor.fetchone()[0]) + (time.monotonic() - sent_s) / 2
+        return float(cursor.fetchone()[0]) + (clocks.monotonic_s() - sent_s) / 2
 
 
 class SharingTracker(Protocol):
@@ -166,7 +166,7 @@ class Sharing:
     @property
     def away_s(self) -> float | None:
         """For how long the database has not answered; None if it does."""
-        return time.monotonic() - self._failed_s if self._failing else None
+        return clocks.monotonic_s() - self._failed_s if self._failing else None
 
     def others(self) -> list[Address]:
         """Where the other trackers listen. Blocks; DatabaseAwayError."""
@@ -307,7 +307,11 @@ class Sharing:
         """Poll the database while notifications do not arrive."""
         while True:
             await asyncio.sleep(RETRY_S)
-            if self._failing or self._spoke_s is None or time.monotonic() - self._spoke_s < DEAF_S:
+            if (
+                self._failing
+                or self._spoke_s is None
+                or clocks.monotonic_s() - self._spoke_s < DEAF_S
+            ):
                 continue
             if not self._is_deaf:
                 _log.warning(
@@ -412,7 +416,7 @@ class Sharing:
     async def _beat(self, address: Address) -> None:
         """Say that this tracker lives. If the database takes that, it is not away (any more)."""
         if self._spoke_s is None:
-            self._spoke_s = time.monotonic()
+            self._spoke_s = clocks.monotonic_s()
         if await in_detached_thread(self.live, address):
             await self._write_again()
         if self._failing:
@@ -423,7 +427,7 @@ class Sharing:
             self._is_logged = False
 
     def _away(self, error: StrewError) -> None:
-        now = time.monotonic()
+        now = clocks.monotonic_s()
         if not self._failing and now - self._logged_s >= LOGGED_EVERY_S:
             self._logged_s, self._is_logged = now, True
             _log.error("pushes wait until the database answers", reason=str(error))

@@ -14,11 +14,11 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import math
-import time
 from collections import deque
 from collections.abc import Callable, Container, Hashable
 from typing import Protocol
 
+from strew import clocks
 from strew.limits.shares import Demand, fair_shares
 from strew.node.site_rate import SiteRate
 from strew.node.sites import NEAR_S
@@ -170,7 +170,7 @@ class Pacer:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._clock = clock or self._loop.time
-        self._site = SiteRate(me, site_rate, time.time_ns() // 1_000_000)
+        self._site = SiteRate(me, site_rate, clocks.unix_ns() // 1_000_000)
         self._is_background = is_background
         self.background: set[int] = set()
         """The keys of the swarms that were pushed in the background."""

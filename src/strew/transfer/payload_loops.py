@@ -14,12 +14,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-import time
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from strew import clocks
 from strew.store.system.cores import available_cores
 from strew.tasks import Tasks, in_thread, together
 from strew.transfer.limits import Buckets
@@ -68,8 +68,8 @@ class Load:
 
     def __init__(
         self,
-        clock: Callable[[], float] = time.monotonic,
-        cpu_clock: Callable[[], float] = time.thread_time,
+        clock: Callable[[], float] = clocks.monotonic_s,
+        cpu_clock: Callable[[], float] = clocks.thread_s,
     ) -> None:
         self._clock = clock
         self._cpu_clock = cpu_clock

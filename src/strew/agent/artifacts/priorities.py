@@ -9,10 +9,10 @@ in a file.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Mapping
 from pathlib import Path
 
+from strew import clocks
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.limits.bounded import BoundedMap
@@ -58,7 +58,7 @@ class Priorities:
         swarm = swarm_key_of(artifact)
         known = self._known.get(swarm, Priority(swarm, False))
         if (known.is_background, known.pack) != (is_background, pack):
-            version = max(time.time_ns() // 1_000_000, known.version + 1)
+            version = max(clocks.unix_ns() // 1_000_000, known.version + 1)
             self._spread(Priority(swarm, is_background, version, pack), None)
             await self._save()
 

@@ -8,10 +8,10 @@ has not jumped for as long as the two differ, but at most CONFIRMED_S.
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from typing import Final
 
+from strew import clocks
 from strew.store.system.saved import SavedFile
 
 CLOCK_FILE: Final = "clock"
@@ -56,10 +56,10 @@ class SavedClock:
     def __init__(self, folder: Path | None, known_s: float) -> None:
         self._file = SavedFile(folder / CLOCK_FILE if folder is not None else None, float)
         self._saved_s = self._file.load() or 0.0
-        self._clock = SafeClock(self._saved_s or known_s, time.time(), time.monotonic())
+        self._clock = SafeClock(self._saved_s or known_s, clocks.unix_s(), clocks.monotonic_s())
 
     def __call__(self) -> float:
-        return self._clock.read(time.time(), time.monotonic())
+        return self._clock.read(clocks.unix_s(), clocks.monotonic_s())
 
     def is_due(self) -> bool:
         """Whether the time should be saved again."""

@@ -6,9 +6,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 
+from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.links.manifests import LinkManifests
@@ -210,4 +210,4 @@ class NodeGossip:
                 chunk_count=neighbour.have.size,
                 origin=neighbour.publishes,
             )
-            yield Telemetry(node=neighbour.id, at_s=time.time(), swarms=(swarm,))
+            yield Telemetry(node=neighbour.id, at_s=clocks.unix_s(), swarms=(swarm,))

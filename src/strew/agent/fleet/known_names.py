@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Never
 
+from strew import clocks
 from strew.agent.driver import Driver
 from strew.discovery.announce.naming import newest_version
 from strew.errors import StrewError
@@ -98,7 +98,7 @@ async def run_checks(
     logged = ""
     while True:
         due.clear()
-        began_s = time.monotonic()
+        began_s = clocks.monotonic_s()
         try:
             await check()
         except StrewError as error:
@@ -107,7 +107,7 @@ async def run_checks(
             logged = str(error)
         else:
             logged = ""
-        took_s = time.monotonic() - began_s
+        took_s = clocks.monotonic_s() - began_s
         if took_s > SLOW_S:
             await asyncio.sleep(min(every_s, IDLE_RATIO * took_s))
         with contextlib.suppress(TimeoutError):

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 
 import msgspec
 
+from strew import clocks
 from strew.agent.artifacts.retention import Retention
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
@@ -71,7 +71,7 @@ class GossipPublisher:
             return await self._save_withdrawal(withdrawn, on_change)
         manifest = self._complete_manifest(ArtifactId(request.artifact))
         if request.draft:
-            return self._draft(reference, manifest, time.time())
+            return self._draft(reference, manifest, clocks.unix_s())
         signatures = request.manifest_signatures
         # first: if the push fails, no machine must have heard of the name
         await in_thread(self._trusting.witness, manifest.id, manifest.raw, signatures)
@@ -89,7 +89,7 @@ class GossipPublisher:
         self, reference: str, on_change: OnChange | None = None, *, draft: bool = False
     ) -> Publication:
         known = self._fleet.to_withdraw(reference, draft=draft)
-        withdrawn = withdrawal_of(known, newest_version(self._fleet.index), time.time())
+        withdrawn = withdrawal_of(known, newest_version(self._fleet.index), clocks.unix_s())
         if draft:
             return withdrawn
         signed = self._spread_signed(self._trusting.signatory.sign_withdrawal(withdrawn))
@@ -122,7 +122,7 @@ class GossipPublisher:
         """Sign and spread a record. A name that is published again gets a new one: nodes then run a
         failed command again, and keep this version as the newest. For `upload_s` see
         PublishRequest."""
-        signatory, now_s = self._trusting.signatory, time.time()
+        signatory, now_s = self._trusting.signatory, clocks.unix_s()
         draft = self._draft(reference, manifest, now_s)
         dated = msgspec.structs.replace(draft, published_s=now_s - upload_s)
         return self._spread_signed(signatory.sign(dated, now_s))
@@ -139,7 +139,7 @@ class GossipPublisher:
             if manifest is not None
             else None
         )
-        refused = refused or out_of_turn(record, newest_version(names), time.time())
+        refused = refused or out_of_turn(record, newest_version(names), clocks.unix_s())
         if refused is not None:
             raise refusal_of_decision(refused)
         self._driver.tell(PublishedHere(record))

@@ -12,10 +12,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import time
 from collections.abc import Container, Mapping
 from pathlib import Path
 
+from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.install.hooks import Hooks
 from strew.agent.install.places import CURRENT_LINK, installed_tag, release_folder
@@ -148,7 +148,7 @@ class Activator:
             record = self._active.get(name)
             if record is None:
                 return
-            artifact, now_s = record.artifact, time.time()
+            artifact, now_s = record.artifact, clocks.unix_s()
             try:
                 path, is_linked = await in_thread(self._look, name, artifact)
                 if path is None:

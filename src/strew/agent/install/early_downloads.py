@@ -12,9 +12,9 @@ the name, and retention deletes what the download has left.
 from __future__ import annotations
 
 import contextlib
-import time
 from dataclasses import dataclass
 
+from strew import clocks
 from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.targets import Followed
@@ -130,7 +130,7 @@ class EarlyDownloads:
             return "it is not that of this artifact"
         if is_pointer(reference) or not follows(self._patterns, reference):
             return f"{reference} is no version of a followed name"
-        refusal = self._trusting.notice_refusal(notice, time.time())
+        refusal = self._trusting.notice_refusal(notice, clocks.unix_s())
         if refusal is not None:
             return refusal.message
         if self._names.index().has_artifact(notice.artifact):

@@ -14,10 +14,10 @@ import asyncio
 import contextlib
 import heapq
 import math
-import time
 from collections.abc import Collection
 from pathlib import Path
 
+from strew import clocks
 from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
@@ -433,7 +433,7 @@ class Follower:
     async def _permitted(self, publications: list[Publication]) -> list[Followed]:
         """The permission to write to the folder, for each name that is followed, trusted, and not
         older than the recorded minimum version. Raises DiskError."""
-        good = await self._trusting.begin(publications, time.time())
+        good = await self._trusting.begin(publications, clocks.unix_s())
         followed = [record for record in good if follows(self._patterns, record.reference)]
         under_way = set(self._wishes)
         return await in_thread(self._places.targets, followed, under_way)
@@ -490,7 +490,7 @@ class Follower:
     def _refusal_of(self, publication: Publication) -> str:
         """Why a name is refused; empty if it is not."""
         try:
-            self._trusting.require(publication, time.time())
+            self._trusting.require(publication, clocks.unix_s())
         except (IntegrityError, DiskError) as error:
             return str(error)
         return ""

@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import heapq
 import math
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -24,6 +23,7 @@ from itertools import count
 
 import msgspec
 
+from strew import clocks
 from strew.agent.artifacts.deleting import Deleter
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
@@ -245,7 +245,7 @@ class Prefetches:
 
     def _update_jobs(self, now: float) -> None:
         """Have a job for each image that is meant for this machine, the newest last."""
-        now_s = time.time()
+        now_s = clocks.unix_s()
         meant = (
             record
             for record in self._records.values()
@@ -316,7 +316,7 @@ class Prefetches:
 
     async def _prefetch_in(self, record: Publication) -> Prefetch:
         """The content of the file that a name names, from the fleet. Raises StrewError."""
-        await in_thread(self._trusting.require, record, time.time())
+        await in_thread(self._trusting.require, record, clocks.unix_s())
         artifact, hint = record.artifact, self._hints.get(record.artifact)
         with await self._artifacts.secure(artifact):
             if not self._swarms.serves_all(artifact):

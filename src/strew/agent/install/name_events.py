@@ -3,10 +3,10 @@ names."""
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from strew import clocks
 from strew.agent.artifacts.cached import CachedSwarms
 from strew.agent.artifacts.retention import Retention
 from strew.agent.driver import Driver
@@ -85,7 +85,7 @@ class NameEvents:
     async def _forget(self, publication: Publication) -> None:
         """Delete what a withdrawn name named, once its minimum version is recorded."""
         try:
-            await self._trusting.begin([publication], time.time())
+            await self._trusting.begin([publication], clocks.unix_s())
         except DiskError as error:
             _log.warning("cannot save that a name was withdrawn", reason=str(error))
         self._retention.named(publication)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
+from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.links.storing import SLOW_BESIDE_S, StoreThread, Work
 from strew.agent.observe.metrics import AgentMetrics
@@ -293,7 +293,7 @@ class Arrivals:
         runs in the store's thread."""
         if arrival.has_failed:
             return False
-        began_s = time.perf_counter()
+        began_s = clocks.monotonic_s()
         try:
             while len(data):
                 with self._chunk_locks[arrival.index % CHUNK_LOCKS]:
@@ -304,7 +304,7 @@ class Arrivals:
             arrival.abort()
             raise
         finally:
-            arrival.store_s += time.perf_counter() - began_s
+            arrival.store_s += clocks.monotonic_s() - began_s
         return True
 
     def _write(self, arrival: Arrival, data: memoryview) -> int:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 import msgspec
 
+from strew import clocks
 from strew.api.client import Clients
 from strew.content.reference import Address
 from strew.discovery.gossip.protocol import Member
@@ -63,12 +63,12 @@ async def recording_of(
             async with turns:
                 swarm = (await client.transfer(names[0].artifact)).telemetry
             if swarm is not None and swarm.timeline is not None:
-                reports.append(_MemberReport(member, swarm, time.time()))
+                reports.append(_MemberReport(member, swarm, clocks.unix_s()))
         except StrewError:
             return  # it did not fetch the artifact, or is unreachable
 
     if own is not None and own.timeline is not None:
-        reports.append(_MemberReport(me, own, time.time()))
+        reports.append(_MemberReport(me, own, clocks.unix_s()))
     others = [member for member in members if member.id != me.id]
     await together(map(ask, others[:MEMBERS_MAX]))
     recorder = Recorder(_begun_by(names, reports))

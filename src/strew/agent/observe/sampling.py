@@ -7,11 +7,11 @@ its TransferStats twenty times a second. An idle node samples nothing: `wake` st
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from strew import clocks
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.links.traffic import EnteredBytes, LinkBytes
@@ -398,7 +398,7 @@ class Sampler:
         bans = node.book.bans(now)
         telemetry = Telemetry(
             node=self._peer,
-            at_s=time.time(),
+            at_s=clocks.unix_s(),
             rate_down_bytes_per_s=self._buckets.down.rate_bytes_per_s or 0.0,
             rate_up_bytes_per_s=self._buckets.up.rate_bytes_per_s or 0.0,
             swarms=tuple(swarms),

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import hashlib
 import logging
-import time
 from typing import TYPE_CHECKING, Any, Final
 
-from strew import __version__
+from strew import __version__, clocks
 from strew.content.digest import ArtifactId
 from strew.errors import ConfigurationError
 from strew.logs import Logger
@@ -103,7 +102,7 @@ class Tracing:
         """Queue the spans of an ended transfer. `now` is by the clock of its times."""
         from opentelemetry.trace import Status, StatusCode, set_span_in_context
 
-        offset_ns = time.time_ns() - int(now * NS_PER_S)
+        offset_ns = clocks.unix_ns() - int(now * NS_PER_S)
 
         def unix_ns(clock_s: float) -> int:
             return offset_ns + int(clock_s * NS_PER_S)

@@ -6,9 +6,9 @@ Join; strew.agent.install.early_downloads acts on it there. No tracker and no go
 
 from __future__ import annotations
 
-import time
 from typing import TYPE_CHECKING
 
+from strew import clocks
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.trust.trusting import Trusting
@@ -49,7 +49,7 @@ class Notices:
             await transfer.located.wait()
         if transfer is None or not transfer.is_filling or transfer.manifest is None:
             raise NotFoundError(f"{artifact} is not being uploaded here")
-        manifest, now_s = transfer.manifest, time.time()
+        manifest, now_s = transfer.manifest, clocks.unix_s()
         notice = request.record or self._trusting.signatory.sign_notice(
             reference, manifest, next_version(self._names.last_version(), now_s), now_s
         )

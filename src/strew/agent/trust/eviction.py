@@ -14,10 +14,10 @@ from __future__ import annotations
 import asyncio
 import datetime
 import secrets
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from strew import clocks
 from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
@@ -68,7 +68,7 @@ class CertificateEviction:
         self._saved_names = saved_names
 
     async def __call__(self, request: EvictionRequest) -> EvictionReport:
-        now_s = time.time() - EVICTED_BACK_S
+        now_s = clocks.unix_s() - EVICTED_BACK_S
         if not request.peer:
             raise UsageError("no peer to evict")
         if self._security.certified.digits == request.peer:
@@ -76,7 +76,7 @@ class CertificateEviction:
         record = Publication(
             reference=reference_for(request.peer),
             artifact=NOTHING,
-            version=next_version(self._names.last_version(), time.time()),
+            version=next_version(self._names.last_version(), clocks.unix_s()),
             size_bytes=0,
             chunk_count=0,
             published_s=now_s,

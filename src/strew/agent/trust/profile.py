@@ -3,9 +3,9 @@ to import, so a process without TLS never loads it."""
 
 from __future__ import annotations
 
-import datetime
 from typing import TYPE_CHECKING
 
+from strew import clocks
 from strew.errors import UnavailableError
 from strew.settings.settings import Settings
 
@@ -34,7 +34,7 @@ def require_valid_today(settings: Settings) -> None:
 
     from strew.security.certificates.parsing import UNREADABLE
 
-    now = datetime.datetime.now(datetime.UTC)
+    now = clocks.utc_now()
     for path, needs in ((settings.tls_cert, all), (settings.tls_ca, any)):
         try:
             found = x509.load_pem_x509_certificates(path.read_bytes())

@@ -12,12 +12,12 @@ import asyncio
 import datetime
 import math
 import ssl
-import time
 from collections.abc import Awaitable, Callable
 
 import msgspec
 from cryptography import x509
 
+from strew import clocks
 from strew.api.problem import CONTENT_TYPE, Problem
 from strew.api.values import RenewedCertificate
 from strew.errors import (
@@ -80,7 +80,7 @@ class Security:
         self.on_evicted: Callable[[PeerId, float], None] = lambda peer, at_s: None
         """Called with each peer that is evicted, and the unix time at which it was."""
         self._stamp = files.stamp()
-        self._credentials = load(files, _utc(), self._evictions)
+        self._credentials = load(files, clocks.utc_now(), self._evictions)
         self.plain_answer = _plain_answer()
         self.for_named = Tls(self, True)
         self.for_met = Tls(self, False)
@@ -133,7 +133,7 @@ class Security:
         """Whether two attempts to renew it have failed."""
         credentials = self._credentials
         retries_s = 2 * RENEW_RETRY_RATIO * credentials.life_s
-        return _utc().timestamp() > credentials.renew_at_s + retries_s
+        return clocks.utc_now().timestamp() > credentials.renew_at_s + retries_s
 
     @property
     def server(self) -> ssl.SSLContext:
@@ -170,7 +170,7 @@ class Security:
             )
         shown = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
         current = x509.load_der_x509_certificate(shown)
-        pem = self.authority.renew(request, current, _utc())
+        pem = self.authority.renew(request, current, clocks.utc_now())
         until = x509.load_pem_x509_certificate(pem).not_valid_after_utc
         return RenewedCertificate(pem, certified_by(current).digits, f"{until:%FT%TZ}")
 
@@ -182,12 +182,12 @@ class Security:
         while True:
             await asyncio.sleep(LOOK_EVERY_S)
             self._reload_if_changed()
-            now_s = _utc().timestamp()
-            if not self._is_due(now_s) or time.monotonic() < next_try_s:
+            now_s = clocks.utc_now().timestamp()
+            if not self._is_due(now_s) or clocks.monotonic_s() < next_try_s:
                 continue
             left_s = self._credentials.ends_s - now_s
             life_s = self._credentials.life_s
-            next_try_s = time.monotonic() + max(RENEW_RETRY_RATIO * life_s, RENEW_RETRY_MIN_S)
+            next_try_s = clocks.monotonic_s() + max(RENEW_RETRY_RATIO * life_s, RENEW_RETRY_MIN_S)
             try:
                 await self._renew(issuer)
             except StrewError as error:
@@ -212,7 +212,9 @@ class Security:
     async def _renew(self, issuer: Issuer) -> None:
         request = request_of(self._credentials.key_pem)
         if self.authority is not None:
-            certificate = self.authority.renew(request, self._credentials.certificate, _utc())
+            certificate = self.authority.renew(
+                request, self._credentials.certificate, clocks.utc_now()
+            )
         else:
             certificate = await issuer(request)
         await in_thread(self._save, certificate)
@@ -255,17 +257,13 @@ class Security:
     def _checked(self, files: TlsFiles) -> TlsCredentials:
         """Load files that may replace those in use. Raises ConfigurationError if they are not
         valid."""
-        new = load(files, _utc(), self._evictions)
+        new = load(files, clocks.utc_now(), self._evictions)
         if new.certified != self._credentials.certified:
             raise ConfigurationError(
                 f"certificate {str(files.certificate)!r} is for another peer",
                 hint="restart the process to use it",
             )
         return new
-
-
-def _utc() -> datetime.datetime:
-    return datetime.datetime.now(datetime.UTC)
 
 
 def _plain_answer() -> bytes:

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
+from strew import clocks
 from strew.content.digest import ArtifactId
 from strew.errors import ConfigurationError, IntegrityError, StrewError
 from strew.fleet import FleetKey
@@ -80,13 +80,13 @@ class Trusting:
     def set_tracker_date(self, date_s: float) -> None:
         """Note the unix time in a tracker's response; 0 if it had none."""
         is_date = 1.0 < date_s < math.inf  # withdrawn names expire at 1
-        self._tracker_origin_s = date_s - time.monotonic() if is_date else math.inf
+        self._tracker_origin_s = date_s - clocks.monotonic_s() if is_date else math.inf
 
     def expiry(self, publication: Publication, now_s: float) -> Refusal | None:
         """Why a name has expired; None if it has not. Where every member may sign, a tracker could
         renew any name, so its clock counts too: a clock that is far ahead here does no harm."""
         if self.trust.trusts_members:
-            now_s = min(now_s, self._tracker_origin_s + time.monotonic())
+            now_s = min(now_s, self._tracker_origin_s + clocks.monotonic_s())
         return self.trust.expiry(publication, now_s)
 
     def notice_refusal(self, notice: Publication, now_s: float) -> Refusal | None:

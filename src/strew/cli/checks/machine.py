@@ -26,7 +26,7 @@ from email.utils import parsedate_to_datetime
 from pathlib import Path
 from typing import Literal
 
-from strew import __version__
+from strew import __version__, clocks
 from strew.agent.trust.securing import Security
 from strew.client.datafolders import is_loopback
 from strew.client.fleetkey import fleet_key
@@ -184,7 +184,7 @@ def _descriptors(_: Settings) -> Iterator[Finding]:
 
 
 def _clock(_: Settings) -> Iterator[Finding]:
-    now_s = time.time()
+    now_s = clocks.unix_s()
     text = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(now_s))
     if now_s < CLOCK_EARLIEST_S:
         yield Finding("clock", "failed", text, "set the clock, for example with NTP")
@@ -267,11 +267,11 @@ def _timed_write(folder: Path) -> float:
     wanted_bytes = min(DISK_SAMPLE_BYTES, max(MIB, free_bytes // 4))
     written_bytes = 0
     with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
-        started_s = time.monotonic()
-        while written_bytes < wanted_bytes and time.monotonic() - started_s < DISK_SAMPLE_S:
+        started_s = clocks.monotonic_s()
+        while written_bytes < wanted_bytes and clocks.monotonic_s() - started_s < DISK_SAMPLE_S:
             written_bytes += file.write(piece)
         os.fsync(file.fileno())
-        return written_bytes / max(time.monotonic() - started_s, 1e-6)
+        return written_bytes / max(clocks.monotonic_s() - started_s, 1e-6)
 
 
 def _folder(check: str, folder: Path) -> Finding:
@@ -375,14 +375,14 @@ def _tracker(
     address: Address, security: Security | None, within_s: float = CONNECT_TIMEOUT_S
 ) -> Finding:
     """Whether a tracker answers over HTTP, its latency, and the difference between the clocks."""
-    started_s = time.monotonic()
+    started_s = clocks.monotonic_s()
     if security is None:
         connection = http.client.HTTPConnection(*address, timeout=within_s)
     else:
         connection = http.client.HTTPSConnection(*address, timeout=within_s, context=security.named)
     try:
         connection.connect()
-        connected_s = time.monotonic() - started_s
+        connected_s = clocks.monotonic_s() - started_s
         connection.request("GET", "/healthz")
         reply = connection.getresponse()
         status, date_text = reply.status, reply.headers.get("Date", "")
@@ -409,6 +409,6 @@ def _tracker(
 def _skew_s(date_text: str) -> float | None:
     """Difference between an HTTP date (RFC 9110, section 5.6.7) and this machine's clock."""
     try:
-        return abs(parsedate_to_datetime(date_text).timestamp() - time.time())
+        return abs(parsedate_to_datetime(date_text).timestamp() - clocks.unix_s())
     except (ValueError, TypeError):
         return None

@@ -10,13 +10,12 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
-import time
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from strew import __version__
+from strew import __version__, clocks
 from strew.api.client import NodeClient
 from strew.api.dialback import probe_datagram
 from strew.api.values import PADDING_CHARS_MAX, ProbeReport, ProbeRequest
@@ -101,10 +100,10 @@ async def _findings(
     try:
         async with connected_to(settings, address, key, large=True) as client:
             async with _listening(settings.listen) as listener:
-                started_s = time.time()
+                started_s = clocks.unix_s()
                 request = ProbeRequest(port=listener.port, nonce=listener.nonce)
                 report = await client.probe(request)
-                ended_s = time.time()
+                ended_s = clocks.unix_s()
             return [
                 _version(address, report),
                 _skew(address, report, started_s, ended_s),
@@ -219,14 +218,14 @@ def _reached(address: Address, report: ProbeReport, listener: _Listener) -> Iter
 
 async def _path(address: Address, client: NodeClient) -> Finding:
     """Whether full-size packets pass in both directions."""
-    started_s = time.monotonic()
+    started_s = clocks.monotonic_s()
     try:
         async with asyncio.timeout(PATH_WITHIN_S):
             report = await client.probe(ProbeRequest(padding="." * PADDING_CHARS_MAX))
         echoed_bytes = len(report.padding)
     except (TimeoutError, StrewError):
         echoed_bytes = 0
-    took_ms = (time.monotonic() - started_s) * 1000
+    took_ms = (clocks.monotonic_s() - started_s) * 1000
     if echoed_bytes == PADDING_CHARS_MAX:
         detail = f"{echoed_bytes >> 10} KiB to {address} and back in {took_ms:.1f} ms"
         return Finding("path", "ok", detail)

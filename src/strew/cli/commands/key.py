@@ -1,11 +1,11 @@
 """`strew key`: signing keys, trusted publishers and certificates."""
 
-import datetime
 from pathlib import Path
 from typing import Annotated, Any
 
 from cyclopts import Parameter
 
+from strew import clocks
 from strew.cli.call import command_app, usage
 from strew.cli.inputs.flags import (
     ConfigFlags,
@@ -182,7 +182,7 @@ def ca(
     certificates of new machines: keep it on one machine only, or offline.
     """
     path = _named_folder(folder)
-    authority = Authority.make(path, name, _now())
+    authority = Authority.make(path, name, clocks.utc_now())
     until = authority.certificate.not_valid_after_utc
     out.line(str(path / CERTIFICATE_FILE))
     out.note(f"valid until {until:%F}; its key is in {path / KEY_FILE}, keep a copy of both")
@@ -229,7 +229,7 @@ def issue(
     authority = Authority.open(_named_folder(ca))
     hosts = [part.strip() for text in host or () for part in text.split(",") if part.strip()]
     reads = parse_scope(scope).split(",") if scope else ()
-    issued = authority.issue(name, hosts, _now(), for_s=for_s, is_user=user, reads=reads)
+    issued = authority.issue(name, hosts, clocks.utc_now(), for_s=for_s, is_user=user, reads=reads)
     file = "".join(c if c.isalnum() or c in "-_." else "_" for c in name).lstrip(".") or "_"
     certificate, key = _named_folder(into) / f"{file}.pem", _named_folder(into) / f"{file}.key"
     write_private(key, issued.key)
@@ -300,7 +300,3 @@ def _named_folder(text: str) -> Path:
     if not text or "\0" in text:
         raise UsageError("the folder name is empty or contains a NUL character")
     return expanded(text)
-
-
-def _now() -> datetime.datetime:
-    return datetime.datetime.now(datetime.UTC)

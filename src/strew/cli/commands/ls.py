@@ -1,9 +1,9 @@
 """`strew ls`: lists the names and artifacts that a tracker knows."""
 
 import sys
-import time
 from typing import Any
 
+from strew import clocks
 from strew.api.values import ArtifactReport
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import ClientFlags, ConfigFlags
@@ -65,7 +65,7 @@ def _row(reference: str, entry: Publication | ArtifactReport, since_s: float) ->
         reference,
         format_size(entry.size_bytes),
         str(entry.chunk_count),
-        format_duration(max(0.0, time.time() - since_s)) if since_s else "-",
+        format_duration(max(0.0, clocks.unix_s() - since_s)) if since_s else "-",
         artifact,
     )
 

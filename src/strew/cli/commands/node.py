@@ -1,8 +1,8 @@
 """`strew node`: runs the agent of this machine."""
 
-import time
 from functools import partial
 
+from strew import clocks
 from strew.agent.data_folder import open_guard, peer_id_in
 from strew.agent.process import open_process
 from strew.agent.supervision import is_restarting, supervised
@@ -123,7 +123,7 @@ async def _run(source: SettingsSource, out: Output) -> int:
                         command = join_command(key, address, trusting)
                         out.line(f"  to join, on each machine:\n    {command}")
                         out.line(f"  to publish:\n    {push_command(key, address)}")
-                        token = link_token(key, time.time())
+                        token = link_token(key, clocks.unix_s())
                         out.line(f"  dashboard: {dashboard_address(settings, address, token)}")
                         if settings.profile == "strict":
                             out.note(STRICT)

@@ -6,13 +6,13 @@ import asyncio
 import shlex
 import signal
 import socket
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING
 
 import msgspec
 
+from strew import clocks
 from strew.agent.data_folder import TRACKER_FILE, open_guard, open_tracker, peer_id_in
 from strew.agent.fleet.gossiping import first_host
 from strew.agent.fleet.tracker_copies import TrackerCopies
@@ -276,7 +276,7 @@ def _print_welcome(
     """Print the commands to join and publish, which contain the fleet key."""
     own = trusting.signatory.keys[0].text
     join, publish = join_command(key, address, trusting), push_command(key, address)
-    page = dashboard_address(settings, address, link_token(key, time.time()))
+    page = dashboard_address(settings, address, link_token(key, clocks.unix_s()))
     out.event(
         "listening",
         host=address.host,
@@ -284,7 +284,7 @@ def _print_welcome(
         node=node,
         join=join,
         publisher=own,
-        dashboard=dashboard_address(settings, address, session_token(key, time.time(), LINK_S)),
+        dashboard=dashboard_address(settings, address, session_token(key, clocks.unix_s(), LINK_S)),
     )
     data = shlex.quote(str(settings.data_folder))
     out.line(f"tracker and origin at {address}, data in {data}")

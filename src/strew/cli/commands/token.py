@@ -1,11 +1,11 @@
 """`strew token`: creates, lists and revokes access tokens."""
 
-import time
 from datetime import UTC, datetime
 from typing import Annotated
 
 from cyclopts import Parameter
 
+from strew import clocks
 from strew.api.values import TokenReport
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
@@ -172,7 +172,7 @@ def _facts(token: TokenReport) -> dict[str, str | float | None]:
 
 
 def _row(token: TokenReport) -> tuple[str, ...]:
-    left_s = (token.expires_s or 0.0) - time.time()
+    left_s = (token.expires_s or 0.0) - clocks.unix_s()
     ends = "never" if token.expires_s is None else f"in {format_duration(max(left_s, 0.0))}"
     made = datetime.fromtimestamp(token.made_s, UTC).strftime("%Y-%m-%d %H:%M")
     return (

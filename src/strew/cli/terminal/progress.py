@@ -5,12 +5,12 @@
 Callers report as often as they like; `ProgressLines` decides when to draw.
 """
 
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, TextIO
 
+from strew import clocks
 from strew.cli.terminal.screen import TERMINAL_INTERVAL_S, Screen
 from strew.client.listener import TransferState
 from strew.client.terminal import LOAN
@@ -69,7 +69,7 @@ class ProgressLines:
 
     stream: TextIO | None = None
     on_event: Callable[[dict[str, Any]], None] | None = None
-    clock: Callable[[], float] = time.monotonic
+    clock: Callable[[], float] = clocks.monotonic_s
     _rows: dict[str, _Row] = field(default_factory=dict)
     _screen: Screen = field(init=False)
     _event_s: float = field(init=False)

@@ -5,10 +5,10 @@ not slow it down. A log or a pipe gets the current lines every 30 s.
 """
 
 import os
-import time
 from collections.abc import Callable, Sequence
 from typing import TextIO
 
+from strew import clocks
 from strew.cli.terminal.text import Line, ascii_only, rendered, wants_colour
 from strew.client.terminal import LOAN
 
@@ -23,7 +23,9 @@ _CLEAR_BELOW = "\x1b[J"
 class Screen:
     """Draws on `stream`, or nothing if that is None. `clock` must be monotonic."""
 
-    def __init__(self, stream: TextIO | None, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, stream: TextIO | None, clock: Callable[[], float] = clocks.monotonic_s
+    ) -> None:
         self.stream = stream
         self._clock = clock
         dumb = os.environ.get("TERM") == "dumb"

@@ -8,11 +8,11 @@ shell, which must stay until its host has cleaned up, and no answer goes to the 
 import asyncio
 import os
 import termios
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
+from strew import clocks
 from strew.client.terminal import LOAN
 
 FOLLOWS_WITHIN_S: Final = 0.3
@@ -35,7 +35,7 @@ class Questions:
 
     def clock(self) -> float:
         """Seconds, which stand still while a question is open."""
-        return (self._asking_since_s or time.monotonic()) - self._asked_s
+        return (self._asking_since_s or clocks.monotonic_s()) - self._asked_s
 
     def new_line(self, *, is_needed: bool) -> "Line | None":
         """Without a terminal, and in the background, nobody could answer. A shell then gets a line
@@ -68,12 +68,12 @@ class Questions:
             modes[_KEYS][termios.VMIN], modes[_KEYS][termios.VTIME] = 1, 0
             modes[_KEYS][termios.VSUSP] = b"\0"  # after `fg`, a password would be echoed
             LOAN.begin()
-            self._asking_since_s = began_s = time.monotonic()
+            self._asking_since_s = began_s = clocks.monotonic_s()
             try:
                 termios.tcsetattr(terminal, termios.TCSAFLUSH, modes)
                 yield terminal
             finally:
-                self._asked_s += time.monotonic() - began_s
+                self._asked_s += clocks.monotonic_s() - began_s
                 self._asking_since_s = None
                 LOAN.end()
                 termios.tcsetattr(terminal, termios.TCSAFLUSH, before)  # drops half an answer

@@ -15,13 +15,13 @@ import signal
 import stat
 import subprocess
 import sysconfig
-import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from strew import clocks
 from strew.client.copy.questions import Line, Questions
 from strew.client.copy.slurm import Srun
 from strew.client.copy.ssh import DROPPED_REMEDY, Ssh, is_dropped
@@ -272,7 +272,7 @@ class Session:
         """The next line of strew. Raises UnavailableError, with the remedy, if the shell ends or
         stays silent."""
         event, self._unread = self._unread, None
-        return event or await self._event(time.monotonic)
+        return event or await self._event(clocks.monotonic_s)
 
     async def _event(self, clock: Callable[[], float]) -> dict[str, Any]:
         end_s = clock() + SILENT_S

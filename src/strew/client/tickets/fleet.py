@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import structs
 
+from strew import clocks
 from strew.agent.data_folder import asks_for_signatures
 from strew.agent.fleet.gossiping import ALL_INTERFACES, first_host, ipv6_hosts, local_hosts
 from strew.agent.process import Process, open_process
@@ -185,7 +186,7 @@ def fleet_settings(
     )
     if not encrypts:
         return settings
-    since = datetime.datetime.now(datetime.UTC) - CLOCKS_DIFFER
+    since = clocks.utc_now() - CLOCKS_DIFFER
     authority = Authority.derived(key.proof(b"ticket authority"), folder, "strew ticket", since)
     issued = authority.issue(secrets.token_hex(16), hosts, since, for_s=ISSUED_FOR_MAX_S)
     ca, certificate, private = folder / "ca.pem", folder / "node.pem", folder / "node.key"

@@ -7,9 +7,9 @@ Files of one repository are one download.
 from __future__ import annotations
 
 import hashlib
-import time
 from dataclasses import dataclass, field
 
+from strew import clocks
 from strew.api.mirror_values import SourceRecord
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.limits.bounded import BoundedMap
@@ -51,7 +51,7 @@ class Downloads:
     def _find(self, record: SourceRecord | None) -> _Download | None:
         if record is None or not record.part_of:
             return None
-        now = time.time()
+        now = clocks.unix_s()
         found = self._downloads.get(record.part_of) or _Download(now, now)
         self._downloads[record.part_of] = found
         while (
@@ -82,14 +82,14 @@ class Downloads:
         if found is not None and record is not None:
             found.nodes.setdefault(node, _Node()).has += 1
             found.done_bytes += record.size_bytes or 0
-            found.changed_s = time.time()
+            found.changed_s = clocks.unix_s()
 
     def read(self, record: SourceRecord | None, count: int) -> None:
         """So much came from the source."""
         found = self._find(record) if count else None
         if found is not None:
             found.read_bytes += count
-            found.changed_s = time.time()
+            found.changed_s = clocks.unix_s()
 
     def summaries(self) -> list[TransferSummary]:
         """All of them, newest first."""
@@ -101,7 +101,7 @@ def _summary(part_of: str, download: _Download) -> TransferSummary:
     done = sum(node.has >= node.wants for node in download.nodes.values())
     is_over = done == len(download.nodes)
     ratio = download.read_bytes / size_bytes if size_bytes else 0.0
-    is_quiet = time.time() - download.changed_s > RECENT_S
+    is_quiet = clocks.unix_s() - download.changed_s > RECENT_S
     return TransferSummary(
         artifact=ArtifactId(ARTIFACT_ID_PREFIX + hashlib.sha256(part_of.encode()).hexdigest()),
         reference=part_of,

@@ -13,11 +13,11 @@ of the answer. So a node asks the source itself about a version that comes witho
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import Any
 
 from msgspec import structs
 
+from strew import clocks
 from strew.api.mirror_values import (
     LOST_MAX,
     ContentState,
@@ -185,7 +185,7 @@ class Fetch:
         if found is not None and self._intake.has_version(record.version):
             own = found.content.record
             fresh_s = min(self._content.original.fresh_s, fresh_for_s(own.headers))
-            if 0 <= time.time() - own.checked_unix_s < fresh_s:
+            if 0 <= clocks.unix_s() - own.checked_unix_s < fresh_s:
                 return state
         try:
             current = await self._describe(record, CHECKED_WITHIN_S)
@@ -194,7 +194,9 @@ class Fetch:
             return state if self.is_unanswered else None
         if current.version != record.version:
             return None
-        return structs.replace(state, record=structs.replace(current, checked_unix_s=time.time()))
+        return structs.replace(
+            state, record=structs.replace(current, checked_unix_s=clocks.unix_s())
+        )
 
     async def _describe(self, earlier: SourceRecord, within_s: float) -> SourceRecord:
         """Ask the source without the lease. Raises what `describe_within` raises."""

@@ -10,13 +10,13 @@ import asyncio
 import contextlib
 import math
 import secrets
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from typing import Any
 
 from msgspec import structs
 
+from strew import clocks
 from strew.api.mirror_values import (
     READER_KEYS_MAX,
     CompleteContent,
@@ -175,7 +175,7 @@ class Reading:
             return record
         # later than the answers that it replaces, whatever the clocks of their readers said
         replaced_s = max((each.checked_unix_s for each in known), default=0.0)
-        checked_unix_s = max(time.time(), math.nextafter(replaced_s, math.inf))
+        checked_unix_s = max(clocks.unix_s(), math.nextafter(replaced_s, math.inf))
         return structs.replace(record, checked_unix_s=checked_unix_s)
 
     # --- the bytes -------------------------------------------------------------------------------

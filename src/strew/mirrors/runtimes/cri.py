@@ -6,11 +6,11 @@ Few machines have crictl, so this speaks as much gRPC as one call on a local soc
 from __future__ import annotations
 
 import socket
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import unquote
 
+from strew import clocks
 from strew.errors import UnavailableError
 
 ANSWER_BYTES_MAX = 16 << 20
@@ -67,7 +67,7 @@ class ImageService:
                 connection.settimeout(within_s)
                 connection.connect(str(self._path))
                 connection.sendall(_request(method, message))
-                headers, body = _answer(connection, time.monotonic() + within_s)
+                headers, body = _answer(connection, clocks.monotonic_s() + within_s)
         except TimeoutError:
             raise UnavailableError(f"CRI has not answered within {within_s:.0f} s") from None
         except (OSError, IndexError) as error:
@@ -108,7 +108,7 @@ def _answer(connection: socket.socket, until_s: float) -> tuple[dict[str, str], 
     block, body, is_last = bytearray(), bytearray(), False
     with connection.makefile("rb") as reader:
         while len(block) + len(body) <= ANSWER_BYTES_MAX:
-            connection.settimeout(max(until_s - time.monotonic(), 0.001))
+            connection.settimeout(max(until_s - clocks.monotonic_s(), 0.001))
             head = reader.read(9)
             if len(head) < 9 or head[3] in (_RESET, _GO_AWAY):
                 break

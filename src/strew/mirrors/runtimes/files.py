@@ -18,6 +18,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from strew import clocks
 from strew.errors import ConfigurationError, DiskError, InputChangedError, InUseError
 from strew.store.system.posix import disk_error, sync_folder
 
@@ -208,9 +209,9 @@ def locked(root: Path) -> Iterator[None]:
     with _errors("open", root):
         fd = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        until_s = time.monotonic() + LOCK_WITHIN_S
+        until_s = clocks.monotonic_s() + LOCK_WITHIN_S
         while not _try_lock(fd):
-            if time.monotonic() > until_s:
+            if clocks.monotonic_s() > until_s:
                 raise InUseError(f"another 'strew mirror' works below {root}", hint="try again")
             time.sleep(0.05)
         yield

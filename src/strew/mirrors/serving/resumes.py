@@ -14,13 +14,13 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import itertools
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Never
 
 import msgspec
 
+from strew import clocks
 from strew.api.files import POSITION_MAX, ByteRange
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.engine.content import Verdict
@@ -66,7 +66,7 @@ class Resumes:
     """Remembers what each client got of each file; `run` saves that in `folder`. A `name` stands
     for a client and the file that it requests."""
 
-    def __init__(self, folder: Path, now: Callable[[], float] = time.time) -> None:
+    def __init__(self, folder: Path, now: Callable[[], float] = clocks.unix_s) -> None:
         self._now = now
         self._sent: BoundedMap[bytes, list[Sent]] = BoundedMap(FILES_MAX)
         self._file = SavedFile(folder / FILE_NAME, list[tuple[bytes, list[Sent]]])

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, aclosing
 from typing import NamedTuple
 
+from strew import clocks
 from strew.errors import UnavailableError
 from strew.tasks import Tasks
 
@@ -39,7 +39,7 @@ class RangeTurns:
     limits each connection, or is far away. If the link is the limit, more only fill its queue, and
     so delay what this node sends to the fleet. Turns are given in order."""
 
-    def __init__(self, now: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, now: Callable[[], float] = clocks.monotonic_s) -> None:
         self.at_once = FEW_RANGES
         self._now = now
         self._free = asyncio.Semaphore(FEW_RANGES)

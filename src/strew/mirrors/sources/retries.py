@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import random
 import re
-import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple, TypeVar
 
 from aiohttp import hdrs
 
+from strew import clocks
 from strew.errors import DeniedError, NotFoundError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.mirrors.sources.description import unix_s
@@ -29,7 +29,6 @@ RATE_LIMIT = "RateLimit"
 _USED_UP = re.compile(r";\s*r=0\s*;\s*t=([0-9]{1,9})")
 """A quota without remaining requests, and the seconds until it is reset: `"api";r=0;t=55`."""
 
-_rng = random.Random()
 
 T = TypeVar("T")
 
@@ -104,7 +103,7 @@ def _after_s(status: int, headers: Mapping[str, str]) -> float | None:
     after = headers.get(hdrs.RETRY_AFTER, "").strip()
     waits = [float(after)] if after.isascii() and after.isdecimal() and len(after) < 10 else []
     if (until_s := unix_s(after)) is not None:
-        waits.append(until_s - time.time())
+        waits.append(until_s - clocks.unix_s())
     if status == 429:
         waits += map(float, _USED_UP.findall(headers.get(RATE_LIMIT, "")))
     return max(1.0, *waits) if waits else None
@@ -125,7 +124,7 @@ class Retries:
     async def wait(self, error: UnavailableError) -> None:
         """Wait until the next request is due. Raises the error if there is to be none."""
         self._failures += 1
-        pause_s = BACKOFF.pause_s(self._failures, _rng)
+        pause_s = BACKOFF.pause_s(self._failures, random.Random())
         if isinstance(error, SourceRefused) and error.is_limited:
             pause_s = error.after_s or pause_s
             self._limited_s += pause_s

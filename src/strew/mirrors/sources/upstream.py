@@ -16,7 +16,6 @@ import ipaddress
 import os
 import socket
 import ssl
-import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from enum import IntEnum
@@ -28,7 +27,7 @@ from aiohttp import hdrs
 from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
-from strew import __version__
+from strew import __version__, clocks
 from strew.content.image import source_in
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError, UsageError
 from strew.mirrors.sources.authorities import context_for
@@ -209,7 +208,7 @@ class Upstream:
     def __init__(self, allowed: Allowed, on_bytes: Callable[[int], None] = lambda _: None) -> None:
         self.allowed = allowed
         self.on_bytes = on_bytes
-        self.windows = SourceWindows(time.monotonic)
+        self.windows = SourceWindows(clocks.monotonic_s)
         self._direct = {reach: _session(_CheckedResolver(allowed, reach)) for reach in Place}
         """By reach: a connection that one request may open must not be reused by all others."""
         self._proxied = _session(aiohttp.ThreadedResolver())

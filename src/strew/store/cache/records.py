@@ -9,12 +9,12 @@ from __future__ import annotations
 import os
 import tempfile
 import threading
-import time
 import weakref
 from collections import deque
 from collections.abc import Hashable
 from typing import NamedTuple
 
+from strew import clocks
 from strew.store.chunks.placement import write_all
 from strew.store.system.linux import memfd_create
 from strew.store.system.posix import free_bytes_at
@@ -47,7 +47,7 @@ class _File:
         self.size_bytes = 0
         self.places: dict[Hashable, tuple[int, int]] = {}
         """The offset and length of each record."""
-        self.written_s = time.monotonic()
+        self.written_s = clocks.monotonic_s()
         weakref.finalize(self, os.close, fd)
 
     @property
@@ -95,7 +95,7 @@ class RecordFiles:
             with self._lock:
                 file.places[key] = (file.size_bytes, len(record))
             file.size_bytes += len(record)
-            file.written_s = time.monotonic()
+            file.written_s = clocks.monotonic_s()
 
     def find(self, key: Hashable) -> KeptRecord | None:
         """The newest record with this key."""
@@ -107,7 +107,7 @@ class RecordFiles:
 
     def clear(self, older_than_s: float = 0.0) -> None:
         """Close the files that were not written to for so long."""
-        before_s = time.monotonic() - older_than_s
+        before_s = clocks.monotonic_s() - older_than_s
         with self._lock:
             files = self._files  # closed after the lock is released
             self._files = deque(file for file in files if file.written_s > before_s)

@@ -12,7 +12,6 @@ file whose signature changed has its chunks hashed again before any of them is s
 import os
 import tempfile
 import threading
-import time
 from array import array
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
@@ -20,6 +19,7 @@ from typing import NamedTuple
 
 from blake3 import blake3
 
+from strew import clocks
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId, Digest, digest_of
 from strew.content.listing import Span
@@ -210,12 +210,12 @@ class LocalCopy:
 
     def write(self, manifest: Manifest, offset_bytes: int, data: memoryview) -> None:
         """Write bytes at their place, and count the time. Raises OSError if the write fails."""
-        began_s = time.perf_counter()
+        began_s = clocks.monotonic_s()
         repairs = self.state is CopyState.REPAIRING
         try:
             self.placement.write(manifest, offset_bytes, data, keeps_times=repairs)
         finally:
-            spent_s = time.perf_counter() - began_s
+            spent_s = clocks.monotonic_s() - began_s
             with self.lock:
                 self.write_s += spent_s
                 if repairs:

@@ -9,12 +9,12 @@ import contextlib
 import os
 import sqlite3
 import threading
-import time
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 import msgspec
 
+from strew import clocks
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError
@@ -162,7 +162,7 @@ class IndexRow(msgspec.Struct, frozen=True):
         facts = manifest.name, manifest.is_tree, manifest.size_bytes, manifest.chunk_count
         used_unix_s = _use_time() if is_cached else 0.0
         return cls(
-            manifest.id, *facts, state, kind, root, pinned, time.time(), used_unix_s=used_unix_s
+            manifest.id, *facts, state, kind, root, pinned, clocks.unix_s(), used_unix_s=used_unix_s
         )
 
     @property
@@ -545,7 +545,7 @@ def cache_root(own_folder: str, artifact: ArtifactId) -> str:
 
 
 def _use_time() -> float:
-    return max(time.time(), _USE_TIME_MIN_S)
+    return max(clocks.unix_s(), _USE_TIME_MIN_S)
 
 
 def cache_usage_of(connection: sqlite3.Connection) -> CacheUsage:

@@ -5,7 +5,6 @@ No program can set the last of these."""
 
 import contextlib
 import os
-import time
 from array import array
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from strew import clocks
 from strew.content.chunker import ChunkerParams
 from strew.content.digest import digest_of
 from strew.content.manifest import Manifest
@@ -59,7 +59,7 @@ class KnownDigests:
 
     def chunks(self, source: ScannedInput, params: ChunkerParams) -> list[Chunks]:
         """The chunks of a source that need not be read, in order. Its reading begins now."""
-        self._read_unix_ns = time.time_ns()
+        self._read_unix_ns = clocks.unix_ns()
         if self._reads_all or (loaded := self._load()) is None or loaded[1].params != params:
             return []
         saved, old = loaded

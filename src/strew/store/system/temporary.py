@@ -9,10 +9,10 @@ import os
 import shutil
 import socket
 import stat
-import time
 from pathlib import Path
 from typing import Final
 
+from strew import clocks
 from strew.store.system.posix import is_local_disk
 
 PREFIX: Final = "strew-push-"
@@ -62,7 +62,7 @@ def _is_left(folder: Path) -> bool:
     try:
         lock = os.open(folder / LOCK, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
     except FileNotFoundError:
-        return time.time() - folder.stat().st_mtime > UNLOCKED_KEPT_S
+        return clocks.unix_s() - folder.stat().st_mtime > UNLOCKED_KEPT_S
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if is_local_disk(folder) or os.read(lock, 256) == socket.gethostname().encode():
@@ -73,4 +73,4 @@ def _is_left(folder: Path) -> bool:
         pass  # a file system without locks
     finally:
         os.close(lock)
-    return time.time() - folder.stat().st_mtime > UNKNOWN_KEPT_S
+    return clocks.unix_s() - folder.stat().st_mtime > UNKNOWN_KEPT_S

@@ -21,10 +21,10 @@ import fcntl
 import os
 import signal
 import stat
-import time
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from strew import clocks
 from strew.store.system.folders import OPEN_SAFELY
 from strew.store.system.mounts import Mount, is_below, mount_of, mounts_in
 
@@ -98,7 +98,7 @@ class Uses:
         if path in self._paths:
             return True
         if not self._is_all_seen:
-            idle_s = abs(time.time() - _renamed_s(path)) if idle_s is None else idle_s
+            idle_s = abs(clocks.unix_s() - _renamed_s(path)) if idle_s is None else idle_s
             if idle_s < UNSEEN_S:
                 return True
         return _is_open_anywhere(path)

@@ -6,11 +6,11 @@ when the process ends is found at the next start by its hidden name."""
 import contextlib
 import os
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Container
 from functools import partial
 
+from strew import clocks
 from strew.errors import StrewError
 from strew.store.chunks.copy import OldVersion
 from strew.store.system.folders import folder_of, remove
@@ -165,6 +165,8 @@ def _size_of(root: str, old: OldVersion) -> int:
 
 def _is_anothers(path: str) -> bool:
     try:
-        return path.endswith(hidden.KEPT) and time.time() - os.lstat(path).st_ctime < ABANDONED_S
+        return (
+            path.endswith(hidden.KEPT) and clocks.unix_s() - os.lstat(path).st_ctime < ABANDONED_S
+        )
     except OSError:
         return True

@@ -14,10 +14,10 @@ import os
 import re
 import stat
 import threading
-import time
 from collections.abc import Container
 from functools import partial
 
+from strew import clocks
 from strew.limits.bounded import BoundedMap
 from strew.store.chunks.claims import ClaimList
 from strew.store.chunks.copy import OldVersion
@@ -76,7 +76,7 @@ class Leftovers:
 
     def _names_in(self, folder: str) -> list[str]:
         """Names of downloads, probes and old versions in a folder."""
-        now = time.monotonic()
+        now = clocks.monotonic_s()
         with self._lock:
             again_s, names = self._found.get(folder, (0.0, []))
             if now < again_s:
@@ -92,7 +92,7 @@ class Leftovers:
                 for name in found
                 if name.endswith(".have") and (part := _part_of(name)) not in found
             ]
-            took_s = time.monotonic() - now
+            took_s = clocks.monotonic_s() - now
             pause_s = took_s / _LOOKING_MAX if took_s > _LOOKED_QUICKLY_S else 0.0
             self._found[folder] = (now + pause_s, names)
             return names
@@ -158,7 +158,7 @@ def _remove_unused(folder_fd: int, target: str, name: str, idle_s: float) -> str
             idle_s = max(idle_s, ABANDONED_S)
         statuses = _status(folder_fd, name), _status(folder_fd, claims)
         used_unix_s = [status.st_mtime for status in statuses if status is not None]
-        if not used_unix_s or time.time() - max(used_unix_s) < idle_s:
+        if not used_unix_s or clocks.unix_s() - max(used_unix_s) < idle_s:
             return ""
         if old := hide_old(folder_fd, target, name, claims):
             remove_in(folder_fd, claims)
@@ -189,5 +189,5 @@ def _remove_probe(folder: str, name: str) -> None:
     with contextlib.suppress(FileNotFoundError):
         status = os.lstat(path)
         is_ours = stat.S_ISREG(status.st_mode) and status.st_size == 0
-        if is_ours and time.time() - status.st_mtime > PROBES_KEPT_S:
+        if is_ours and clocks.unix_s() - status.st_mtime > PROBES_KEPT_S:
             os.unlink(path)

@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator
 from functools import partial
 
+from strew import clocks
 from strew.content.listing import Entry
 from strew.errors import DiskError, InUseError
 from strew.store.chunks.copy import LocalCopy
@@ -261,13 +262,13 @@ def lock(root: str) -> int:
 def excluded(root: str, wait_s: float) -> Iterator[None]:
     """Wait until no other process repairs the file or folder at `root`, and let none begin until
     the context ends. Raises InUseError if a repair still runs after `wait_s`."""
-    end_s = time.monotonic() + wait_s
+    end_s = clocks.monotonic_s() + wait_s
     while True:
         try:
             fd = lock(root)
             break
         except DiskError:
-            if time.monotonic() >= end_s:
+            if clocks.monotonic_s() >= end_s:
                 raise
         time.sleep(_POLL_S)
     try:
