@@ -6,6 +6,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
+import time
 from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import Any
@@ -61,6 +62,20 @@ def _survivors_frozen() -> Iterator[None]:
     yield
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def virtual(request: pytest.FixtureRequest) -> Iterator[Any]:
+    """The world of a test with the mark `virtual`. The test, its fixtures and the processes of
+    tests.cli.processes run in it."""
+    if request.node.get_closest_marker("virtual") is None:
+        yield None
+        return
+    from tests.virtual.world import virtual_world
+
+    folder = request.getfixturevalue("tmp_path")
+    with virtual_world(int(os.environ.get("VIRTUAL_SEED", 0)), folder, time.time()) as world:
+        yield world
 
 
 @pytest.fixture

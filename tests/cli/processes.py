@@ -1,4 +1,5 @@
-"""Real strew processes for tests: started, waited for with a deadline, ended by their own id."""
+"""strew processes for tests: started, waited for with a deadline, ended by their own id. They are
+real, unless the test has the mark `virtual`."""
 
 import contextlib
 import io
@@ -58,9 +59,17 @@ def until(
         time.sleep(every_s)
 
 
+def _virtual_world() -> Any:
+    """That of the running test, if it has one. Its module takes a second to import."""
+    return getattr(sys.modules.get("tests.virtual.world"), "current", None)
+
+
 def _started(
     words: Sequence[str], env: dict[str, str], cwd: Path, wrapped: Sequence[str]
 ) -> "subprocess.Popen[str] | forks.Process":
+    if (world := _virtual_world()) is not None:
+        assert not wrapped, "only a real process can be wrapped"
+        return world.start_strew(world.here, words, env, cwd)
     if (not wrapped or isinstance(wrapped, forks.Tracer)) and forks.fits(env):
         return forks.Process(words, env, cwd, [word for word in wrapped if word != "-D"])
     return subprocess.Popen(
@@ -181,6 +190,8 @@ def run(*words: str, env: dict[str, str], cwd: Path, wrapped: Sequence[str] = ()
 
 def call(*words: str, env: dict[str, str], cwd: Path) -> Done:
     """Run a command to its end in this process: the start of a Python is most of a short one."""
+    if _virtual_world() is not None:
+        return run(*words, env=env, cwd=cwd)
     out, err = io.StringIO(), io.StringIO()
     with (
         contextlib.chdir(cwd),

@@ -1,0 +1,85 @@
+"""What event loops need in a virtual process: its signals, its children, and sets of tasks whose
+order does not depend on addresses in memory."""
+
+import asyncio
+import itertools
+import signal
+import subprocess
+import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+import aiohttp.client_proto
+
+from tests.virtual.processes import Process
+from tests.virtual.threads import Replacements
+
+if TYPE_CHECKING:
+    from tests.virtual.world import World
+
+SHELL_S = 0.01
+"""What a real shell takes on the virtual clock."""
+
+
+class Child:
+    """`asyncio.subprocess.Process` for a virtual process."""
+
+    def __init__(self, process: Process) -> None:
+        self._process = process
+        self.pid = process.pid
+
+    async def wait(self) -> int:
+        while self._process.returncode is None:
+            await asyncio.sleep(SHELL_S)
+        return self._process.returncode
+
+
+def replacements(world: "World") -> Replacements:
+    scheduler, numbers = world.scheduler, itertools.count(1)
+
+    def numbered(base: type) -> type:
+        def new(cls: type, *arguments: Any, **named: Any) -> Any:
+            made = base.__new__(cls)
+            made.number = next(numbers)
+            return made
+
+        return type(base.__name__, (base,), {"__new__": new, "__hash__": lambda it: it.number})
+
+    def hash_in_order(it: Any) -> int:
+        if "number" not in vars(it):
+            it.number = next(numbers)
+        return it.number
+
+    def add_handler(loop: Any, number: int, call: Callable[..., None], *arguments: Any) -> None:
+        signal.signal(number, lambda *_: loop.call_soon_threadsafe(call, *arguments))
+
+    def remove_handler(_: Any, number: int) -> None:
+        is_interrupt = number == signal.SIGINT
+        signal.signal(number, signal.default_int_handler if is_interrupt else signal.SIG_DFL)
+
+    async def start_shell(*words: str, env: Any, stdout: Any, **how: Any) -> Child:
+        """Run `sh -c COMMAND`. A command of `world.programs` is a virtual process. Any other is
+        real, and the whole world waits for it."""
+        parent, (name, *arguments) = scheduler.current.process, words[2].split()
+
+        def really(_: Any) -> int:
+            return subprocess.call(words, env=env, stdout=stdout, **how)
+
+        program = world.programs.get(name, really)
+        return Child(world.start(parent.machine, name, program, arguments, env, parent.cwd))
+
+    def finalize(generator: Any) -> None:
+        if (loop := asyncio._get_running_loop()) is not None:
+            loop._asyncgen_finalizer_hook(generator)
+
+    # These hooks belong to the real thread, so they must serve all loops.
+    set_hooks = sys.set_asyncgen_hooks
+    return {
+        (asyncio.tasks, "Task"): numbered(asyncio.Task),
+        (asyncio.futures, "Future"): numbered(asyncio.Future),
+        (aiohttp.client_proto.ResponseHandler, "__hash__"): hash_in_order,
+        (asyncio.SelectorEventLoop, "add_signal_handler"): add_handler,
+        (asyncio.SelectorEventLoop, "remove_signal_handler"): remove_handler,
+        (asyncio, "create_subprocess_exec"): start_shell,
+        (sys, "set_asyncgen_hooks"): lambda *_, **__: set_hooks(None, finalize),
+    }
