@@ -59,14 +59,25 @@ def test_chunks_found_on_this_machine_are_announced() -> None:
     assert {"a: Cancel 2", "a: Have 0 1 2", "completed"} <= set(lines)
 
 
-def test_a_damaged_chunk_is_fetched_again() -> None:
-    board = Board(3, have=ALL)
+def test_a_download_fetches_a_damaged_chunk_again() -> None:
+    board = Board(3, have={0, 1})
+    board.joins("a", {0, 1})
+    board.rots(1)
+    assert board.offers("a") == ["a: Request 1"]
+    board.brings("a", 1)
+    assert "completed" in board.play(ChunksFound(KEY, (2,)))
+
+
+@pytest.mark.parametrize("found", [(), (2,)], ids=["opened complete", "completed"])
+def test_a_swarm_that_was_complete_takes_no_chunk_after_damage(found: tuple[int, ...]) -> None:
+    """The store would refuse it, until a repair has opened its copy."""
+    board = Board(3, have=set(range(3)) - set(found))
     board.joins("a", ALL)
+    board.play(ChunksFound(KEY, found))
     assert board.rots(1) == []
     assert not board.swarm.have.complete
-    assert board.offers("a") == ["a: Request 1"]
-    lines = board.brings("a", 1)
-    assert "completed" in lines
+    assert containing(board.offers("a") + board.wait(30.0), "Request") == []
+    assert board.begins("a", 1, Role.COPIED) == ["discard a 1"]
 
 
 def test_a_complaint_about_a_bad_chunk_makes_its_sender_check_the_disk() -> None:

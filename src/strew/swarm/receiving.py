@@ -71,6 +71,8 @@ class Receiving:
         wanted: list[int]
         if run.start < 0 or run.stop > len(state.lengths):
             wanted = []
+        elif state.was_complete and not state.have.complete:
+            wanted = []  # the sender is not to blame
         elif event.peer in state.far:
             wanted = [index for index in run if self._on_far(state.far[event.peer], index, now)]
         elif sender is None:

@@ -146,7 +146,6 @@ class Swarm:
             *(self._border.importing, self._haves, self._misbehaviour),
         )
         self._tick_s: float | None = None
-        self._said_complete = have.complete
         self._on_event = self._event_handlers()
         self._on_wire = self._message_handlers()
 
@@ -210,8 +209,8 @@ class Swarm:
         else:
             self._send_and_request(now)
         self._haves.flush(now)
-        if not self._said_complete and state.have.complete:
-            self._said_complete = self._state.takes_offers = True
+        if not state.was_complete and state.have.complete:
+            state.was_complete = state.takes_offers = True
             state.actions.append(Completed(self.key))
         if self._tick_s is None and self._active():
             self._tick_s = now + TICK_S
@@ -232,6 +231,9 @@ class Swarm:
                 self._serving.offer(now)
             else:
                 self._serving.close()
+        if state.was_complete:
+            return
+        if state.neighbours:
             if state.sources:
                 self._filling.request(now)
             self._pull.answer_offers(now)
@@ -540,10 +542,8 @@ class Swarm:
             self._filling.on_refusal(neighbour)
 
     def _on_rotten(self, event: ChunkRotten, now: float) -> None:
-        if self._state.have.discard(event.index):
-            self._said_complete = False
-            if self._state.origin:
-                self._planning.assignment.on_rotten(event.index)
+        if self._state.have.discard(event.index) and self._state.origin:
+            self._planning.assignment.on_rotten(event.index)
 
     # --- sending ---------------------------------------------------------------------------------
 

@@ -384,7 +384,7 @@ class Arrivals:
                 self._on_disk_error(arrival.artifact, error)
             elif isinstance(error, UnknownReaderError):
                 self._on_unknown_seal(arrival.artifact)
-            elif not isinstance(error, NotFoundError):  # the artifact was deleted meanwhile
+            elif not (arrival.is_unwanted or isinstance(error, NotFoundError)):  # or was deleted
                 _log.error("chunk not stored", artifact=arrival.artifact, reason=str(error))
         self._release(arrival)
 
