@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any
+from typing import Any, TypeVar
 
 from strew.logs import Logger
 from strew.node import Node
@@ -21,6 +21,8 @@ from strew.tasks import Tasks, Work, keep_running
 RETRY_S = 1.0
 """When the node is woken after a decision failed. Lower: more lines in the log while the cause
 lasts; higher: its timers are late for longer."""
+
+_T = TypeVar("_T")
 
 _log = Logger(__name__)
 
@@ -126,7 +128,7 @@ class Driver:
         self._timer_s = None
         self.tell(Tick())
 
-    def spawn(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def spawn(self, coroutine: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
         """Start a task that `cancel_tasks` ends. An unhandled exception is logged."""
         return self._tasks.start(coroutine)
 

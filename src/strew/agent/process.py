@@ -482,6 +482,7 @@ class Process:
             notices,
             self.follower,
             self._links.priorities,
+            self.repairs,
         )
         catalogue = tracker.state.manifest if tracker is not None else None
         handlers |= {

@@ -61,6 +61,7 @@ from strew.api.values import (
     TokenReport,
     TokenRequest,
     TransferReport,
+    VerificationReport,
 )
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.listing import Span
@@ -488,6 +489,13 @@ class NodeClient(Connection):
             "PUT", path, self._publisher, data=manifest.raw, within_s=MANIFEST_WITHIN_S
         )
         return self._decode(body, TransferReport)
+
+    async def verify(self, artifact: ArtifactId, name: Name) -> VerificationReport:
+        """Have the node hash its copy of an artifact that is about to get this name. NotFoundError,
+        ProtocolError or UsageError from a version without this route."""
+        path = f"/api/v1/verifications/{artifact}?name={quote(str(name))}"
+        body = await self._exchange("PUT", path, self._publisher, data=b"")
+        return self._decode(body, VerificationReport)
 
     async def import_from(self, request: ImportRequest, name: Name | None) -> ImportReport:
         """Have the process read what is at an address, to be published under `name`, or as a model

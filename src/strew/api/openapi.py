@@ -56,6 +56,7 @@ from strew.api.values import (
     TokenReport,
     TokenRequest,
     TransferReport,
+    VerificationReport,
 )
 from strew.api.values import NodeReport as FleetNode
 from strew.content.reference import NAME_MAX_CHARS, TAG_MAX_CHARS
@@ -233,6 +234,11 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
         ImportReport,
         ImportRequest,
         query=(DIRECT,),
+    ),
+    "verify": DescribedOperation(
+        "Have this process hash its copy of an artifact, and begin to repair it.",
+        VerificationReport,
+        query=("name",),
     ),
     "priority": DescribedOperation(
         "Have the transfers of an artifact yield to other traffic, or no longer.",

@@ -15,7 +15,7 @@ from strew.api.gate import Gate, Handler, check_readable, named_in, port_of, ref
 from strew.api.names import require_final
 from strew.api.parsing import parse_manifest
 from strew.api.responses import json_response
-from strew.api.values import FetchRequest, NoticeRequest, PriorityRequest
+from strew.api.values import FetchRequest, NoticeRequest, PriorityRequest, VerificationReport
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.content.reference import Address
@@ -40,6 +40,10 @@ class Transfers(Protocol):
     def receive(self, manifest: Manifest, source: Address, reference: str) -> Report:
         """Download a published artifact from its publisher at `source`, to be its origin.
         `reference` is the name that it is going to get, or empty."""
+
+    async def verify(self, artifact: ArtifactId) -> VerificationReport:
+        """Hash the copy of an artifact, unless that is under way, and wait a moment for the
+        result."""
 
     async def give_notice(self, reference: str, request: NoticeRequest) -> Publication:
         """Have the machines that follow a name download an artifact that this process is receiving
@@ -106,6 +110,7 @@ class TransferHandlers:
         return {
             "fetch": self._fetch,
             "take": self._receive,
+            "verify": self._verify,
             "notice": self._give_notice,
             "priority": self._set_priority,
             "transfer": self._transfer,
@@ -137,6 +142,12 @@ class TransferHandlers:
         self._uploads[artifact] = Upload(manifest, reference, begun_s, now)
         self._drop_old_uploads()
         return json_response(report)
+
+    async def _verify(self, request: web.Request) -> web.Response:
+        artifact = parse_artifact_id(request.match_info["id"])
+        await body_of(request, REQUEST_BYTES_MAX)  # the signature covers it
+        check_readable(artifact)
+        return json_response(await self._transfers.verify(artifact))
 
     async def _give_notice(self, request: web.Request) -> web.Response:
         body = await body_of(request, REQUEST_BYTES_MAX)

@@ -190,6 +190,13 @@ class PriorityRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, o
     pack: PackMode = "auto"
 
 
+class VerificationReport(msgspec.Struct, frozen=True):
+    """The answer to PUT /api/v1/verifications/{id}. Repeat the request while the state is
+    `verifying`. A copy that is `incomplete` is damaged or missing, and needs an upload."""
+
+    state: Literal["verifying", "intact", "incomplete"]
+
+
 class CheckRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Body of POST /api/v1/names/{name}/{tag}: what is about to be pushed under that name. `name`
     is that of the file or folder."""

@@ -56,6 +56,8 @@ PAUSES = Backoff(0.01, 0.1)
 LAST_PAUSES = Backoff(0.005, 0.02)
 """The same at the end of an upload: machines that have everything wait for the name."""
 
+VERIFYING = "the origin verifies its copy"
+
 _ERRORS: dict[str, type[StrewError]] = {
     DiskError.code: DiskError,
     IntegrityError.code: IntegrityError,
@@ -142,15 +144,18 @@ async def ingested(
 async def upload(
     settings: Settings, client: NodeClient, source: LocalInput, out: Listener, notice: UploadNotice
 ) -> Uploaded:
-    """Let the origin download the chunks it lacks. `notice` is given if it is worth it.
+    """Let the origin download the chunks it lacks or has lost. `notice` is given if it is worth
+    it.
 
     Raises UnavailableError if it cannot connect to this machine; DiskError if it has no space;
     InputChangedError.
     """
     manifest = source.manifest
     known = (await client.node()).swarms.get(manifest.id, {})
-    if known.get("origin") and known.get("complete") and known.get("state") != "fetching":
-        return Uploaded()
+    if known.get("complete") and known.get("state") != "fetching":
+        is_intact = await _is_intact(client, manifest, notice.name, out)
+        if is_intact and known.get("origin"):
+            return Uploaded()
     await notice.before_sending(manifest.id)
     with without_collection():
         from strew.agent.process import open_process
@@ -185,6 +190,24 @@ async def upload(
             )
     finally:
         progress.close()
+
+
+async def _is_intact(client: NodeClient, manifest: Manifest, name: Name, out: Listener) -> bool:
+    """Have the origin verify its complete copy. It would notice damage only when it sends a chunk,
+    and by then the files of this push may be gone."""
+    try:
+        with contextlib.closing(out.progress()) as progress:
+            while (state := (await client.verify(manifest.id, name)).state) == "verifying":
+                row = TransferState(0, manifest.size_bytes, note=VERIFYING, stage="uploading")
+                progress.update(manifest.name, row)
+    except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
+        return True
+    if state == "incomplete":
+        out.warn(
+            f"the copy of {manifest.name} at origin {client.address} is damaged: uploading the "
+            "damaged chunks again; check the disk there"
+        )
+    return state == "intact"
 
 
 async def _is_elsewhere(origin: Address, agent: Process) -> bool:

@@ -97,7 +97,7 @@ class Process:
             .replace("{path:.*}", "app.bin")
             .replace("{url:.+}", "http://127.0.0.1/")
         )
-        if row.op in ("take", "import", "priority"):
+        if row.op in ("take", "verify", "import", "priority"):
             path += "?name=app:1"
         method = method or row.method
         body = None if row.method == "GET" else b"{}"

@@ -41,7 +41,7 @@ class Repairs:
         self._artifacts = artifacts
         self._deleter = deleter
         self._folder = folder
-        self._verifying: set[ArtifactId] = set()
+        self._verifying: dict[ArtifactId, asyncio.Task[bool]] = {}
 
     def resume(self, stored: StoredArtifact) -> None:
         """Serve an artifact that was complete before a restart, or repair it."""
@@ -77,14 +77,14 @@ class Repairs:
         kind = HoldKind.REPAIR if stored.pinned else HoldKind.REQUEST
         self._artifacts.want(stored.artifact, kind)
 
-    def verify(self, manifest: Manifest) -> None:
-        """A chunk on this disk is damaged: verify all others of the artifact too, and download the
-        damaged ones again."""
+    def verify(self, manifest: Manifest) -> asyncio.Task[bool] | None:
+        """Verify all chunks of an artifact, unless that is under way, and download the damaged ones
+        again. The task says whether it was intact. There is none for a provisional artifact."""
         if manifest.id not in self._verifying and not manifest.is_provisional:
-            self._verifying.add(manifest.id)
-            self._driver.spawn(self._verify(manifest))
+            self._verifying[manifest.id] = self._driver.spawn(self._verify(manifest))
+        return self._verifying.get(manifest.id)
 
-    async def _verify(self, manifest: Manifest) -> None:
+    async def _verify(self, manifest: Manifest) -> bool:
         try:
             missing = await in_thread(self._store.verify, manifest.id)
             part = swarm_key_of(manifest.id)
@@ -95,8 +95,10 @@ class Repairs:
                 await self.repair(manifest)
         except StrewError as error:
             _log.warning("cannot check installed files", artifact=manifest.id, reason=str(error))
+            return False
         finally:
-            self._verifying.discard(manifest.id)
+            del self._verifying[manifest.id]
+        return not missing
 
     async def repair(self, manifest: Manifest) -> None:
         """Download missing chunks of an artifact that was complete. In the folder of followed names

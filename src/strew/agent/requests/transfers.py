@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection
 
 from strew.agent.artifacts.priorities import Priorities
+from strew.agent.artifacts.repairs import Repairs
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
@@ -14,7 +16,7 @@ from strew.agent.install.following import Follower
 from strew.agent.observe.sampling import Sampler
 from strew.agent.requests.notices import Notices
 from strew.api.transfers import Report
-from strew.api.values import FetchRequest, NoticeRequest, PriorityRequest
+from strew.api.values import FetchRequest, NoticeRequest, PriorityRequest, VerificationReport
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
@@ -22,7 +24,12 @@ from strew.discovery.gossip.gossip import Gossip
 from strew.errors import DeniedError, NotFoundError, UsageError
 from strew.lifecycle.holds import HoldKind
 from strew.protocol.addresses import is_dialable, parse_ip
+from strew.protocol.messages import swarm_key_of
 from strew.protocol.publication import Publication
+
+VERIFY_WAIT_S = 2.0
+"""Longest wait of one request for the end of a verification. It must stay below the timeout of
+clients."""
 
 
 class TransferRequests:
@@ -38,6 +45,7 @@ class TransferRequests:
         notices: Notices,
         follower: Follower | None,
         priorities: Priorities,
+        repairs: Repairs,
     ) -> None:
         self._driver = driver
         self._swarms = swarms
@@ -47,6 +55,7 @@ class TransferRequests:
         self._notices = notices
         self._follower = follower
         self._priorities = priorities
+        self._repairs = repairs
 
     async def fetch(self, request: FetchRequest) -> Report:
         gossip = self._driver.node.gossip if self._driver.node is not None else None
@@ -73,6 +82,20 @@ class TransferRequests:
         transfer = self._artifacts.receive(manifest, source).transfer
         transfer.uploaded_as = reference
         return self._report(transfer)
+
+    async def verify(self, artifact: ArtifactId) -> VerificationReport:
+        manifest = self._swarms.manifests.get(swarm_key_of(artifact))
+        verifying = self._repairs.verify(manifest) if manifest is not None else None
+        if verifying is None:
+            return VerificationReport("incomplete")
+        await asyncio.wait({verifying}, timeout=VERIFY_WAIT_S)
+        if not verifying.done():
+            return VerificationReport("verifying")
+        if verifying.result():
+            return VerificationReport("intact")
+        if self._follower is not None:  # an upload may only join the repair of installed files
+            await self._follower.on_fetch_request(artifact)
+        return VerificationReport("incomplete")
 
     async def give_notice(self, reference: str, request: NoticeRequest) -> Publication:
         return await self._notices.give(reference, request)

@@ -47,7 +47,8 @@ RULES: Final[Mapping[str, Rule]] = {
     # for members and publishers whose certificate is limited
     **dict.fromkeys(("announce", "fetch"), Rule(nameless=True)),
     **dict.fromkeys(("telemetry", "certify", "probe"), Rule(cuts=False)),
-    **dict.fromkeys(("transfer", "upload", "take", "priority"), Rule("id", nameless=True)),
+    **dict.fromkeys(("transfer", "upload", "take"), Rule("id", nameless=True)),
+    **dict.fromkeys(("verify", "priority"), Rule("id", nameless=True)),
     "import": Rule("name", nameless=True, cuts=False),
     **dict.fromkeys(("publish", "notice", "check", "withdraw"), Rule("name", nameless=True)),
     **dict.fromkeys(("tokens", "token-new", "token-revoke", "evict"), Rule(cuts=False)),
