@@ -14,7 +14,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -270,6 +270,28 @@ def test_a_download_that_was_cut_for_its_content_is_not_resumed(
             assert read(node, url) == right
             assert status(node, url, Range="bytes=500000-") == 412
         assert read(nodes[2], url, Range="bytes=500000-") == right[500_000:]
+
+
+@pytest.mark.parametrize("read_bytes", [30_000, 10_000], ids=["all read", "end unread"])
+def test_ranges_of_a_changed_file_are_refused_only_if_the_old_one_was_cut(
+    nodes: list[Process], read_bytes: int
+) -> None:
+    """The whole file fits into the buffers of the connection, so the node has sent all of it."""
+    path = f"/changed-{read_bytes}"
+    with Source({path: content(26, 30_000)}) as source:
+        url = source.url(path)
+        with closing(http.client.HTTPConnection(nodes[0].at, timeout=WITHIN_S)) as connection:
+            connection.request("GET", f"/url/{url}")
+            with connection.getresponse() as answer:
+                answer.read(read_bytes)
+                read(nodes[0], url)  # it ends after the first response was sent
+        source.files[path] = content(27, 30_000)
+        for span, part in (("10000-", slice(10_000, None)), ("5000-5099", slice(5000, 5100))):
+            headers = {"Range": f"bytes={span}", "Cache-Control": "no-cache"}
+            if read_bytes == 30_000:
+                assert read(nodes[0], url, **headers) == source.files[path][part]
+            else:
+                assert status(nodes[0], url, **headers) == 412
 
 
 def test_ranges_far_ahead_get_bytes_from_the_source(nodes: list[Process]) -> None:

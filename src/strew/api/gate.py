@@ -458,7 +458,7 @@ class Gate:
     async def strangers(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Middleware for requests that no route matches: the same rules and form of errors. It also
         tells the connection when a request is answered."""
-        connection = _connection_of(request)
+        connection = connection_of(request)
         if connection is not None:
             connection.begun()
         is_last = False
@@ -578,7 +578,7 @@ def _check_type(row: Route, request: web.Request) -> None:
     )
 
 
-def _connection_of(request: web.Request) -> WebConnection | None:
+def connection_of(request: web.Request) -> WebConnection | None:
     """The connection, which is to know when a request is being answered."""
     transport = request.transport
     connection = transport.get_protocol() if transport is not None else None

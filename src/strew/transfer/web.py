@@ -67,12 +67,16 @@ class WebConnection(asyncio.Protocol):
         self._head_timer: asyncio.TimerHandle | None = None
         self._unread_timer: asyncio.TimerHandle | None = None
         self._unread_bytes = 0
+        self.on_reset: Callable[[], None] | None = None
+        """Set by a handler after its response, and called if the connection fails before the next
+        request. A client that closes it with unread bytes resets it (RFC 9293, section 3.6.1)."""
 
     # --- requests --------------------------------------------------------------------------------
 
     def begun(self) -> None:
         """A request's headers were read. Its body may follow."""
         self._in_request = True
+        self.on_reset = None
         self._stop_head_timer()
         if self._transport is not None:
             self._occupy(self._transport, True)
@@ -119,6 +123,8 @@ class WebConnection(asyncio.Protocol):
         self._stop_head_timer()
         if self._unread_timer is not None:
             self._unread_timer.cancel()
+        if exc is not None and self.on_reset is not None:
+            self.on_reset()
         self._server.connection_lost(exc)
 
     # --- request headers -------------------------------------------------------------------------

@@ -5,6 +5,12 @@ remembers how far it has sent each file to each address. If those bytes turn out
 content is replaced, it refuses ranges that go on from them. The latest of these are saved: a
 download is most often cut by the end of its node.
 
+| what the client got | ranges that go on from it | for |
+|---|---|---|
+| wrong bytes, or a response that was cut | all that begin within those bytes | REMEMBERED_S |
+| ranges, in full | the same | BETWEEN_RANGES_S |
+| anything | the one that begins right behind those bytes | REMEMBERED_S |
+
 The status is 412. After 200, wget skips as many bytes as it has, and appends the rest; after 416,
 curl and wget report that the file is complete.
 """
@@ -38,9 +44,8 @@ SENT_MAX = 8
 REMEMBERED_S = 86_400.0
 
 BETWEEN_RANGES_S = 600.0
-"""For so long a range in the middle of a file counts as belonging to earlier ones that ended well.
-Higher: programs that read at random, such as readers of Parquet, are refused for longer after a
-change."""
+"""For so long a range counts as belonging to earlier ones that ended well. Higher: programs that
+read at random, such as readers of Parquet, are refused for longer after a change."""
 
 
 SAVED_MAX, SAVE_EVERY_S = 2000, 1.0
@@ -50,7 +55,8 @@ SAVED_MAX, SAVE_EVERY_S = 2000, 1.0
 class Sent(msgspec.Struct, eq=False):
     """What one client got of one version. `unfinished` counts responses that run or were cut.
     `promised_bytes` is how far the `running` ones may get. `is_download` says that the client has
-    requested the whole file, and not only parts of it."""
+    requested the whole file, and not only parts of it. `last_s` is the time of its last response,
+    `last_range_s` that of the last one with only a part of the file."""
 
     version: str
     verdict: Verdict
@@ -60,6 +66,15 @@ class Sent(msgspec.Struct, eq=False):
     running: int = 0
     promised_bytes: int = 0
     is_download: bool = False
+    last_range_s: float = 0.0
+
+    def is_continued_at(self, first: int, now: float) -> bool:
+        """Whether a range from byte `first` on may be joined with these bytes; see the module."""
+        if not 0 < first <= self.end_bytes:
+            return False
+        if self.verdict.is_wrong or self.unfinished or first == self.end_bytes:
+            return now - self.last_s < REMEMBERED_S
+        return now - self.last_range_s < BETWEEN_RANGES_S
 
 
 class Resumes:
@@ -94,15 +109,13 @@ class Resumes:
         if latest:
             await in_thread(self._file.save, latest[::-1])
 
-    def conflict(self, name: str, version: str | None, first: int, *, to_end: bool) -> Sent | None:
+    def conflict(self, name: str, version: str | None, first: int) -> Sent | None:
         """What a range of this version, from byte `first` on, must not be joined with. While the
         version is unknown, that is only wrong bytes."""
         now = self._now()
         for sent in self._sent.get(_digest(name), ()):
-            is_wrong = sent.verdict.is_wrong
-            lasts_s = REMEMBERED_S if is_wrong or sent.unfinished or to_end else BETWEEN_RANGES_S
-            is_other = is_wrong or version not in (None, sent.version)
-            if is_other and 0 < first <= sent.end_bytes and now - sent.last_s < lasts_s:
+            is_other = sent.verdict.is_wrong or version not in (None, sent.version)
+            if is_other and sent.is_continued_at(first, now):
                 return sent
         return None
 
@@ -127,13 +140,22 @@ class Resumes:
         self._changed.set()
         return sent
 
-    def end(self, sent: Sent, *, is_complete: bool) -> None:
-        """A response was sent in full, or cut."""
+    def end(self, sent: Sent, *, is_complete: bool, is_range: bool) -> None:
+        """A response was sent in full, or cut. `is_range` says that it had only a part of the
+        file."""
         sent.unfinished -= is_complete
         sent.running -= 1
         if not sent.running:
             sent.promised_bytes = 0
         sent.last_s = self._now()
+        if is_range:
+            sent.last_range_s = sent.last_s
+        self._changed.set()
+
+    def left_unread(self, sent: Sent) -> None:
+        """A response that was sent in full counts as cut after all, because the client has not read
+        its end. Some megabytes fit into the buffers of a connection."""
+        sent.unfinished += 1
         self._changed.set()
 
 

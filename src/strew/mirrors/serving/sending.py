@@ -12,13 +12,14 @@ import contextlib
 import socket
 import struct
 from contextlib import aclosing
+from functools import partial
 from http import HTTPStatus
 
 from aiohttp import HttpVersion11, hdrs, web
 from msgspec import structs
 
 from strew.api.files import POSITION_MAX, ByteRange, part_asked_for
-from strew.api.gate import source_of
+from strew.api.gate import connection_of, source_of
 from strew.api.mirror_values import SourceRecord
 from strew.api.problem import HttpRefusal
 from strew.api.responses import condition_status
@@ -58,7 +59,7 @@ class Sender:
     def check(self, request: web.Request, location: Location) -> None:
         """Raise HttpRefusal for a range that continues wrong bytes, before the source is read."""
         if request.method == hdrs.METH_GET and hdrs.IF_RANGE not in request.headers:
-            self._may_resume(request, _name_of(request, location), None, None)
+            self._may_resume(request, _name_of(request, location), None)
 
     async def send(
         self,
@@ -81,13 +82,14 @@ class Sender:
         name, version = _name_of(request, location), location.expected.digest or record.version
         response, part = response_to(request, record, has_ranges=has_ranges)
         has_body = request.method == hdrs.METH_GET and response.status not in (304, 412)
-        if has_body and not self._may_resume(request, name, version, record.size_bytes):
+        if has_body and not self._may_resume(request, name, version):
             response, part = response_to(request, record, has_ranges=False)
         await response.prepare(request)
         if not has_body or part is None:
             return response
         sent = self._resumes.begin(name, version, content.verdict, part)
-        sent.is_download |= part == (0, record.size_bytes)
+        is_whole = part == (0, record.size_bytes)
+        sent.is_download |= is_whole
         is_complete = False
         try:
             await Body(request, response, content, location, record, part, sent).send()
@@ -96,12 +98,14 @@ class Sender:
         except (StrewError, OSError) as error:
             raise cut(request, error) from None
         finally:
-            self._resumes.end(sent, is_complete=is_complete)
+            is_range = response.status == HTTPStatus.PARTIAL_CONTENT and not is_whole
+            self._resumes.end(sent, is_complete=is_complete, is_range=is_range)
+        connection = connection_of(request)
+        if connection is not None:
+            connection.on_reset = partial(self._resumes.left_unread, sent)
         return response
 
-    def _may_resume(
-        self, request: web.Request, name: str, version: str | None, size_bytes: int | None
-    ) -> bool:
+    def _may_resume(self, request: web.Request, name: str, version: str | None) -> bool:
         """False if the client is to get the whole file instead, as it has allowed by If-Range.
         Raises HttpRefusal if it has not allowed that. The request decides, not the status: clients
         also resume after 200 and 416."""
@@ -109,8 +113,7 @@ class Sender:
         wanted = part_asked_for(header, POSITION_MAX)
         if wanted is None or header.partition("=")[2].strip().startswith("-"):
             return True  # the last bytes of the file, not those that follow others
-        to_end = wanted.end >= (size_bytes or POSITION_MAX)
-        conflict = self._resumes.conflict(name, version, wanted.first, to_end=to_end)
+        conflict = self._resumes.conflict(name, version, wanted.first)
         is_named = hdrs.IF_RANGE in request.headers or hdrs.IF_MATCH in request.headers
         if conflict is None or (is_named and conflict.version != version):
             return True
