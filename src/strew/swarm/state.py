@@ -75,10 +75,8 @@ class SwarmState:
         # chunks
         self.all = (1 << len(lengths)) - 1
         self.have = have
-        self.was_complete = have.complete
-        """A swarm that has had all chunks only serves, even if it loses some: the store's copy
-        takes none until a repair has opened it, and that repair opens a new swarm."""
         """Verified and stored here."""
+        self.was_complete = have.complete
         self.incoming = Incoming()
         self.imports = Incoming()
         """What is on its way from other sites."""

@@ -218,7 +218,8 @@ class Swarm:
 
     def _send_and_request(self, now: float) -> None:
         """Push first: pass chunks on, then assign new ones. Free slots are offered, and offers
-        answered."""
+        answered. A swarm that was complete asks for nothing, even if it has lost chunks: the
+        store's copy takes none until a repair has opened it, and that repair opens a new swarm."""
         state, slots = self._state, self._state.slots
         while slots.free_to_push > 0:
             if not (
