@@ -14,7 +14,7 @@ from strew.lifecycle.holds import HoldKind, Inside
 from strew.store.values import StoredArtifact
 from tests.agent.gossiping_fleet import member, until
 from tests.agent.test_fetches import named
-from tests.agent.test_holds import DATA, Stalling, manifest_of
+from tests.agent.test_holds import DATA, Stalling, manifest_of, put_all
 
 
 @pytest.fixture
@@ -30,17 +30,12 @@ def deleter_of(node, *named):
     return Deleter(node.store, node.swarms, node.artifacts, named, has_releases=False)
 
 
-def fill(store, manifest, data=DATA):
-    for index, length in enumerate(manifest.lengths):
-        store.put(manifest.id, index, data[manifest.offset(index) :][:length])
-    return store.finish(manifest.id)
-
-
 def stored_in(node, tmp_path, target=None, data=DATA):
     """Put a complete artifact into the store, which no state machine knows of."""
     manifest = manifest_of(tmp_path, data)
     node.store.begin(manifest, target)
-    fill(node.store, manifest, data)
+    put_all(node.store, manifest, data)
+    node.store.finish(manifest.id)
     return node.store.find(manifest.id)
 
 

@@ -19,6 +19,8 @@ from strew.security.trust.notice import Notice, encode_notice
 from strew.security.trust.policy import Anchor
 from strew.security.trust.signing import Signatory
 from strew.store.disk import DiskStore
+from strew.store.ingest.ingest import read_manifest
+from strew.store.ingest.scanning import PLAIN, scan
 from tests.agent.gossiping_fleet import WITHIN_S, member, publish, until, write
 
 DATA = random.Random(1).randbytes(200_000)
@@ -43,15 +45,16 @@ class Stalling(DiskStore):
 
 
 def manifest_of(folder, data=DATA, name="app"):
-    store = DiskStore(folder / "scratch")
-    manifest = store.ingest(write(folder / f"input/{name}", data))
-    store.close()
-    return manifest
+    return read_manifest(scan(write(folder / f"input/{name}", data), None, PLAIN), None)
 
 
-def receive_all(node, manifest):
+def put_all(store, manifest, data=DATA):
     for index, length in enumerate(manifest.lengths):
-        node.store.put(manifest.id, index, DATA[manifest.offset(index) :][:length])
+        store.put(manifest.id, index, data[manifest.offset(index) :][:length])
+
+
+def receive_all(node, manifest, data=DATA):
+    put_all(node.store, manifest, data)
     node.swarms.offer(manifest.id, node.store.bitfield(manifest.id))
 
 

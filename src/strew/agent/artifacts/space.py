@@ -30,6 +30,7 @@ from strew.lifecycle.holds import Hold, HoldKind, Inside
 from strew.logs import Logger
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
+from strew.store.system import room
 from strew.store.system.posix import (
     as_disk_errors,
     free_bytes_at,
@@ -130,6 +131,8 @@ class Space:
             lambda: (_free_bytes(self._folder), self._left_bytes())
         )
         need_bytes = size_bytes + left_bytes + await self._unreserved_bytes()
+        if self._settings.keep_free is not None:
+            need_bytes += 2 * room.STATE_BYTES  # what the store asks for, and writes before that
         limit_bytes = self._cache_limit_bytes
         if free_bytes >= need_bytes or free_bytes + await self._idle_cached_bytes() >= need_bytes:
             limit_bytes = max(0, limit_bytes - size_bytes) if limit_bytes is not None else None
