@@ -207,3 +207,70 @@ def test_peers_are_told_of_a_reading_that_ends_without_its_final_artifact(is_con
         world.take(HoldKind.CONVERSION)
     world.revoke(WISHES)
     assert (world.was_void, world.work is None) == (not is_converted, is_converted)
+
+
+def test_a_machine_that_only_has_a_hold_is_not_forgotten():
+    world = World()
+    hold = world.take(HoldKind.PROGRAM)
+    assert not world.life.is_over
+    world.release(hold)
+    assert world.life.is_over
+
+
+def test_a_copy_that_is_found_ends_the_search_for_the_manifest():
+    world = World()
+    world.take(HoldKind.REQUEST)
+    world.find()
+    assert isinstance(world.work, m.Locate) and world.is_cancelled
+
+
+@pytest.mark.parametrize("is_provisional", [False, True])
+def test_nothing_is_reused_for_a_copy_that_is_whole_or_provisional(is_provisional):
+    world = World(is_provisional=is_provisional)
+    if not is_provisional:
+        world.find()
+    world.take(HoldKind.REQUEST)
+    world.run_until(LifeState.BEGINNING)
+    world.end_work()
+    assert not isinstance(world.work, m.Reuse)
+
+
+def test_a_listing_from_before_the_end_of_cancelled_work_deletes_nothing():
+    world = World()
+    wish, program = world.take(HoldKind.REQUEST), world.take(HoldKind.PROGRAM)
+    world.run_until(LifeState.BEGINNING)
+    world.release(wish)
+    listed_s = world.now + 0.0005
+    world.end_work()
+    world.release(program)
+    world.settle_down()
+    assert not world.delete(listed_s)
+
+
+@pytest.mark.parametrize("other", ["notice", "other place"])
+def test_files_are_not_put_in_place_once_the_name_that_allowed_it_has_gone(other):
+    world = World()
+    name = world.take(HoldKind.NAME, "folder")
+    early(world) if other == "notice" else world.take(HoldKind.PATH, "elsewhere")
+    world.run_until(LifeState.FILLING)
+    world.fill()
+    assert isinstance(world.work, m.Finish) and not world.is_cancelled
+    world.release(name)
+    assert world.is_cancelled
+
+
+def test_a_cached_artifact_that_is_wanted_again_stays_unlisted():
+    world = World()
+    for _ in range(2):
+        world.take(HoldKind.CACHE, Inside.CACHE)
+        world.settle_down()
+        assert not world.swarm.listed
+
+
+@pytest.mark.parametrize("is_provisional", [False, True])
+def test_only_the_end_of_a_provisional_reading_is_void(is_provisional):
+    world = World(is_provisional=is_provisional)
+    reading = world.take(HoldKind.READING)
+    world.run_until(LifeState.FILLING)
+    world.release(reading)
+    assert world.was_void == is_provisional

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import math
 
+import pytest
+from msgspec.structs import replace
+
 from strew.node.site_rate import LIFE_S, RENEW_S, SiteRate
 from strew.protocol.pacing import CLAIMS_MAX, Claim
 
@@ -96,3 +99,33 @@ def test_a_changed_limit_holds_in_the_whole_site_at_once() -> None:
         assert site.run()[0] == (share, share)
     site.machines[1].set_limit(None)
     assert site.run() == [(ALL, ALL)] * 3
+
+
+@pytest.mark.parametrize("way", [0, 1], ids=["up", "down"])
+def test_a_demand_is_claimed_when_it_has_changed_and_holds_while_it_lasts(way: int) -> None:
+    site = Site(1200, None, None)
+
+    def share_of_first(demand: float, seconds: float = 1.0) -> float:
+        site.demands = [(ALL, ALL), (0.0, 0.0), (0.0, demand) if way else (demand, 0.0)]
+        return site.run(seconds)[0][way]
+
+    assert share_of_first(0) == 1200
+    assert site.machines[2].shares()[way] == 600  # it may begin with that
+    assert share_of_first(100) == 1100
+    assert share_of_first(110) == 1100
+    assert share_of_first(200, 2 * LIFE_S) == 1000
+    assert site.machines[2].shares()[way] == 200
+
+
+def test_only_a_newer_claim_of_another_machine_is_passed_on_and_only_once() -> None:
+    rate = SiteRate("me", None, 0)
+    for node, version, is_news in (
+        ("a", 2, True),
+        ("a", 2, False),
+        ("a", 1, False),
+        ("me", 9, False),
+    ):
+        rate.on_claims([claim := Claim(node, version, 4000, 99, 1, 1)], 0.0)
+        assert rate.has_news == is_news
+        assert rate.update(0, 0, 1.0) == [replace(claim, life_ms=3000)] * is_news
+    assert not rate.known(4.0)

@@ -5,11 +5,12 @@ import random
 import pytest
 
 from strew.protocol.gateways import Feeders, Fetching, Gateway
-from strew.protocol.messages import Ban, ChunksFound, ChunksWanted, PeerId, SourceFound, Tick
+from strew.protocol.messages import Ban, ChunksFound, ChunksWanted, PeerId, Role, SourceFound, Tick
 from strew.swarm.pull import STALL_DEFAULT_S
 from strew.swarm.sites.importing import REQUESTS_MAX, SMALL_BYTES, START_BYTES, UNTIMED_BYTES
 from strew.swarm.sites.sourcing import FEEDERS_MAX
 from tests.swarm.board import ALL, KEY, Board, containing
+from tests.swarm.test_assignment import assigned
 from tests.swarm.test_sites import (
     CHUNK_BYTES,
     CLAIMED_S,
@@ -360,3 +361,29 @@ def test_a_node_owes_nothing_to_a_site_that_does_not_fetch():
     ):
         board.receives("x", claim)
         assert board.swarm.owed == owed
+
+
+def test_an_origin_offers_to_other_sites_only_while_its_uplink_has_room():
+    board = Board(1000, origin=True)
+    assert "x: Offer" in joins(board, "x", far=True)
+    lines = board.names(*"abc", seen=True) + board.wait(0.1)
+    lines += [line for name in "abc" for line in joins(board, name)] + board.wait(0.1)
+    assert containing(lines, "x: ") == ["x: Close"]
+    for _ in range(40):
+        given, lines = assigned(lines), []
+        for owner, index in given:
+            lines += board.sent(owner, index) + board.passed(owner, index)
+            lines += [line for name in "abc" for line in board.has(name, index)]
+        lines += board.wait(0.05)
+        assert not containing(lines, "x: ")
+    for owner, index in assigned(lines):
+        board.slots.push_limit = 0
+        board.sent(owner, index)
+    assert containing(board.wait(1.0), "x: ") == ["x: Offer"]
+
+
+def test_a_far_neighbour_that_begins_to_request_is_told_what_it_has_missed():
+    board = Board()
+    joins(board, "a", ALL), site(board, "x")
+    assert not containing(board.brings("a", 7, Role.COPIED), "x: Have")
+    assert "x: Have 7" in board.requests("x", 7)
