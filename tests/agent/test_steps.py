@@ -3,6 +3,7 @@
 import os
 
 import pytest
+from msgspec.structs import replace
 
 from strew.agent.artifacts.targets import Followed, GivenPath
 from strew.errors import DiskError, IntegrityError, UsageError
@@ -12,7 +13,7 @@ from tests.agent.gossiping_fleet import until, write
 from tests.agent.test_deleting import node as node
 from tests.agent.test_deleting import stored_in
 from tests.agent.test_fetches import named
-from tests.agent.test_holds import DATA, manifest_of, receive_all
+from tests.agent.test_holds import DATA, manifest_of, put_all, receive_all
 
 
 def want(node, manifest, place=Inside.STORE, kind=None):
@@ -190,3 +191,28 @@ async def test_a_version_that_is_replaced_is_no_longer_served(node, tmp_path):
     assert node.swarms.listed() == {old.id}
     await want(node, new, place).finished
     assert node.swarms.listed() == {new.id}
+
+
+# --- bases ---------------------------------------------------------------------------------------
+
+
+def offered_bases(node, manifest):
+    return [base.manifest.id for base in node.packs.of(manifest).bases.values()]
+
+
+async def test_a_download_offers_what_it_replaces_and_then_the_newest_complete_versions(
+    node, tmp_path
+):
+    replaced = stored_in(node, tmp_path, tmp_path / "app", b"replaced").artifact
+    versions = [manifest_of(tmp_path, b"%d" % number, f"app-{number}") for number in range(4)]
+    for number, version in enumerate(versions):
+        node.store.begin(version, None)
+        if number < 3:
+            put_all(node.store, version, b"%d" % number)
+            node.store.finish(version.id)
+        node.names.add(replace(named(version), reference=f"file:old{number}", version=number + 1))
+    manifest, cached = manifest_of(tmp_path), manifest_of(tmp_path, b"cached")
+    await want(node, manifest, Followed(tmp_path, named(manifest))).joined()
+    assert offered_bases(node, manifest) == [replaced, versions[2].id]
+    await want(node, cached, Inside.CACHE).joined()
+    assert not offered_bases(node, cached)
