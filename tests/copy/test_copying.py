@@ -16,6 +16,7 @@ from strew.client.copy.introductions import UNSHARED
 from strew.client.copy.receiver import ORDER_BYTES_MAX, Order
 from strew.client.copy.shells import Shell
 from strew.client.copy.ssh import Ssh
+from strew.client.copy.tunnel import frame
 from strew.client.download import Downloaded
 from strew.client.push import Push
 from strew.client.tickets.share import Share
@@ -44,6 +45,9 @@ class Session:
         self.events, self.received, self.state = asyncio.Queue(), [], "waiting"
         self.send = self.received.append
 
+    async def write(self, data):
+        self.send(data)
+
     async def event(self):
         event = await self.events.get()
         if isinstance(event, Exception):
@@ -71,21 +75,22 @@ class Hosts(dict):
         return self[host]
 
     async def until_brought(self):
-        pass
+        await self.all_brought.wait()
 
     def report(self, out):
-        pass
+        out.note("the report of the logins")
 
     def states(self):
         return [session.state for session in self.values()]
 
     @asynccontextmanager
-    async def copying(self, names, selection=EVERYTHING, **fields):
+    async def copying(self, names, selection=EVERYTHING, source="src", **fields):
         """Gives the task of the copy."""
         self.update((name, Session()) for name in names)
-        self.out, self.limit = Heard(), Deadline()
-        push = Push(source="src", kept=KeptAttributes(selection=selection))
-        share = Share(push=push, listen=Address(LOCAL, 0))
+        self.out, self.limit, self.all_brought = Heard(), Deadline(), asyncio.Event()
+        self.all_brought.set()
+        push = Push(source=source, kept=KeptAttributes(selection=selection))
+        share = Share(push=push, input_name="piped", listen=Address(LOCAL, 0))
         request = Copy(
             share=share, hosts=tuple(names), folder="/there", shell=Shell(Ssh(None)), **fields
         )
@@ -122,6 +127,8 @@ async def test_a_host_that_has_the_files_serves_until_the_last_has_them(hosts):
         assert await task == 0 and hosts.states() == ["closed"] * 3
     assert [event["host"] for event in hosts.out.all("copied")] == list("abc")
     assert hosts.out.final["size_bytes"] == 5 and not hosts.out.warnings
+    assert hosts.out.final["seconds"] > 0 and "the report of the logins" in hosts.out.notes
+    assert hosts.out.shown[-1].done_bytes == 5
 
 
 async def test_a_host_that_has_the_files_leaves_only_for_one_that_needs_its_seat(
@@ -196,3 +203,34 @@ async def test_patterns_that_no_host_could_read_are_refused(hosts):
     with pytest.raises(UsageError, match="too long"):
         async with hosts.copying("a", Selection(exclude=patterns)) as task:
             await task
+
+
+async def test_no_order_is_sent_while_strew_is_brought_to_other_hosts(hosts):
+    async with hosts.copying("a"):
+        hosts.all_brought.clear()
+        await hosts["a"].says(READY)
+        await until(lambda: any(shown.stage == "spreading" for shown in hosts.out.shown))
+        assert not hosts["a"].received
+        hosts.all_brought.set()
+        await until(lambda: hosts["a"].received)
+
+
+@pytest.fixture
+def piped(hosts):
+    with open("src/notes", "rb") as file:
+        yield file
+
+
+async def test_a_host_that_is_cut_off_gets_a_tunnel_of_which_the_user_is_told_once(hosts, piped):
+    async with hosts.copying("ab", source=piped):
+        for session in hosts.values():
+            assert (await session.order()).source is None
+        await hosts["a"].says({"type": "cut-off"})
+        await until(lambda: len(hosts["a"].received) == 2)
+        for session in hosts.values():
+            session.received.clear()
+            await session.says(*2 * [{"type": "tunnel", "stream": 1, "data": ""}])
+            await until(lambda session=session: session.received == [frame(1, b"")])
+    assert [note for note in hosts.out.notes if "cannot connect" in note] == [
+        "a cannot connect to this machine: the copy goes through ssh"
+    ]

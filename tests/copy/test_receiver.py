@@ -3,16 +3,21 @@ sharer."""
 
 import os
 import socket
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
+import strew
+from strew.client.copy.introductions import Introduction, Node
 from strew.client.copy.receiver import Order, receive
 from strew.client.copy.source import Source
+from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
 from strew.client.push import Push
-from strew.client.tickets.share import Share, shared
+from strew.client.tickets.share import Share, own_address, shared
 from strew.content.reference import Address
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import StrewError, UsageError
@@ -20,7 +25,7 @@ from strew.settings.config import load
 from strew.store.ingest.scanning import KeptAttributes
 from strew.store.merge.rules import MergeRules
 from strew.tasks import Tasks
-from tests.agent.gossiping_fleet import content, write
+from tests.agent.gossiping_fleet import content, until, write
 from tests.cli.test_cp import portrait
 from tests.copy.listening import Heard
 from tests.library.test_sharing import LOCAL
@@ -42,6 +47,7 @@ async def host_with(line):
         async with Tasks() as tasks:
             with open(writing, "wb", buffering=0) as pipe:  # noqa: ASYNC230
                 pipe.write(line)
+                out.send = pipe.write
                 task = tasks.submit(receive(load().settings, out))
                 yield out, task
             await task
@@ -60,9 +66,14 @@ async def sharing(selection=EVERYTHING):
         source = Source.of(Path("top/src"), offer.manifest)
 
         def order(folder, **fields):
-            fields = {"selection": selection, "source": source, **fields}
-            return msgspec.json.encode(Order(offer.ticket.text, folder.encode(), **fields)) + b"\n"
+            fields = {
+                "ticket": offer.ticket.text,
+                "selection": selection,
+                "source": source,
+            } | fields
+            return msgspec.json.encode(Order(folder=folder.encode(), **fields)) + b"\n"
 
+        order.offer = offer
         yield order
 
 
@@ -79,8 +90,8 @@ async def test_a_host_serves_at_the_given_port_until_its_input_ends():
             result = await out.first("fetched", task)
             assert out.events[0] == {"type": "ready", "merges": True}
             assert result["path"] == f"{os.getcwd()}/new/folder/src"
-            with pytest.raises(OSError, match="in use"):
-                socket.create_server((LOCAL, port))
+            ticket = order.offer.ticket
+            await strew.aio.get(msgspec.structs.replace(ticket, port=port).text, "from the host")
             assert not task.done()
         with socket.create_server((LOCAL, port)):  # another program may have the port
             assert await fetched(order("other", port=port))
@@ -127,3 +138,60 @@ async def test_a_host_without_an_order_ends_and_one_with_a_damaged_order_says_so
     assert [event["type"] for event in out.events] == ["ready"]
     with pytest.raises(UsageError, match="cannot read the order"):
         await fetched(b'{"ticket": 1}\n')
+
+
+# --- hosts that cannot connect to the sender -----------------------------------------------------
+
+
+async def answer(out, offer, nodes):
+    """Be the sender of a host, which is told of these nodes."""
+
+    async def write(data):
+        out.send(data)
+
+    session, tunnels = SimpleNamespace(send=out.send, write=write), offer.process.port.tunnels
+    async with aclosing(SenderEnd(session, own_address(offer.process), tunnels)) as tunnel:
+        for place in count():
+            await until(lambda place=place: len(out.events) > place)
+            match out.events[place]:
+                case {"type": "cut-off" | "serving"}:
+                    out.send(frame(MESSAGES, msgspec.json.encode(Introduction(nodes))))
+                case {"type": "tunnel", "stream": stream, "data": data}:
+                    await tunnel.take(stream, data)
+
+
+@pytest.mark.parametrize(
+    ("is_cut_off", "knows_others", "folder", "said"),
+    [
+        (False, True, "host", ["serving", "met"]),
+        (True, True, "host", ["cut-off", "serving", "met"]),
+        (True, False, "host", ["cut-off", "tunnel", "serving"]),
+        (True, True, "dry run", ["tunnel"]),
+        (True, True, "top", ["tunnel"]),
+    ],
+)
+async def test_a_host_tries_the_sender_then_other_hosts_and_then_its_tunnel(
+    is_cut_off, knows_others, folder, said
+):
+    """The sharer stands in for the other host. One that fetches nothing asks for no other."""
+    with socket.socket() as unheard:
+        unheard.bind((LOCAL, 0))
+        async with sharing() as order:
+            ticket, rules = order.offer.ticket, MergeRules(is_dry_run=folder == "dry run")
+            nodes = (Node((LOCAL,), ticket.port),) * knows_others
+            if is_cut_off:
+                ticket = msgspec.structs.replace(ticket, port=unheard.getsockname()[1])
+            line = order(folder, ticket=ticket.text, has_tunnel=True, rules=rules)
+            async with host_with(line) as (out, task), Tasks() as tasks:
+                tasks.start(answer(out, order.offer, nodes))
+                await out.first("fetched", task)
+    kinds = dict.fromkeys(event["type"] for event in out.events)
+    assert [kind for kind in kinds if kind != "alive"] == ["ready", *said, "fetched"]
+    assert all(event["place"] == 0 for event in out.all("met"))
+    assert content(Path(folder, "src/notes")) == b"notes" * (folder != "dry run")
+
+
+async def test_a_host_that_waits_for_its_order_says_that_it_is_alive(monkeypatch):
+    monkeypatch.setattr("strew.client.copy.receiver.ALIVE_EVERY_S", 0.01)
+    async with host_with(b"") as (out, task):
+        assert await out.first("alive", task)
