@@ -8,6 +8,7 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from strew.agent.artifacts.deleting import AT_ONCE, Deleter, NameHolds, abandon_elsewhere
+from strew.agent.artifacts.retention import Retention
 from strew.agent.artifacts.targets import Followed
 from strew.errors import DiskError, NotFoundError
 from strew.lifecycle.holds import HoldKind, Inside
@@ -18,10 +19,18 @@ from tests.agent.test_holds import DATA, Stalling, manifest_of, put_all
 
 
 @pytest.fixture
-async def node(tmp_path):
-    """A process whose retention has made its first check."""
+def without_retention(monkeypatch):
+    """Its checks would unpin and delete, at any moment, what a test has put into the store."""
+
+    async def check(self):
+        pass
+
+    monkeypatch.setattr(Retention, "check", check)
+
+
+@pytest.fixture
+async def node(tmp_path, without_retention):
     async with member(tmp_path / "node", store=Stalling) as node:
-        await node.retention.check()
         yield node
 
 

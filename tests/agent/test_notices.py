@@ -14,6 +14,7 @@ from strew.security.trust.notice import Notice, encode_notice
 from strew.security.trust.policy import Anchor
 from strew.security.trust.signing import Signatory
 from tests.agent.gossiping_fleet import member
+from tests.agent.test_deleting import without_retention as without_retention
 from tests.agent.test_early import STRANGER
 from tests.agent.test_holds import manifest_of
 
@@ -43,10 +44,9 @@ class Invitations:
 
 
 @pytest.fixture
-async def invited(tmp_path):
+async def invited(tmp_path, without_retention):
     trust = (Anchor(PUBLISHER.keys[0]),)
     async with member(tmp_path / "node", into=tmp_path / "into", trust=trust) as node:
-        await node.retention.check()
         yield Invitations(tmp_path, node)
 
 

@@ -10,6 +10,7 @@ from strew.protocol.messages import Invited
 from tests.agent.gossiping_fleet import until
 from tests.agent.test_deleting import node as node
 from tests.agent.test_deleting import stored_in
+from tests.agent.test_deleting import without_retention as without_retention
 from tests.agent.test_holds import DATA, manifest_of
 
 

@@ -12,6 +12,7 @@ from strew.errors import NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind, Inside
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import member
+from tests.agent.test_deleting import without_retention as without_retention
 from tests.agent.test_fetches import named
 from tests.agent.test_holds import manifest_of, put_all, receive_all
 
@@ -85,10 +86,7 @@ class Disk:
 
 
 @pytest.fixture
-def disk_with(tmp_path, monkeypatch):
-    async def no_checks(self):
-        """They would unpin what has no name."""
-
+def disk_with(tmp_path, monkeypatch, without_retention):
     @asynccontextmanager
     async def disk_with(*names, **settings):
         disk, store = Disk(tmp_path), partial(DiskStore, keep_free=UNIT)
@@ -98,7 +96,6 @@ def disk_with(tmp_path, monkeypatch):
                 await disk.add(*names)
                 yield disk
 
-    monkeypatch.setattr("strew.agent.artifacts.retention.Retention.check", no_checks)
     monkeypatch.setattr("strew.agent.artifacts.space.is_folder_in_memory", lambda folder: False)
     return disk_with
 

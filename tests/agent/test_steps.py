@@ -12,6 +12,7 @@ from strew.lifecycle.states import LifeState
 from tests.agent.gossiping_fleet import until, write
 from tests.agent.test_deleting import node as node
 from tests.agent.test_deleting import stored_in
+from tests.agent.test_deleting import without_retention as without_retention
 from tests.agent.test_fetches import named
 from tests.agent.test_holds import DATA, manifest_of, put_all, receive_all
 
