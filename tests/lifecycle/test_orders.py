@@ -274,3 +274,13 @@ def test_only_the_end_of_a_provisional_reading_is_void(is_provisional):
     world.run_until(LifeState.FILLING)
     world.release(reading)
     assert world.was_void == is_provisional
+
+
+def test_a_loss_that_was_seen_before_a_new_copy_came_does_not_end_its_swarm():
+    world = World()
+    seen_s = world.now
+    world.find()
+    world.tell(m.CopyLost(seen_s))
+    assert world.swarm is not None
+    world.lose()
+    assert world.swarm is None

@@ -13,6 +13,7 @@ from strew.api.connection import NoAnswerError
 from strew.api.failover import FailoverClient, TrackerChoice
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
+from strew.tasks import Tasks
 from strew.tracker import cut_off
 from tests.discovery.announce.makers import announce
 from tests.postgres import Server
@@ -133,3 +134,28 @@ async def test_a_database_that_comes_and_goes_sends_no_node_away() -> None:
 async def test_the_only_tracker_keeps_its_nodes() -> None:
     watched = cut_off.CutOff(Mock(), lambda: 2 * cut_off.SURE_AFTER_S, list, lambda: 0.0)
     assert not await watched._others_have_it() and not watched.sends_away(announce(5).node)
+
+
+async def test_a_node_that_comes_back_stays_until_the_next_outage(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(cut_off, "LOOK_EVERY_S", 0.0)
+    other, end_streams = Mock(has_database=AsyncMock(return_value=True)), Mock()
+    away_s, clock = Mock(), Mock(return_value=100.0)
+    tracker = cut_off.CutOff(Mock(at=lambda _: other), away_s, lambda: [Address("b", 1)], clock)
+
+    async def is_alone_at(seconds: float | None) -> bool:
+        away_s.return_value, looks = seconds, away_s.call_count
+        while away_s.call_count < looks + 6:
+            await asyncio.sleep(0)
+        return tracker.is_alone
+
+    async with Tasks() as tasks:
+        tasks.start(tracker.watch(end_streams))
+        for outage in (1, 2):
+            assert not await is_alone_at(None)
+            assert not await is_alone_at(cut_off.SURE_AFTER_S - 1) and not tracker.sends_away("a")
+            assert await is_alone_at(cut_off.SURE_AFTER_S) and end_streams.call_count == outage
+            assert [tracker.sends_away(node) for node in "aba"] == [True, True, False]
+            clock.return_value += cut_off.COMES_BACK_S
+            assert [tracker.sends_away(node) for node in "ab"] == [False, True]

@@ -1,11 +1,14 @@
 """The sites go from announces to `strew status`."""
 
+from types import SimpleNamespace
+
 import msgspec
 
 from strew.cli.commands import status
 from strew.client.status import fleet_status, transfer_status
 from strew.discovery.announce.protocol import Announce, Holding
 from strew.telemetry.site_map import SiteLinks
+from strew.tracker.fleet_sites import APART_S_PER_MACHINE, FleetSites
 from tests.discovery.announce.makers import announce, peer_id
 from tests.tracker.served import manifest, served
 
@@ -64,3 +67,22 @@ async def test_announces_alone_show_what_entered_a_site() -> None:
         await on.tracker.observer.update()
         found = await transfer_status(on.client, made.id, trackerless=False)
     assert [(site.name, site.copies) for site in found.sites] == [("eu/fra", 2.0), ("us", None)]
+
+
+def test_a_new_map_is_due_only_after_a_change_and_not_too_soon() -> None:
+    sites, now = FleetSites(), 100.0
+    peer = SimpleNamespace(id="a", host="10.0.0.1", port=1, zone="eu", machine=None, follows=())
+    record = SimpleNamespace(peer=peer, machine=None, follows=(), site_links=None)
+    for change in (
+        lambda: sites.on_announce(record),
+        lambda: sites.set_members([(peer, None)]),
+        lambda: sites.on_leave("a"),
+    ):
+        change()
+        now += 1
+        assert sites.is_due(now)
+        list(sites.update(now))
+        change()
+        assert not sites.is_due(now + 1)
+    sites.on_announce(record)
+    assert not sites.is_due(now + APART_S_PER_MACHINE) and sites.is_due(now - 1)

@@ -43,7 +43,8 @@ async def test_who_cannot_be_connected_to_is_cut_off(monkeypatch: pytest.MonkeyP
 
 @pytest.mark.parametrize("answer", [b"HTTP/1.1 200 OK\r\n\r\n", b""], ids=["HTTP", "an end"])
 async def test_any_answer_shows_that_the_process_lives(answer: bytes) -> None:
-    async def serve(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
         writer.write(answer)
         writer.close()
 

@@ -1,0 +1,61 @@
+"""What the user of `strew cp` reads about its hosts."""
+
+import pytest
+
+from strew.client.copy.results import Host, Sent, reached, report
+from strew.client.download import Downloaded
+from strew.client.plans import plan_lines
+from strew.errors import PartialError, UnavailableError
+from strew.store.merge.rules import Merged, MergeRules
+from tests.agent.test_holds import manifest_of
+from tests.copy.listening import Heard
+
+
+def copied(name, after_s=1.0, notes=(), **merged):
+    outcome = Downloaded("id", "/to/app", 4, 4, 0, 1.0, 1.0, notes, merged=Merged(**merged))
+    return Host(name, outcome=outcome, after_s=after_s)
+
+
+def told(tmp_path, *hosts, is_dry_run=False):
+    out = Heard()
+    out.code = report(hosts, Sent(manifest_of(tmp_path, b"data"), 8, 0), out, is_dry_run=is_dry_run)
+    return out
+
+
+def test_what_holds_for_several_hosts_is_said_once(tmp_path):
+    hosts = [copied("a", 2.0, ("a note",), deleted_files=2), copied("b", 1.0, ("a note",))]
+    hosts += [Host(name, error=UnavailableError("no answer"), after_s=60.0) for name in "cd"]
+    out = told(tmp_path, *hosts)
+    assert out.warnings == ["a, b: a note", "c, d: no answer"]
+    assert out.lines[0] == "a: deleted 2 files that are not in the source"
+    assert out.lines[1].startswith("app (4 B) is on 2 of 4 hosts after 2")
+    assert (out.code, out.error.message) == (PartialError.exit_code, "2 of 4 hosts failed: c, d")
+    assert reached(hosts) == ("2 of 4 hosts have it", "it is missing on c, d")
+
+
+def test_a_copy_that_reached_no_host_does_not_say_where_it_is(tmp_path):
+    out = told(tmp_path, Host("a"))
+    assert not out.lines and out.final["failed"][0]["message"] == "not finished"
+
+
+def test_a_dry_run_shows_each_plan_once_and_claims_no_copy(tmp_path):
+    plan = {"deleted_files": 3, "plan": (("delete", "old"),), "unlisted_files": 2}
+    out = told(tmp_path, copied("a", **plan), copied("b"), copied("c", **plan), is_dry_run=True)
+    assert [" ".join(line.split()) for line in out.lines] == [
+        "a, c: /to/app: would delete 3 files, one file at a time delete old and 2 more",
+        "b: /to/app: no file would change",
+    ]
+    assert (out.code, out.error) == (0, None)
+    merged = Merged(
+        added_files=1, replaced_files=2, adjusted_files=3, kept_files=4, in_one_step=True
+    )
+    assert plan_lines("/to", merged) == [
+        "/to: would add 1 file, replace 2 files, adjust 3 files, keep aside 4 files, in one step"
+    ]
+
+
+@pytest.mark.parametrize("merges", [False, True])
+def test_the_user_is_warned_of_a_host_that_does_not_merge(merges):
+    host = copied("a")
+    host.greet({"type": "ready", "merges": merges}, MergeRules())
+    assert ["is older" in warning for warning in host.warnings()] == [True] * (not merges)
