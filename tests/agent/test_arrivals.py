@@ -20,6 +20,7 @@ from strew.protocol.messages import (
     Role,
     swarm_key_of,
 )
+from strew.swarm.runs import SLOW_RUN_S
 from strew.telemetry.protocol import ChunkSource
 from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, write_file
@@ -83,12 +84,14 @@ class Parts:
         self.sampled: list[ChunkSource] = []
         self.disk_errors: list[DiskError] = []
         self.released = 0
+        self.now_s = self.slice_s = 0.0
         swarm = SimpleNamespace(neighbours={PEER: SimpleNamespace(publishes=True)}, have=has)
         self.wants = wants
         self.arriving_from: list[PeerId] = []
         self.link = Link(PEER, Main())
         driver: Any = SimpleNamespace(
             node=object(),
+            now=lambda: self.now_s,
             wants=self._wants,
             tell=self.events.append,
             participation=lambda key: SimpleNamespace(swarm=swarm),
@@ -161,6 +164,7 @@ class Parts:
         )
         is_wanted = self.arrivals.begins(link, header)
         for offset in range(0, len(data), slice_bytes):
+            self.now_s += self.slice_s
             view = memoryview(data)[offset : offset + slice_bytes]
             buffer = SimpleNamespace(view=view, release=self._release)
             self.arrivals.on_slice(
@@ -310,6 +314,21 @@ def test_only_the_damaged_chunk_of_a_run_is_corrupt(parts: Parts, slice_bytes: i
     aborted = [ChunkAborted(PEER, parts.key, index) for index in (1, 3, 4)]
     assert parts.events == [*aborted, ChunkCorrupt(PEER, parts.key, 2)]
     assert list(parts.store.bitfield(parts.manifest.id)) == [1]
+
+
+def test_the_chunks_of_a_slow_run_count_as_they_come(parts: Parts) -> None:
+    parts.slice_s = 2 * SLOW_RUN_S
+    parts.receive_run(parts.link, range(1, 5), 5000)
+    assert parts.events == [ChunkStored(PEER, parts.key, index) for index in range(1, 5)]
+    assert (len(parts.counted), len(parts.sampled)) == (4, 4)
+
+
+def test_what_has_counted_of_a_slow_run_is_not_aborted(parts: Parts) -> None:
+    parts.slice_s = 2 * SLOW_RUN_S
+    parts.receive_run(parts.link, range(1, 5), 5000, damaged=3)
+    stored = [ChunkStored(PEER, parts.key, index) for index in (1, 2)]
+    ended = [ChunkAborted(PEER, parts.key, 4), ChunkCorrupt(PEER, parts.key, 3)]
+    assert parts.events == [*stored, *ended]
 
 
 @pytest.mark.parametrize("run", [range(1, 2), range(1, 4)])

@@ -19,6 +19,7 @@ from strew.packing.records import BaseRange, Method, Recipe, compressor_for, enc
 from strew.protocol.messages import ChunkNotSent, Role, SendChunk, swarm_key_of
 from strew.protocol.packing import BASES_MAX, REFUSED_MAX, Form, OfferedBase, Unpacks
 from strew.store.disk import DiskStore
+from strew.swarm.runs import DELAY_S, SLOW_RUN_S
 from strew.transfer.limits import ByteRate
 from tests.agent.gossiping_fleet import write
 from tests.packing.contents import program, rebuilt
@@ -35,6 +36,7 @@ class Link:
 
     def __init__(self, peer, rate_limit=None):
         self.peer, self.rate_limit, self.delivery_rate = peer, rate_limit, FAST
+        self.sending_rate = FAST
         self.headers, self.payloads, self.cancelled, self.messages = [], [], [], []
 
     def send(self, message):
@@ -315,6 +317,13 @@ async def test_runs_are_only_for_fast_links_in_this_site(node, name, value):
     node.pushed_with = "auto"
     setattr(link, name, value)
     assert node.sending.run_rate(link, node.swarm) == 0
+
+
+async def test_no_run_is_made_that_a_link_has_become_too_slow_for(node):
+    link = fast_link(node)
+    link.sending_rate = 128 << 10
+    run_bytes = node.sending.run_rate(link, node.swarm) * DELAY_S
+    assert run_bytes / link.sending_rate == pytest.approx(SLOW_RUN_S)
 
 
 async def test_a_run_is_never_packed(node):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -16,6 +17,7 @@ from strew.protocol.codec import (
     pack_chunk_header,
 )
 from strew.protocol.messages import PeerFault
+from strew.swarm.runs import SLOW_RUN_S
 from strew.transfer.limits import MEASURE_S, ByteRate
 from strew.transfer.receiving import (
     BUFFERS_MAX,
@@ -265,3 +267,22 @@ async def test_bytes_that_were_read_with_the_handshake_come_first() -> None:
     reader.receiver.feed(stream[:150])
     reader.comes(stream[150:])
     assert [n for n, _, _ in reader.sink.slices] == [1, 2]
+
+
+@pytest.mark.parametrize(("further", "parts"), [(3, 5), (0, 1)], ids=["run", "chunk"])
+async def test_a_limit_that_makes_a_run_slow_divides_its_slice(further: int, parts: int) -> None:
+    """The limit fell after the run was sent. A single chunk counts only as a whole anyway."""
+    reader, data = Reader(), bytes(range(256)) * 1200
+    head = ChunkHeader(TYPE_CHUNK, 7, 0, 0, len(data), 0, 0, len(data))._replace(further=further)
+    reader.comes(pack_chunk_header(head) + data[:1000])
+    reader.bucket.set_rate(60_000 / SLOW_RUN_S)
+    reader.comes(data[1000:] + slice_of(9, b"next"))
+    while reader.waiting:
+        reader.clock += 1.0
+        reader.receiver.resume()
+        reader.comes(b"")
+    *slices, last = reader.sink.slices
+    assert (len(slices), last) == (parts, (9, 0, b"next"))
+    assert all(data[offset:].startswith(part) for _, offset, part in slices)
+    assert b"".join(part for *_, part in slices) == data
+    assert reader.pool.in_use == 0

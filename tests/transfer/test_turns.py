@@ -88,9 +88,10 @@ def test_only_chunks_that_take_long_are_cut() -> None:
     slicing.measure(MIB, 50.5)
     assert slicing.slice_bytes(head(1, 0, 64 << 10)) is None
     assert slicing.slice_bytes(head(1, 0, MIB)) == int(2 * MIB * SLICE_S)
+    assert slicing.slice_bytes(head(1, 0, MIB)._replace(further=3)) is None
     slicing.measure(MIB + 100, 60.0)
     assert slicing.slice_bytes(head(1, 0, MIB)) == SLICE_BYTES_MIN
-    assert slicing.slice_bytes(head(1, 0, MIB)._replace(further=3)) is None
+    assert slicing.slice_bytes(head(1, 0, MIB)._replace(further=3)) == SLICE_BYTES_MIN
 
 
 @pytest.mark.parametrize("interleaves", [True, False])

@@ -22,6 +22,11 @@ DELAY_S, DELAY_RATIO = 0.01, 1 / 16
 """Where links are the limit, the last machine is later by the time in which the origin sends a run
 to each machine. That is about this time at most, and this share of the file."""
 
+SLOW_RUN_S = 1.0
+"""A run that takes longer is on a link that has become slow, as after a change of a rate limit. Its
+chunks then count as they arrive, and no more runs are made that would take so long. Lower: a
+machine that waits for its processor gets more events."""
+
 RUN_BYTES = 5 << 20
 """The longest run before `evened` adds up to a half, which still fits `CHUNK_BYTES_MAX`."""
 

@@ -8,6 +8,7 @@ sent continues where it was.
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 from collections.abc import Callable, Container
 from typing import Protocol
@@ -125,6 +126,10 @@ class DataConnection:
     @property
     def is_sending(self) -> bool:
         return self._sender is not None and self._sender.is_sending
+
+    @property
+    def sending_rate(self) -> float:
+        return self._sender.sending_rate if self._sender is not None else math.inf
 
     @property
     def is_receiving(self) -> bool:

@@ -7,6 +7,7 @@ connections were 4 % faster (1.24 instead of 1.29 times the theoretical minimum)
 from __future__ import annotations
 
 import asyncio
+import math
 import socket
 from collections.abc import Callable, Container
 from typing import Protocol
@@ -291,6 +292,11 @@ class PeerLink:
     def is_sending(self) -> bool:
         """Whether a chunk is being sent."""
         return self._data is not None and self._data.is_sending
+
+    @property
+    def sending_rate(self) -> float:
+        """See `ChunkSender.sending_rate`."""
+        return self._data.sending_rate if self._data is not None else math.inf
 
     @property
     def is_receiving(self) -> bool:

@@ -18,6 +18,7 @@ from strew.protocol.codec import (
     unpack_chunk_header,
 )
 from strew.protocol.messages import PeerFault
+from strew.swarm.runs import SLOW_RUN_S
 from strew.transfer.limits import ByteRate
 from strew.transfer.progress import StallCheck
 from strew.transfer.window import Window
@@ -231,6 +232,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         self._bucket.take(nbytes)
         if self._filled >= header.slice_bytes:
             self._slice_complete(header)
+        elif header.further:
+            self._split_if_slow(header)
         self._expect_rest()
         if self._bucket.limited:
             wait_s = self._bucket.wait_s()
@@ -256,6 +259,19 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         if beyond == CHUNK_HEADER_BYTES and not self._ended:
             self._filled = 0
             self._header_complete()
+
+    def _split_if_slow(self, header: ChunkHeader) -> None:
+        """Give the sink what has come of a slice of a run, if the download limit makes that slow.
+        Megabytes of runs may have been in the kernel's buffers when the limit fell."""
+        rate, buffer, filled = self._bucket.rate_bytes_per_s, self._buffer, self._filled
+        if rate is None or buffer is None or filled < rate * SLOW_RUN_S:
+            return
+        next_buffer = self._pool.take()
+        if next_buffer is not None:
+            offset, rest_bytes = header.offset + filled, header.slice_bytes - filled
+            self._header = header._replace(offset=offset, slice_bytes=rest_bytes)
+            self._buffer, self._filled = next_buffer, 0
+            self._sink.on_slice(header._replace(slice_bytes=filled), buffer)
 
     def _header_complete(self) -> None:
         try:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import math
 import os
 import select
 import socket
@@ -122,6 +123,12 @@ class ChunkSender:
     def is_sending(self) -> bool:
         """Whether a chunk is being sent. Any thread may ask."""
         return bool(self._begun) or self._leaving is not None
+
+    @property
+    def sending_rate(self) -> float:
+        """The bytes/s at which data has left lately; infinity if that is not measured. Any thread
+        may ask."""
+        return self._slicing.bytes_per_s if self._slicing is not None else math.inf
 
     def _review_pace(self) -> None:
         """Do not sleep on at a rate that no longer applies."""

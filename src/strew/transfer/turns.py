@@ -17,6 +17,7 @@ from typing import NamedTuple, Protocol
 
 from strew.limits.bounded import BoundedMap
 from strew.protocol.codec import SLICE_BYTES_MAX, ChunkHeader
+from strew.swarm.runs import SLOW_RUN_S
 
 HEAD_START_BYTES = 4 << 20
 """A swarm that was idle may send this much before the others go on, so a small artifact passes in
@@ -124,9 +125,10 @@ class Slicing:
         self._last = None
 
     def slice_bytes(self, header: ChunkHeader) -> int | None:
-        """The length for the slices of a chunk; None if it need not be cut. Runs are only sent on
-        fast links: a slow one waits for a processor, and short slices would add to its work."""
-        if header.further or header.total <= max(self._whole_bytes, self.bytes_per_s * WHOLE_S):
+        """The length for the slices of a chunk; None if it need not be cut. A run may take longer,
+        as its link is more likely waiting for a processor, to whose work short slices would add."""
+        whole_s = SLOW_RUN_S if header.further else WHOLE_S
+        if header.total <= max(self._whole_bytes, self.bytes_per_s * whole_s):
             return None
         return min(max(int(self.bytes_per_s * SLICE_S), SLICE_BYTES_MIN), SLICE_BYTES_MAX)
 

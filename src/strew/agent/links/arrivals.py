@@ -31,6 +31,7 @@ from strew.protocol.packing import Form
 from strew.store.chunks.seals import UnknownReaderError
 from strew.store.disk import DiskStore
 from strew.store.values import ChunkWriter
+from strew.swarm.runs import SLOW_RUN_S
 from strew.telemetry.protocol import ChunkSource
 from strew.transfer.payload_loops import DataLoop
 from strew.transfer.peer import PeerLink
@@ -50,19 +51,22 @@ _log = Logger(__name__)
 class Arrival:
     """A chunk or a run that is being received on a link."""
 
-    def __init__(self, manifest: Manifest, header: ChunkHeader) -> None:
+    def __init__(self, manifest: Manifest, header: ChunkHeader, now: float) -> None:
         self.manifest = manifest
         self.artifact = manifest.id
         self.swarm = header.swarm
         self.indexes = header.indexes
         self.form = header.form
         self.total_bytes = header.total
+        self.began_s = now
         self.done_bytes = 0
         """The bytes that were received."""
         self.claimed: int | None = None
         """The chunk by which it is in `Claimed`."""
         self.is_unwanted = False
         """Set by the main loop: the node does not want it after all."""
+        self.untold = header.indexes
+        """Set by the main loop: the chunks of which the node has not heard that they are stored."""
 
         # changed by the store's thread
         self.index = header.chunk
@@ -110,7 +114,8 @@ class Claimed:
 class Arrivals:
     """Receives the chunks that arrive on links, and tells the node how each ended.
 
-    A link receives one chunk or run of a swarm at a time. A run counts only if all of it is stored.
+    A link receives one chunk or run of a swarm at a time. A run counts when all of it is stored,
+    and a slow one in parts.
 
     A chunk is received, verified and written on the event loop of its connection. The node decides
     on the main loop whether it wants the chunk. A connection on another loop does not wait for the
@@ -197,7 +202,7 @@ class Arrivals:
             link.peer, header.swarm, header.chunk, header.role, 1 + header.further
         )
         self._drop(link, header.swarm)
-        arrival = Arrival(manifest, header)
+        arrival = Arrival(manifest, header, self._driver.now())
         if link.data_loop.is_main:
             self._keep(link, arrival)  # `wants` may close the link
             is_wanted = self._driver.wants(event)
@@ -349,21 +354,28 @@ class Arrivals:
             link.data_loop.run_on_main(self._refused, link.peer, arrival, error)
         elif last and is_written:
             link.data_loop.run_on_main(self._stored, link.peer, arrival)
+        elif is_written and self._driver.now() - arrival.began_s > SLOW_RUN_S:
+            link.data_loop.run_on_main(self._tell_stored, link.peer, arrival, arrival.index)
 
     # --- main loop: the end of a chunk -----------------------------------------------------------
 
     def _stored(self, peer: PeerId, arrival: Arrival) -> None:
-        first, saved_bytes = arrival.indexes.start, 0
+        self._tell_stored(peer, arrival, arrival.indexes.stop)
+        self._release(arrival)
+
+    def _tell_stored(self, peer: PeerId, arrival: Arrival, end: int) -> None:
+        """The chunks before `end` are stored."""
+        first, saved_bytes = arrival.untold.start, 0
+        if end <= first:
+            return
+        arrival.untold = range(end, arrival.indexes.stop)
         if arrival.form & Form.RECORD:
             saved_bytes = arrival.manifest.wire_length(first) - arrival.total_bytes
-        self._count(arrival, peer, saved_bytes)
+        self._count(arrival, range(first, end), peer, saved_bytes)
         if arrival.form:
             self._unpacking.on_stored(arrival.manifest, first, arrival.form)
-        self._driver.tell(
-            ChunkStored(peer, arrival.swarm, first, saved_bytes, len(arrival.indexes))
-        )
+        self._driver.tell(ChunkStored(peer, arrival.swarm, first, saved_bytes, end - first))
         self._on_stored(arrival.artifact)
-        self._release(arrival)
 
     def _refused(self, peer: PeerId, arrival: Arrival, error: BaseException) -> None:
         """The store has not taken the chunk `arrival.index`."""
@@ -390,24 +402,26 @@ class Arrivals:
 
     def _aborted(self, peer: PeerId, arrival: Arrival, but: int | None = None) -> None:
         if not arrival.is_unwanted:
-            for index in arrival.indexes:
+            for index in arrival.untold:
                 if index != but:
                     self._driver.tell(ChunkAborted(peer, arrival.swarm, index))
 
-    def _count(self, arrival: Arrival, peer: PeerId, saved_bytes: int) -> None:
+    def _count(self, arrival: Arrival, indexes: range, peer: PeerId, saved_bytes: int) -> None:
         """Count stored chunks by their source; the sampler leaves duplicates out."""
         part = self._driver.participation(arrival.swarm)
         neighbour = part.swarm.neighbours.get(peer) if part is not None else None
         source = ChunkSource.FAR
         if neighbour is not None and (neighbour.publishes or neighbour.near):
             source = ChunkSource.ORIGIN if neighbour.publishes else ChunkSource.NEAR
-        self._metrics.chunk_received(source, arrival.total_bytes, saved_bytes)
-        for index in arrival.indexes:
+        total_bytes = 0
+        for index in indexes:
+            length_bytes = arrival.manifest.wire_length(index)
+            total_bytes += length_bytes
             if part is None or index not in part.swarm.have:
-                length_bytes = arrival.manifest.wire_length(index)
                 self._sampler.chunk_received(
                     arrival.artifact, index, source, length_bytes, saved_bytes
                 )
+        self._metrics.chunk_received(source, total_bytes - saved_bytes, saved_bytes)
 
 
 def _check_length(manifest: Manifest, header: ChunkHeader) -> None:

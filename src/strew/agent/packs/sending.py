@@ -32,6 +32,7 @@ from strew.protocol.packing import Form, OfferedBase, PackMode, Unpacks
 from strew.store.cache.records import KeptRecord
 from strew.store.disk import DiskStore
 from strew.store.system.cores import available_cores
+from strew.swarm.runs import DELAY_S, SLOW_RUN_S
 from strew.tasks import in_thread
 from strew.transfer.limits import ByteRate
 from strew.transfer.peer import PeerLink
@@ -120,14 +121,15 @@ class PackedSending:
                 self._advance(other, swarm)
 
     def run_rate(self, link: PeerLink, swarm: int) -> float:
-        """See `ChunkSent.run_rate`."""
+        """See `ChunkSent.run_rate`. The samples of a link take many chunks to follow a fall of its
+        rate, so its last measure caps them."""
         if link.closed or link.is_far or not link.takes_runs or self._is_always(swarm):
             return 0.0
         taken = self._taken_by(link, swarm)
         rate = self._speeds.rate_of(link, taken.rate if taken else 0, self._driver.now())
         if rate is None or rate == math.inf or (taken and self._speeds.effort_at(rate)):
             return 0.0
-        return rate
+        return min(rate, link.sending_rate * SLOW_RUN_S / DELAY_S)
 
     def link_lost(self, link: PeerLink) -> None:
         """Drop the chunks that wait for a link."""
