@@ -221,3 +221,23 @@ async def test_a_machine_that_is_lost_counts_as_done_only_if_it_was(view: View) 
     view.clock.now += COME_BACK_S
     assert await view.states() == ("seeding", "failed")
     assert {node.id for node in view.fleet.away()} == {view.one.id, view.two.id}
+
+
+async def test_a_dead_origin_is_listed_with_its_cause_while_its_chunks_are_missed(
+    view: View,
+) -> None:
+    await view.rows()
+    await view.lose(view.origin)
+    await view.rows()
+    board = view.observer._kept[view.artifact.id].board
+    board.set_probe(view.origin.id, "refused")
+    await view.observer._diagnose(board)
+    origin = (await view.rows()).get(view.origin.id)
+    if view.artifact.chunk_count:
+        assert origin is not None and (origin.state, origin.cause) == ("failed", "ended")
+    summary = await view.observer.summary(view.artifact.id)
+    assert (summary.total, summary.failed, summary.missing) == (2, 0, 0)
+    await view.gets(view.one)
+    await view.rows()
+    await view.observer._diagnose(board)
+    assert view.origin.id not in await view.rows()

@@ -208,12 +208,13 @@ def _silence(machine: Observation) -> Diagnosis:
     if not machine.is_silent and machine.state != "gone":
         return FINE
     silent = f"silent for {machine.silent_s:.0f} s"
+    is_source = machine.is_origin and machine.part >= 1.0
     match machine.probe:
         case "refused":
             return Diagnosis(
                 "ended",
                 f"{silent}: the process has stopped, the port is closed",
-                "start it again; it resumes the download",
+                "start it again" + ("" if is_source else "; it resumes the download"),
             )
         case "cut-off":
             return Diagnosis(

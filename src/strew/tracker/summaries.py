@@ -314,12 +314,10 @@ def report_of_board(
     for row in board.rows:
         if row.number % ROWS == 0:
             yield
-        state: CountedState | None = "seeding"
-        if not row.is_source_only:
-            state = row.counted_state(now, superseded)
-        if state is None or (row.is_source_only and not row.is_live):
+        state = _source_state(row) if row.is_source_only else row.counted_state(now, superseded)
+        if state is None:
             continue
-        missing += state == "failed" and not row.is_live
+        missing += state == "failed" and not (row.is_live or row.is_source_only)
         have_chunks = row.have_chunks
         if state == "seeding" and row.is_live:
             has_newer = row.by_gossip.state == "waiting" if row.by_gossip else replaced(row.id)
@@ -341,6 +339,14 @@ def report_of_board(
         nodes=tuple(in_order),
         newer=facts.newer,
     )
+
+
+def _source_state(row: Row) -> CountedState | None:
+    """The state of an origin that does not follow the name. One that is gone is listed as long as
+    it has a cause, which the board keeps while no other machine has its chunks."""
+    if row.is_live:
+        return "seeding"
+    return "failed" if row.verdict.cause else None
 
 
 def _place(node: SwarmNode) -> tuple[bool, str, int]:
