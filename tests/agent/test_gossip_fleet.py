@@ -44,7 +44,8 @@ class Node:
     def __init__(self) -> None:
         self.now = PUBLISHED_S
         self.rumours = Rumours()
-        self.view = FleetView(self.clock, Followers(None, self.clock), gossip=self.rumours.view)
+        followers = Followers(None, self.clock, comes_back_s=0.0)
+        self.view = FleetView(self.clock, followers, gossip=self.rumours.view)
         self.observer = Observer(self.view, EventFeed(), self.clock)
         self.rumours.publish(FIRST)
         self.rumours.bring(member(1))

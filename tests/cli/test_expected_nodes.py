@@ -191,3 +191,12 @@ def test_an_old_id_is_not_waited_for_once_the_tracker_has_dropped_it(expected: i
     nodes.update(report(old, new, node(3)), NOW_S)
     nodes.update(report(new, node(3, "seeding")), NOW_S + 1.0)
     assert (nodes.done, nodes.total, nodes.is_over(NOW_S + 1.0)) == (2, 2, True)
+
+
+def test_a_follower_that_was_away_is_waited_for_when_it_returns() -> None:
+    """Unlike a machine that is new in the fleet."""
+    nodes = ExpectedNodes(NOW_S, None)
+    nodes.away = {peer(2)}
+    nodes.update(report(node(1)), NOW_S)
+    nodes.update(report(node(1, "seeding"), node(2), node(3)), NOW_S + 1.0)
+    assert (nodes.done, nodes.total, nodes.is_over(NOW_S + 1.0)) == (1, 2, False)

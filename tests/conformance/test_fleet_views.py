@@ -152,7 +152,9 @@ class GossipView(View):
     def __init__(self, artifact: Manifest, clock: Clock) -> None:
         super().__init__(artifact, clock)
         self._rumours = Rumours()
-        self.fleet = FleetView(clock, Followers(None, clock), gossip=self._rumours.view)
+        self.fleet = FleetView(
+            clock, Followers(None, clock, comes_back_s=0.0), gossip=self._rumours.view
+        )
         self.observer = Observer(self.fleet, EventFeed(), clock)
 
     async def hear(self, machine: Machine) -> None:

@@ -13,6 +13,7 @@ from strew.protocol.forgotten import reference_for, stand_in
 from strew.protocol.name_index import NameIndex
 from strew.tracker.followers import COMES_BACK_S, Followers
 from tests.discovery.announce.makers import record
+from tests.tracker.members import member
 
 APP = {"follows": ("app:*",)}
 
@@ -288,3 +289,16 @@ def test_followers_that_an_older_version_saved(tmp_path: Path) -> None:
     assert followers.returning_s(["app:1"]) == COMES_BACK_S
     clock.now += COMES_BACK_S + 1.0
     assert followers.away() == [], "nothing but its id is known"
+
+
+async def test_who_is_not_waited_for_after_a_restart_is_away(tmp_path: Path) -> None:
+    """As at a node that is no tracker. The machine has frozen or stopped meanwhile."""
+    clock = Clock()
+    before = Followers(tmp_path, clock, steady=clock, comes_back_s=0.0)
+    before.set_members([member(1), member(2)])
+    await before.keep(last=True)
+    after = Followers(tmp_path, clock, steady=clock, comes_back_s=0.0)
+    assert (after.away_count(), after.returning_s(["app:1"])) == (2, 0.0)
+    after.set_members([member(1)])
+    after.set_gone([member(2, state=MemberState.DEAD)])
+    assert [machine.id for machine in after.away()] == [member(2).id]

@@ -402,7 +402,7 @@ class Process:
         clock = tracker.clock if tracker is not None else self._clock
         # a tracker saves its own followers
         folder = settings.data_folder if tracker is None and self.saved_names else None
-        followers = Followers(folder, clock, settings.away_for_s)
+        followers = Followers(folder, clock, settings.away_for_s, comes_back_s=0.0)
         self.fleet = FleetView(clock, followers, gossip=self._gossip)
         self.fleet.own = self.identity.node
         if tracker is not None and self.gossiping is not None:

@@ -1,11 +1,11 @@
 """Decides for `push --wait` which nodes are expected to get a publication, and which have failed.
 
 Expected are the nodes that followed the name when it was published, also the one that it was pushed
-to, and those that reconnect to a tracker that has just started; with --expect, all nodes that
-follow it. Nodes that keep one version of each file are no longer expected once a later one was
-published. A node is done when it has reported so since the publication. It has failed when it
-reports a failure, or makes no progress for the times in strew.client.waiting. Slow nodes are waited
-for. Times are seconds of a monotonic clock.
+to, and those that were away then and return, or reconnect to a tracker that has just started; with
+--expect, all nodes that follow it. Nodes that keep one version of each file are no longer expected
+once a later one was published. A node is done when it has reported so since the publication. It has
+failed when it reports a failure, or makes no progress for the times in strew.client.waiting. Slow
+nodes are waited for. Times are seconds of a monotonic clock.
 """
 
 from __future__ import annotations
@@ -57,6 +57,9 @@ class ExpectedNodes:
         self._nodes: dict[PeerId, ExpectedNode] = {}
         self._old_ids: set[PeerId] = set()
         """Ids of machines that are back with another one; reports may list them for a while."""
+        self.away: set[PeerId] = set()
+        """Followers that were away before the first report. One that returns is no longer named as
+        away, so it has to be waited for."""
         self.replaced = 0
         """Nodes that install a later version instead."""
 
@@ -92,7 +95,9 @@ class ExpectedNodes:
                 self._nodes.pop(node.id, None)
             elif node.id in self._nodes:
                 self._update_node(self._nodes[node.id], node, now)
-            elif node.follows and (accepts_new or self._replaces(node, lacking_at)):
+            elif node.follows and (
+                accepts_new or node.id in self.away or self._replaces(node, lacking_at)
+            ):
                 has_failed = node.state == "failed" and may_be_repeated
                 self._nodes[node.id] = ExpectedNode(node, now, now, failed_before=has_failed)
                 self._update_node(self._nodes[node.id], node, now)

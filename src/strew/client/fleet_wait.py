@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from strew.api.client import NodeClient
-from strew.api.values import SwarmNode, SwarmReport, SwarmSummary
+from strew.api.values import NodeReport, SwarmNode, SwarmReport, SwarmSummary
 from strew.client import waiting
 from strew.client.addresses import address_of, label_of
 from strew.client.away import away_from, finish
@@ -73,7 +73,9 @@ class FleetWait:
         failed to activate it, and with `fails_if_away` also if a follower is away. `to_count`: see
         strew.client.images.ImageName."""
         nodes, name, out = self._nodes, str(self._name), self._out
+        nodes.away = {machine.id for machine in await self._away()}
         report, sent_ratio = await self._show_transfer()
+        away = await self._away()  # at once: nobody waits for a machine that returns from now on
         missing = nodes.missing(self._now())
         failure, activation = self._failure(missing), self._pushing.activation
         if not self._replaced:
@@ -104,8 +106,6 @@ class FleetWait:
         done_s = sorted(node.done_s for node in timed if node.done_s is not None)
         received = _mean_received(timed)
         self._print_notes(noted)
-        counted_ids = {expected.node.id for expected in nodes.nodes}
-        away = await self._pushing.at_tracker(lambda tracker: away_from(tracker, name, counted_ids))
         if nodes.total:
             traffic = _traffic(received, self._publication.size_bytes, sent_ratio)
             out.note(_summary(nodes, done_s) + ("" if is_image_name(name) else traffic))
@@ -131,6 +131,11 @@ class FleetWait:
             "overtaken": self._replaced,
         }
         return finish(out, facts, away, name, failure=failure, fails_if_away=fails_if_away)
+
+    async def _away(self) -> list[NodeReport]:
+        """The followers that are away, and not among the expected nodes."""
+        name, known = str(self._name), {expected.node.id for expected in self._nodes.nodes}
+        return await self._pushing.at_tracker(lambda tracker: away_from(tracker, name, known))
 
     def reached(self) -> Reached:
         """How far the wait has come."""

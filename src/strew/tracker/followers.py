@@ -6,7 +6,8 @@ that it is away, until it returns, is evicted or forgotten (strew.protocol.forgo
 away for the time of the setting `away-for`. All are saved, so that a restart forgets nobody.
 
 After a restart of a tracker its nodes announce within half a minute. Until they do, or gossip knows
-them, they are neither here nor away, and clients that wait for all followers must know that.
+them, they are neither here nor away, and clients that wait for all followers must know that. Nobody
+waits for them at a node that is no tracker, so there they are away until gossip knows them.
 """
 
 from __future__ import annotations
@@ -68,7 +69,8 @@ Saved = dict[PeerId, KnownFollower | tuple[str, ...]]
 
 
 class Followers:
-    """`clock` gives unix seconds, `steady` measures durations. `folder` is for the file."""
+    """`clock` gives unix seconds, `steady` measures durations. `folder` is for the file. For
+    `comes_back_s` after the start, machines that were here before are waited for."""
 
     def __init__(
         self,
@@ -76,11 +78,14 @@ class Followers:
         clock: Callable[[], float],
         away_for_s: float = AWAY_FOR_S,
         steady: Callable[[], float] = clocks.monotonic_s,
+        *,
+        comes_back_s: float = COMES_BACK_S,
     ) -> None:
         self._file: SavedFile[Saved] = SavedFile(folder / FILE if folder else None, Saved)
         self._clock = clock
         self._away_for_s = away_for_s
         self._steady = steady
+        self._comes_back_s = comes_back_s
         self._started_s = self._kept_s = steady()
         self._here: dict[PeerId, KnownFollower] = {}
         self._away: dict[PeerId, KnownFollower] = {}
@@ -305,7 +310,7 @@ class Followers:
 
     def _forget_old(self) -> None:
         up_s = self._steady() - self._started_s
-        if self._returning and up_s > COMES_BACK_S:
+        if self._returning and up_s >= self._comes_back_s:
             for peer, follower in self._returning.items():
                 # those that only have an id come from an older version
                 if peer not in self._here and follower.port:
@@ -322,7 +327,7 @@ class Followers:
 
     def returning_s(self, references: Sequence[str]) -> float:
         """For how long followers of these names may still come back; 0 if none is missing."""
-        left_s = self._started_s + COMES_BACK_S - self._steady()
+        left_s = self._started_s + self._comes_back_s - self._steady()
         if left_s <= 0.0:
             return 0.0
         is_missing = any(

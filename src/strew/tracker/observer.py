@@ -464,13 +464,11 @@ class Observer:
             report_of_board(board, self._clock(), is_replaced, lists=lists)
         )
         is_dated = references or self._fleet.is_catalogued(artifact)
-        is_tracker = self._fleet.is_tracker  # gossip needs no announces to know who is there
-        returning_s = self._followers.returning_s(references) if is_tracker else 0.0
         return msgspec.structs.replace(
             report,
             references=references,
             published_s=report.published_s if is_dated else None,
-            returning_s=round(returning_s, 1),
+            returning_s=round(self._followers.returning_s(references), 1),
         )
 
     def _mark_viewed(self, kept: _Kept) -> bool:
