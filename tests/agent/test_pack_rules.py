@@ -8,6 +8,7 @@ from contextlib import closing
 
 import pytest
 
+from strew.agent.packs import packs
 from strew.agent.packs.packs import SWARMS_PER_LINK_MAX, Packs, RecordKey
 from strew.agent.packs.predecessors import stored_base
 from strew.agent.packs.receiving import UnfitRecordError, Unpacking
@@ -21,7 +22,7 @@ from strew.protocol.packing import BASES_MAX, REFUSED_MAX, Form, OfferedBase, Un
 from strew.store.disk import DiskStore
 from strew.swarm.runs import DELAY_S, SLOW_RUN_S
 from strew.transfer.limits import ByteRate
-from tests.agent.gossiping_fleet import write
+from tests.agent.gossiping_fleet import until, write
 from tests.packing.contents import program, rebuilt
 
 pytestmark = pytest.mark.patches
@@ -74,7 +75,7 @@ class Node:
     def __init__(self, folder):
         self.folder, self.store = folder, DiskStore(folder / "store")
         self.told, self.tasks, self.links, self.running = [], [], {}, {}
-        self.pushed_with = "auto"
+        self.pushed_with, self.clock_s = "auto", 100.0
         self.packs = Packs("auto", self, self.store.records, self.running, ByteRate(5000, self.now))
         self.unpacking = Unpacking(self.packs, self.store)
         self.sending = PackedSending(
@@ -83,7 +84,7 @@ class Node:
         )
 
     def now(self):
-        return 100.0
+        return self.clock_s
 
     def tell(self, event):
         self.told.append(event)
@@ -326,6 +327,16 @@ async def test_no_run_is_made_that_a_link_has_become_too_slow_for(node):
     assert run_bytes / link.sending_rate == pytest.approx(SLOW_RUN_S)
 
 
+async def test_a_record_says_nothing_about_the_rate_of_its_link(node):
+    link = node.link(None)
+    assert node.sending.run_rate(link, node.swarm) == 0
+    await node.forms(slow := node.link(), 0)
+    for _ in range(SAMPLES):
+        node.sending.on_sent(link, slow.headers[0], is_done=True)
+        node.sending.on_sent(link, slow.headers[0]._replace(form=0), is_done=False)
+    assert node.sending.run_rate(link, node.swarm) == 0
+
+
 async def test_a_run_is_never_packed(node):
     node.send(link := node.link(), 1, count=3)
     [header] = link.headers
@@ -432,3 +443,24 @@ async def test_what_a_peer_takes_is_limited_and_ends_with_its_link(node):
     assert node.packs.taken_by(link, 0) and not node.packs.taken_by(link, node.swarm)
     node.packs.link_lost(link)
     assert not node.packs.taken_by(link, 0)
+
+
+async def test_a_pack_is_kept_while_it_is_in_use_and_its_forms_for_longer(node, monkeypatch):
+    async def sweep_after(seconds):
+        node.clock_s += seconds
+        node.packs.idle_packers.append(None)
+        await until(lambda: not node.packs.idle_packers)
+
+    monkeypatch.setattr(packs, "SWEEP_EVERY_S", 0.01)
+    node.packs.offer(node.manifest, [node.old])
+    node.unpacking.on_stored(node.manifest, 0, Form.COMPRESSION_TRIED)
+    pack = node.packs.of(node.manifest)
+    await sweep_after(0.0)
+    node.running[node.manifest.id] = None
+    await sweep_after(packs.KEPT_S / 2)
+    assert pack.bases and not pack.came_packed
+    node.running.clear()
+    await sweep_after(0.0)
+    assert not pack.bases and node.packs.by_swarm == {node.swarm: pack}
+    await sweep_after(packs.KEPT_S / 2)
+    assert not node.packs.by_swarm

@@ -1,10 +1,12 @@
 """What a process does about stored artifacts that are damaged, and when it serves cached ones."""
 
 import os
+from unittest.mock import Mock
 
 import pytest
 
 from strew.agent.artifacts import cached
+from strew.agent.artifacts.repairs import Repairs
 from strew.lifecycle.holds import HoldKind
 from strew.protocol.messages import Invited
 from tests.agent.gossiping_fleet import until
@@ -108,3 +110,15 @@ async def test_a_cached_swarm_closes_when_it_was_idle_at_two_checks_in_a_row(nod
     assert node.swarms.unlisted == {held, asked}
     node.cached.close_idle()
     assert node.swarms.unlisted == {held}
+
+
+async def test_the_follower_is_told_of_rot_in_its_folder_and_the_fleet_of_an_edit(node, tmp_path):
+    folder, driver, stored = Mock(), Mock(now=node.now), stored_in(node, tmp_path, tmp_path / "app")
+    repairs = Repairs(driver, node.store, node.artifacts, None, folder)
+    manifest = node.store.manifest(stored.artifact)
+    await repairs.repair(manifest)
+    assert (folder.damaged.call_count, driver.tell.call_count) == (1, 0)
+    stored.path.write_bytes(b"edited")
+    await repairs.repair(manifest)
+    assert folder.damaged.call_count == 1
+    assert driver.tell.call_args.args[0].reason.startswith("edited on this machine")

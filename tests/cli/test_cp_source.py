@@ -2,11 +2,14 @@
 
 import shutil
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
 
-from strew.client.copy.source import Source
+from strew.client.copy.source import Identity, Source, origin_of
+from strew.client.push import Push
+from strew.content.digest import artifact_id_of
 from strew.content.manifest import Manifest
 from strew.errors import UsageError
 from tests.cli.test_get import manifest_of
@@ -46,3 +49,20 @@ def test_a_source_on_another_machine(tmp_path: Path, manifest: Manifest) -> None
     (path / "file").write_text("another text")
     with pytest.raises(UsageError, match="its files differ"):
         source.require_files(path, manifest)
+
+
+def test_what_later_copies_of_a_source_have_in_common(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def origin(source: object) -> str:
+        return origin_of(Push(source=str(source)))
+
+    (tmp_path / "link").symlink_to("m")
+    assert origin(tmp_path / "m") == origin(tmp_path / "link") != origin(tmp_path / "other/m")
+    assert origin("hf://org/model@one") == origin("hf://org/model@two") != origin("hf://org/other")
+    assert not origin(artifact_id_of(b"m"))
+    for is_local in (True, False):
+        monkeypatch.setattr("strew.client.copy.source.is_local_disk", Mock(return_value=is_local))
+        here, identity = origin(tmp_path), Identity.of(tmp_path)
+        monkeypatch.setattr("socket.gethostname", Mock(return_value=f"another {is_local}"))
+        assert (origin(tmp_path) != here) == bool(identity.machine) == is_local

@@ -8,7 +8,14 @@ import pytest
 from msgspec.structs import replace
 
 from strew.client.push import Push
-from strew.client.tickets.fleet import NAME, Contact, first_to_accept, fleet_settings, joined
+from strew.client.tickets.fleet import (
+    NAME,
+    Contact,
+    first_to_accept,
+    fleet_settings,
+    is_free,
+    joined,
+)
 from strew.client.tickets.share import Share, shared
 from strew.client.tickets.ticket import Ticket
 from strew.content.reference import Address
@@ -98,3 +105,16 @@ async def test_a_sharer_is_the_origin_until_its_file_is_found_changed():
         source.process.store.verify(source.manifest.id)
         with pytest.raises(InputChangedError, match="changed while it was shared"):
             await source.watch()
+
+
+async def test_a_sharer_that_has_packed_has_a_base_for_the_next_version():
+    request = Share(push=Push(source="m/sub dir/a%20#?.txt"), listen=Address(LOCAL, 0))
+    for bases in (0, 1):
+        async with shared(request, load().settings, Heard()) as source:
+            assert len(source.process.packs.given) == bases
+            source.process.packs.has_packed.set()
+
+
+def test_a_port_that_is_taken_is_not_free():
+    with socket.create_server((LOCAL, 0)) as taken:
+        assert is_free(0) and not is_free(taken.getsockname()[1])

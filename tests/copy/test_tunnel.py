@@ -99,6 +99,10 @@ async def test_each_end_limits_the_open_streams():
         assert await (await tunnel.connect())[0].read() == b""
         await tunnel.sender.take(STREAMS_MAX + 1, "")
         assert len(tunnel.tunnels) == STREAMS_MAX
+        tunnel.writers[0].close(), tunnel.writers[1].close()
+        await until(lambda: len(tunnel.tunnels) < STREAMS_MAX)
+        await tunnel.sender.take(STREAMS_MAX + 2, "")
+        assert len(tunnel.tunnels) == STREAMS_MAX
 
 
 async def test_a_stream_ends_if_the_node_does_not_listen():

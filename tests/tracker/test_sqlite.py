@@ -12,6 +12,7 @@ from strew.errors import ConfigurationError, DiskError
 from strew.tracker import sqlite as sqlite_module
 from strew.tracker.sqlite import APPLICATION_ID, SqliteState
 from tests.discovery.announce.makers import artifact_id, facts, holding, publication, record
+from tests.store.test_private import masked, open_to_others
 
 APP = artifact_id("app")
 
@@ -148,3 +149,9 @@ def test_a_manifest_that_rotted_is_not_given_out(path: Path) -> None:
     with pytest.raises(DiskError, match="damaged"):
         state.manifest(APP)
     state.close()
+
+
+def test_other_users_cannot_read_the_file(tmp_path: Path) -> None:
+    with masked(0o022):
+        SqliteState(tmp_path / "tracker.sqlite").close()
+    assert (tmp_path / "tracker.sqlite").exists() and open_to_others(tmp_path) == []
