@@ -13,6 +13,7 @@ from strew.agent.artifacts.targets import Followed
 from strew.errors import DiskError, NotFoundError
 from strew.lifecycle.holds import HoldKind, Inside
 from strew.store.values import StoredArtifact
+from strew.tasks import Tasks
 from tests.agent.gossiping_fleet import member, until
 from tests.agent.test_fetches import named
 from tests.agent.test_holds import DATA, Stalling, manifest_of, put_all
@@ -205,3 +206,14 @@ def test_which_artifacts_a_name_holds(change, is_held):
     )
     stored = StoredArtifact("id", "app", False, 1, 1, 1, facts.state, facts.kind, None, False, 0.0)
     assert (stored in holds) == is_held
+
+
+async def test_no_download_waits_for_the_deletion_of_another_artifact(node, tmp_path):
+    stored = stored_in(node, tmp_path)
+    node.store.stall("uninstall")
+    async with Tasks() as tasks:
+        freeing = tasks.submit(deleter_of(node).free([stored], node.now()))
+        await until(node.store.has_stalled.is_set)
+        is_leaving = node.artifacts.is_leaving()
+        node.store.go_on.set()
+        assert await freeing and not is_leaving

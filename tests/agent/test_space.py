@@ -30,6 +30,7 @@ class Disk:
 
     def __init__(self, folder):
         self.folder, self.node, self.units, self.artifacts = folder, None, 1000, {}
+        self.unnamed = []
 
     def statvfs(self, path):
         free_bytes = max(0, round(UNIT * (self.units - len(self.left()))))
@@ -78,7 +79,8 @@ class Disk:
 
     async def make_room(self, units, kind=HoldKind.UPLOAD, place=Inside.STORE, folder=None):
         async def unpin():
-            pass
+            for name in self.unnamed:
+                self.node.store.unpin(self.artifacts[name])
 
         folder = str(folder or self.node.store.folder)
         error = NoRoomError("the disk is full", need_bytes=units * UNIT, folder=folder)
@@ -218,3 +220,17 @@ async def test_a_download_that_ends_deletes_the_oldest_beyond_the_stores_limit(d
         receive_all(disk.node, wish.transfer.manifest, disk.data)
         await wish.finished
         assert disk.left() == [*PROTECTED, "new stored", "new"]
+
+
+async def test_what_an_early_download_has_left_goes_before_the_cache(disk_with):
+    async with disk_with("cached", "partial", follow=("app:*",)) as disk:
+        disk.node.store.begin(disk.manifest("left"), disk.folder / "left")
+        disk.set_free(0)
+        assert await disk.make_room(1) and disk.left() == ["cached", "partial"]
+
+
+async def test_what_has_just_lost_its_name_is_unpinned_for_a_release(disk_with):
+    async with disk_with("pinned") as disk:
+        disk.set_free(0)
+        disk.unnamed.append("pinned")
+        assert await disk.make_room(1) and not disk.left()

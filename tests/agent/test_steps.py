@@ -217,3 +217,13 @@ async def test_a_download_offers_what_it_replaces_and_then_the_newest_complete_v
     assert offered_bases(node, manifest) == [replaced, versions[2].id]
     await want(node, cached, Inside.CACHE).joined()
     assert not offered_bases(node, cached)
+
+
+# --- errors of the disk --------------------------------------------------------------------------
+
+
+async def test_a_chunk_that_cannot_be_written_pauses_the_download(node, tmp_path):
+    await (wish := want(node, manifest_of(tmp_path))).joined()
+    node.artifacts.on_write_failed(wish.artifact, error := DiskError("the disk has failed"))
+    assert (wish.transfer.stage, wish.transfer.error) == ("paused", error)
+    assert wish.artifact not in node.swarms and not wish.finished.done()
