@@ -1,17 +1,18 @@
-"""The states that a process reports to the fleet in the course of a download."""
+"""What the fleet and the swarm learn in the course of a download."""
 
 import pytest
 
 from strew.agent.artifacts.targets import Followed, GivenPath
-from strew.errors import DiskError, UsageError
+from strew.errors import DiskError, NotFoundError, UsageError
 from strew.lifecycle.holds import HoldKind, Inside
-from strew.protocol.messages import Closed, Declined, StateChanged
+from strew.protocol.messages import ChunksWanted, Closed, Declined, StateChanged
+from strew.tasks import Tasks
 from tests.agent.gossiping_fleet import until
 from tests.agent.test_deleting import node as node
 from tests.agent.test_deleting import stored_in
 from tests.agent.test_deleting import without_retention as without_retention
 from tests.agent.test_fetches import named
-from tests.agent.test_holds import DATA, manifest_of
+from tests.agent.test_holds import DATA, manifest_of, receive_all
 from tests.agent.test_steps import download, want
 
 pytestmark = pytest.mark.patches
@@ -23,7 +24,7 @@ def told(node, monkeypatch):
     told, tell = [], node.driver.tell
 
     def noting(event):
-        if isinstance(event, StateChanged | Closed | Declined):
+        if isinstance(event, StateChanged | Closed | Declined | ChunksWanted):
             told.append(event)
         tell(event)
 
@@ -91,3 +92,29 @@ async def test_a_download_that_is_given_up_is_no_failure(node, told, tmp_path):
     told.clear()
     want(node, manifest, GivenPath(tmp_path / "app")).release()
     assert states(told) == ["seeding"]
+
+
+# --- programs that read --------------------------------------------------------------------------
+
+
+async def test_the_swarm_is_told_where_a_program_waits_until_it_has_its_byte(node, told, tmp_path):
+    manifest = manifest_of(tmp_path)
+    await want(node, manifest).joined()
+    async with Tasks() as tasks:
+        arrival = tasks.submit(node.streams.arrival(manifest.id, len(DATA) - 1))
+        await until(lambda: told or arrival.done())
+        assert not arrival.done()
+        receive_all(node, manifest)
+        await arrival
+    wanted = [event.indexes for event in told if isinstance(event, ChunksWanted)]
+    assert wanted == [(manifest.chunk_count - 1,), ()]
+
+
+async def test_a_program_that_waits_gets_the_error_of_the_download(node, told, tmp_path):
+    await (wish := want(node, manifest_of(tmp_path))).joined()
+    async with Tasks() as tasks:
+        arrival = tasks.submit(node.streams.arrival(wish.artifact, 0))
+        await until(lambda: told)
+        wish.release()
+        with pytest.raises(NotFoundError, match="was stopped"):
+            await arrival

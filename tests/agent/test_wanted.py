@@ -75,7 +75,10 @@ async def test_no_older_version_replaces_one_whose_name_is_not_known_again(tmp_p
     wanted, names = Wanted(("app:*",), FlatPlaces(tmp_path)), index_of(old)
     await wanted.update(names, ())
     wanted.set_earlier({"app": Earlier(5, "app:2")})
-    names.put(record_of("app:2", C, 3))
+    assert await wanted.update(names, ()) == {"app"} and not wanted.by_place
+    names.put(newer := record_of("app:3", C, 9))
+    assert await wanted.update(names, ()) == {"app"} and wanted.by_place == {"app": newer}
+    names.remove("app:3"), names.put(record_of("app:2", C, 3))
     assert await wanted.update(names, ()) == {"app"} and not wanted.by_place
     names.put(withdrawal_of(installed, 5, 0.0) if is_withdrawn else installed)
     await wanted.update(names, ())
