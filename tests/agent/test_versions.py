@@ -4,19 +4,22 @@ import time
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from strew.agent.artifacts.safe_clock import CONFIRMED_S, SafeClock
 from strew.agent.artifacts.versions import Versions
 from strew.content.digest import ArtifactId
+from strew.discovery.announce.naming import withdrawal_of
+from strew.protocol.history import HISTORY, History
 from strew.protocol.name_index import NameIndex
-from strew.protocol.publication import TAKEN_BACK_S, Publication
+from strew.protocol.publication import TAKEN_BACK_S, Publication, stand_in_for
 
 DAY_S = 86_400.0
 NOW_S = 1_700_000_000.0
 
 
 def artifact(number: int) -> ArtifactId:
-    return ArtifactId(f"blake3:{number:064x}")
+    return ArtifactId(f"blake3:{number:08x}{56 * '0'}")
 
 
 def published(reference: str, number: int, at_s: float, **more: float) -> Publication:
@@ -47,7 +50,7 @@ async def deleted(versions: Versions, *records: Publication) -> list[int]:
     for record in records:
         names.put(record)
     await versions.update(names)
-    return sorted(int(artifact.removeprefix("blake3:"), 16) for artifact in versions.surplus())
+    return sorted(int(artifact.removeprefix("blake3:")[:8], 16) for artifact in versions.surplus())
 
 
 async def test_a_version_is_kept_by_its_number_or_by_its_age(tmp_path: Path) -> None:
@@ -60,6 +63,34 @@ async def test_a_version_is_kept_by_its_number_or_by_its_age(tmp_path: Path) -> 
     assert await goes(None, 150.0) == [1, 2, 3], "4 was overtaken 110 s ago, 3 was 210 s ago"
     assert await goes(4, 50.0) == [1, 2]
     assert await goes(1, 1.0) == [1, 2, 3, 4, 5]
+
+
+async def test_the_staged_version_stays_while_it_is_being_activated(tmp_path: Path) -> None:
+    """`previous` is published, and `current` is not yet."""
+    tags = (("1", 1), ("current", 1), ("2", 2), ("previous", 1))
+    names = [published(f"app:{tag}", n, NOW_S + at) for at, (tag, n) in enumerate(tags)]
+    assert await deleted(Versions(tmp_path, 1, None), *names) == []
+
+
+async def test_the_history_is_kept_until_the_active_version_has_succeeded(tmp_path: Path) -> None:
+    names, versions = NameIndex(), Versions(tmp_path, 1, None)
+    history = History()
+    for n in range(1, 5):
+        names.put(published(f"app:{n}", n, NOW_S + n))
+        history = history.activating(artifact(n), NOW_S + n)
+    names.put(published("app:current", 4, NOW_S + 5))
+    await versions.remember(names, {artifact(n) for n in range(1, 5)})
+
+    async def surplus(*, trial: bool) -> set[ArtifactId]:
+        text, last = replace(history, trial=trial).text(), names.records()[-1].version
+        names.put(withdrawal_of(stand_in_for(f"app:{HISTORY}"), last, NOW_S, text))
+        await versions.update(names)
+        return versions.surplus()
+
+    assert await surplus(trial=False) == {artifact(1)}
+    versions.succeeded("app", artifact(4))
+    assert await surplus(trial=True) == {artifact(1)}, "it may still fail on other machines"
+    assert await surplus(trial=False) == {artifact(1), artifact(2)}
 
 
 async def test_the_last_version_that_succeeded_is_kept(tmp_path: Path) -> None:

@@ -54,6 +54,12 @@ def node(
 VERSIONS = (named("1.2", "1.2", 1), named("1.3", "1.3", 3))
 
 
+def test_machines_with_the_flat_layout_count_where_they_are_the_only_ones() -> None:
+    names = [*VERSIONS, named("current", "1.2", 4)]
+    [release] = at_once(releases_of(names, [node(PEERS[0], "1.2", layout="flat")]))
+    assert [(wave.machines, wave.done) for wave in release.waves] == [(1, 1)]
+
+
 def test_a_wave_counts_its_own_machines_and_names_those_that_failed() -> None:
     share = f"current.{number_of(PEERS[4]):04}"
     names = [

@@ -229,6 +229,9 @@ class Tracker(NodeClient):
     async def names(self) -> list[Publication]:
         return list(self.records.values())
 
+    async def history(self, name: str, *, held: bool = False) -> Any:
+        raise NotFoundError("no history")
+
     async def resolve(self, name: Name) -> Publication:
         if str(name) not in self.records:
             raise NotFoundError(f"unknown name {name}")

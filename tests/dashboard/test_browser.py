@@ -467,6 +467,12 @@ def test_a_rollout_has_a_row_for_each_wave(tmp_path: Path, chromium: Browser) ->
             assert "bad config" in canary
             assert others.startswith("all others 1 ✓ done 1 of 1 machine")
             look.has("on 1 machine")
+            look.page.get_by_text("History", exact=True).click()
+            rows = look.page.get_by_role("table", name="history of app").locator("tbody tr")
+            rows.first.wait_for()
+            last, before = (" ".join(text.split()) for text in rows.all_inner_texts())
+            assert last.startswith("2 ✕ failed active, some waves only")
+            assert before.startswith("1 ✓ done active, rollback leads here")
             look.picture("releases")
 
 

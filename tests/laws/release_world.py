@@ -15,7 +15,15 @@ from typing import Any
 from strew.agent.artifacts.versions import Versions
 from strew.api.client import NodeClient
 from strew.api.events import EventFeed
-from strew.api.values import CheckReport, NodeReport, NodeSnapshot, SwarmReport
+from strew.api.history import history_report
+from strew.api.values import (
+    CheckReport,
+    HistoryReport,
+    HistoryRequest,
+    NodeReport,
+    NodeSnapshot,
+    SwarmReport,
+)
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.discovery.announce.naming import next_version, withdrawal_of
@@ -23,9 +31,10 @@ from strew.discovery.announce.protocol import Announce, Holding
 from strew.discovery.announce.records import DropNode, PutNode, PutPublication
 from strew.discovery.announce.registry import record_after
 from strew.errors import NotFoundError
+from strew.protocol.history import HISTORY
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
-from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.publication import Publication, is_withdrawn, stand_in_for
 from strew.protocol.releases import Deployment, Release, active_versions, number_of
 from strew.tracker.fleet import FleetView
 from strew.tracker.followers import Followers
@@ -219,7 +228,7 @@ class World(NodeClient):
             size_bytes=CHUNKS,
             chunk_count=CHUNKS,
             published_s=now_s(),
-            name=f"app-{artifact[-4:]}.tar",  # no version replaces another by its file name
+            name=f"app-{artifact[7:11]}.tar",  # no version replaces another by its file name
         )
         self.on_publish(record)
         self.state.apply([PutPublication(record)])
@@ -228,6 +237,15 @@ class World(NodeClient):
 
     async def withdraw(self, name: Name, *, draft: bool = False) -> Publication:
         record = withdrawal_of(self.fleet.resolve(str(name)), self.state.last_version(), now_s())
+        self.state.apply([PutPublication(record)])
+        return record
+
+    async def history(self, name: str, *, held: bool = False) -> HistoryReport:
+        return history_report(name, self.state.names, self.fleet.nodes(), ())
+
+    async def save_history(self, name: str, request: HistoryRequest) -> Publication:
+        unsaved = stand_in_for(f"{name}:{HISTORY}")
+        record = withdrawal_of(unsaved, self.state.last_version(), now_s(), request.text)
         self.state.apply([PutPublication(record)])
         return record
 

@@ -129,7 +129,7 @@ class Run:
         self.commands[asyncio.create_task(as_command())] = command
 
     async def push(self) -> object:
-        artifact = ArtifactId(f"blake3:{len(self.versions) + 1:064x}")
+        artifact = ArtifactId(f"blake3:{len(self.versions) + 1:04x}{60 * '0'}")
         self.versions.append(artifact)
         if self.rng.random() < 0.3:
             self.world.bad.add(artifact)
@@ -319,7 +319,115 @@ class Run:
                 self.seen["a deleted version was done"] += 1
 
 
-def run_seeds(seeds: range, folder: Path, monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+class RunInTurn(Run):
+    """Each command ends before the next begins, so that a user knows where a rollback must lead."""
+
+    async def run(self) -> None:
+        self.active: list[ArtifactId] = []
+        """The versions that were active on all machines, each once, the last first."""
+        self.left: set[ArtifactId] = set()
+        """Those that a rollback has left."""
+        self.removed: set[ArtifactId] = set()
+        for machine in self.machines:
+            machine.is_slow = False
+        await self.let_run(int(COMES_BACK_S / TICK_S) + 1)
+        steps = 3 * [self.release] + 3 * [self.go_back] + [self.remove]
+        for _ in range(STEPS // 2):
+            step = self.rng.choice(steps)
+            print(step.__name__, await step())
+            assert self.world.named("current") == next(iter(self.active), None)
+
+    async def finish(self, command: Command, work: Callable[[], Awaitable[object]]) -> None:
+        async def to_its_end() -> None:
+            with contextlib.suppress(PartialError, NotFoundError):
+                await work()
+
+        self.start(command, to_its_end)
+        while self.commands:
+            await self.let_run(1)
+        await self.let_run(3)
+
+    def earlier(self, *, further: bool = False) -> list[ArtifactId]:
+        unfit = self.world.bad | self.removed
+        return [
+            artifact
+            for place, artifact in enumerate(self.active[1:])
+            if artifact not in unfit and (artifact not in self.left or not (place or further))
+        ]
+
+    def became_active(self, artifact: ArtifactId) -> None:
+        self.active = [artifact, *(other for other in self.active if other != artifact)]
+        self.left.discard(artifact)
+
+    async def release(self) -> object:
+        artifact = ArtifactId(f"blake3:{len(self.versions) + 1:04x}{60 * '0'}")
+        self.versions.append(artifact)
+        name, is_bad = Name("app", str(len(self.versions))), self.rng.random() < 0.35
+        way = self.rng.choice(("push", "stage", "100%", "100%", "canary,100%"))
+        if is_bad:
+            self.world.bad.add(artifact)
+        push = Push(source=artifact, name=str(name), stage=way != "push")
+        command = Command()
+        await self.finish(command, lambda: run_push(push, SETTINGS, command, Deadline()))
+        if way == "push":
+            self.became_active(artifact)
+        elif way != "stage" and (self.active or not is_bad):
+            await self.activate_or_undo(name, artifact, way)
+        return str(name), way, is_bad
+
+    async def activate_or_undo(self, name: Name, artifact: ArtifactId, waves: str) -> None:
+        request = Activate(
+            name=name,
+            quorum=parse_share("100%"),
+            max_failed=parse_share("0"),
+            waves=parse_waves(waves),
+            pause_s=0.0,
+            fail_if_away=False,
+            rollback_on_failure=True,
+        )
+        command = Command()
+        await self.finish(command, lambda: run_activate(request, SETTINGS, command, Deadline()))
+        if artifact not in self.world.bad or waves == "100%":
+            self.became_active(artifact)
+        if artifact in self.world.bad and waves == "100%" and (earlier := self.earlier()):
+            self.became_active(earlier[0])
+
+    async def go_back(self) -> object:
+        further, command = self.rng.random() < 0.4, Command()
+        target = next(iter(self.earlier(further=further)), None)
+        if target is not None and not further:
+            assert all(machine.has(target) for machine in self.machines), "it was not kept"
+            assert self.world.named("previous") == target or self.removed
+        listed = (await self.world.history("app")).history.activations
+        if target is not None and not any(entry.is_of(target) for entry in listed):
+            return "it is beyond the history"
+        await self.finish(
+            command,
+            lambda: run_rollback(
+                "app", SETTINGS, command, Deadline(), fails_if_away=False, further=further
+            ),
+        )
+        assert command.final.get("artifact") == target
+        if target is not None:
+            self.seen["a rollback skipped a version"] += target != self.active[1]
+            if target not in self.left:
+                self.left.add(self.active[0])
+            self.became_active(target)
+        return further
+
+    async def remove(self) -> object:
+        if not (kept := [other for other in self.active[1:3] if other not in self.removed]):
+            return None
+        artifact = self.rng.choice(kept)
+        self.removed.add(artifact)
+        await self.world.withdraw(Name("app", str(self.versions.index(artifact) + 1)))
+        await self.let_run(3)
+        return self.versions.index(artifact) + 1
+
+
+def run_seeds(
+    seeds: range, folder: Path, monkeypatch: pytest.MonkeyPatch, kind: type[Run] = Run
+) -> Counter[str]:
     """Run each seed on a virtual clock. Nothing runs in a thread, so a seed has one course."""
     seen = Counter[str]()
     worlds: list[World] = []
@@ -333,7 +441,7 @@ def run_seeds(seeds: range, folder: Path, monkeypatch: pytest.MonkeyPatch) -> Co
 
     async def run(seed: int) -> None:
         print(f"seed {seed}")
-        steps = Run(seed, folder / str(seed), seen)
+        steps = kind(seed, folder / str(seed), seen)
         worlds.append(steps.world)
         await steps.run()
 
@@ -357,7 +465,14 @@ def test_a_release_does_what_its_flags_promise(
     assert run_seeds(range(6, 9), tmp_path, monkeypatch)["a wave followed another"]
 
 
+def test_a_rollback_leads_where_the_user_expects(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert run_seeds(range(3), tmp_path, monkeypatch, RunInTurn)["a rollback skipped a version"]
+
+
 @pytest.mark.long
 def test_the_same_with_many_seeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     seen = run_seeds(range(100), tmp_path, monkeypatch)
     assert len(+seen) == 6, f"some laws were never put to the test: {seen}"
+    run_seeds(range(60), tmp_path / "in turn", monkeypatch, RunInTurn)

@@ -353,6 +353,7 @@ push file rel:2 --stage --wait
 activate rel:2 --waves 50%,100%
 status rel:2
 rollback rel
+show rel --history
 ls
 rm rel:2"""
 """What is asked of the node that has releases."""

@@ -73,6 +73,7 @@ from strew.api.events import EventFeed
 from strew.api.files import FileHandlers
 from strew.api.fleet import FleetHandlers
 from strew.api.gate import Gate, Guard, Handler, RequestMetrics
+from strew.api.history import HistoryHandlers
 from strew.api.names import NameHandlers
 from strew.api.node import NodeHandlers
 from strew.api.progress import ProgressHandlers, ProgressReader
@@ -454,6 +455,7 @@ class Process:
             handlers = {
                 **by_gossip.handlers(),
                 **NameHandlers(self.publisher, gate).handlers(),
+                **HistoryHandlers(fleet, self.publisher, gate, self.clients).handlers(),
                 **ProgressHandlers(observer, feed, has_publications=False).handlers(),
             }
             self.progress = observer

@@ -49,6 +49,8 @@ from strew.api.values import (
     CheckRequest,
     EvictionReport,
     EvictionRequest,
+    HistoryReport,
+    HistoryRequest,
     MachineView,
     NodeReport,
     NodeSnapshot,
@@ -214,6 +216,19 @@ class NodeClient(Connection):
     async def releases(self) -> list[ReleaseReport]:
         """The active versions, wave by wave. NotFoundError from a version without this route."""
         return await self._get_json("/api/v1/releases", list[ReleaseReport])
+
+    async def history(self, name: str, *, held: bool = False) -> HistoryReport:
+        """The history of a NAME. Only with `held` are versions without a tag looked for among the
+        stored artifacts. NotFoundError from a version without this route."""
+        query = f"?{HELD}=1" if held else ""
+        return await self._get_json(f"/api/v1/histories/{name}{query}", HistoryReport)
+
+    async def save_history(self, name: str, request: HistoryRequest) -> Publication:
+        """Raises UnavailableError if the history or, for a record that was signed here, any name
+        has changed since it was read; DeniedError as `hand_in`."""
+        path, data = f"/api/v1/histories/{name}", msgspec.json.encode(request)
+        body = await self._exchange("PUT", path, self._publisher, data=data)
+        return self._decode(body, Publication)
 
     async def gossip_nodes(self) -> list[NodeReport]:
         """Members by gossip, also if the node is a tracker."""

@@ -36,6 +36,7 @@ from strew.errors import (
 )
 from strew.fleet import FleetKey, Role, bearer_of, same_text
 from strew.logs import Logger
+from strew.protocol.history import HISTORY
 from strew.protocol.name_index import NameIndex
 from strew.security.access.budgets import Budgets
 from strew.security.access.confinement import OPERATIONS, Confinement
@@ -609,14 +610,16 @@ def _shown(path: str) -> str:
 
 
 def reference_of(request: web.Request) -> str:
-    """NAME:TAG of a route that ends in both. Raises UsageError."""
-    return str(parse_name(f"{request.match_info['name']}:{request.match_info['tag']}"))
+    """NAME:TAG of a route that ends in both; for one that ends in NAME, that of its history. Raises
+    UsageError."""
+    parts = request.match_info
+    return str(parse_name(f"{parts['name']}:{parts.get('tag', HISTORY)}"))
 
 
 def named_in(request: web.Request) -> str | None:
     """NAME:TAG that a request is about: in its path, else in its query, if at all. Raises
     UsageError."""
-    if "tag" in request.match_info:
+    if "name" in request.match_info:
         return reference_of(request)
     given = request.query.get("name")
     return None if given is None else str(parse_name(given))

@@ -18,6 +18,7 @@ from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import UsageError
+from strew.protocol.history import is_history
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import CURRENT, is_pointer
 from strew.security.audit import Event
@@ -49,10 +50,17 @@ class Publisher(Protocol):
         signature is not trusted here."""
 
     async def withdraw(
-        self, reference: str, on_change: OnChange | None = None, *, draft: bool = False
+        self,
+        reference: str,
+        on_change: OnChange | None = None,
+        *,
+        draft: bool = False,
+        text: str = "",
     ) -> Publication:
         """Withdraw a name; returns its last record. A draft is only returned, also for a name that
-        is withdrawn already: some machines may need another signature. Raises NotFoundError."""
+        is withdrawn already: some machines may need another signature. With `text` the record
+        holds a history (strew.protocol.history), and its name was never published. Raises
+        NotFoundError."""
 
 
 class NameHandlers:
@@ -81,6 +89,11 @@ class NameHandlers:
         body = await body_of(request, CONTROL_BODY_BYTES_MAX)
         publish = decoded(body, _publish_decoder, "request to publish")
         check_readable(publish.artifact)  # else a name of its own would show it to the caller
+        if is_history(reference):
+            raise UsageError(
+                f"{reference} is kept for the history of {name_of(reference)}",
+                hint="choose another tag",
+            )
         self._check_wave(reference, publish.artifact)
         record = publish.record
         if record is not None and (record.reference, record.artifact) != (

@@ -43,6 +43,8 @@ from strew.api.values import (
     EvictionReport,
     EvictionRequest,
     FetchRequest,
+    HistoryReport,
+    HistoryRequest,
     MachineView,
     MembersReport,
     NodeSnapshot,
@@ -160,6 +162,10 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
         "The members by gossip, and the state of gossip and hash table.", MembersReport
     ),
     "releases": DescribedOperation("The active versions, wave by wave.", list[ReleaseReport]),
+    "history": DescribedOperation(
+        "The last activations of a name, and where a rollback leads.", HistoryReport, query=(HELD,)
+    ),
+    "save-history": DescribedOperation("Save the history of a name.", Publication, HistoryRequest),
     "targets": DescribedOperation(
         "Addresses to scrape, for the HTTP service discovery of Prometheus.", list[TargetGroup]
     ),

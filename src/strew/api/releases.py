@@ -69,27 +69,33 @@ class ReleaseReport(msgspec.Struct, frozen=True, kw_only=True):
     waves: tuple[ReleaseWave, ...]
 
 
+_Machines = dict[str, list[tuple[NodeReport, Release | None]]]
+"""By pointer, the machines to which it applies, with what they report."""
+
+
 def releases_of(
     names: Iterable[Publication], nodes: Iterable[NodeReport]
 ) -> Steps[list[ReleaseReport]]:
-    """One report for each NAME of which a version was activated, the last activated one first."""
+    """One report for each NAME of which a version was activated, the last activated one first.
+    Machines with the layout `flat` count only for a NAME that no other machines follow."""
     records = {record.reference: record for record in names if not is_withdrawn(record)}
     versions = version_names(records)
     activations = [record for record in records.values() if is_active_name(record.reference)]
     pointers = sorted((record.reference for record in activations), key=_rank)
-    machines: dict[str, list[tuple[NodeReport, Release | None]]] = {
-        pointer: [] for pointer in pointers
-    }
+    machines: _Machines = {pointer: [] for pointer in pointers}
+    flat: _Machines = {pointer: [] for pointer in pointers}
     for number, node in enumerate(nodes):
         if number % ROWS == 0:
             yield
-        if node.deployment is None or node.deployment.layout != "releases":
+        if node.deployment is None:
             continue
+        counted = machines if node.deployment.layout == "releases" else flat
         active = active_versions(activations, node.deployment.wave, number_of(node.id))
         reported = {release.name: release for release in node.deployment.releases}
         for name, record in active.items():
             if follows(node.follows, f"{name}:{CURRENT}"):
-                machines[record.reference].append((node, reported.get(name)))
+                counted[record.reference].append((node, reported.get(name)))
+    side_by_side = {name_of(pointer) for pointer, found in machines.items() if found}
 
     def tag(name: str, artifact: str) -> str:
         known = versions.get((name, artifact))
@@ -98,7 +104,8 @@ def releases_of(
     reports: dict[str, list[ReleaseWave]] = {}
     for reference in pointers:
         record, name = records[reference], name_of(reference)
-        wave = _wave(record, tag(name, record.artifact), machines[reference])
+        counted = machines if name in side_by_side else flat
+        wave = _wave(record, tag(name, record.artifact), counted[reference])
         reports.setdefault(name, []).append(wave)
     found = [
         ReleaseReport(

@@ -11,6 +11,7 @@ import msgspec
 from strew.content.digest import ArtifactId
 from strew.content.listing import Kind
 from strew.discovery.announce.protocol import MachineFacts
+from strew.protocol.history import TEXT_PATTERN, History
 from strew.protocol.packing import PackMode
 from strew.protocol.publication import (
     PATTERN_CHARS_MAX,
@@ -171,6 +172,26 @@ class PublishRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     upload_s: Annotated[float, msgspec.Meta(ge=0.0, le=UPLOAD_MAX_S)] | None = None
     """For how long machines have been downloading by a notice. The record is dated back by as much,
     so that all times of the transfer count from its beginning."""
+
+
+class HistoryReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The history of a NAME as it is now."""
+
+    history: History
+    rollback: str
+    """The artifact to which `strew rollback` leads; empty if there is none."""
+    record: Publication | None
+    """The signed record in which the history was saved last."""
+
+
+class HistoryRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Body of PUT /api/v1/histories/{name}. `draft` and `record` as in PublishRequest."""
+
+    text: Annotated[str, msgspec.Meta(pattern=TEXT_PATTERN, max_length=255)]
+    after: Count
+    """The version of the record that this one replaces; 0 if there is none."""
+    draft: bool = False
+    record: Publication | None = None
 
 
 class NoticeRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -64,7 +64,7 @@ GROUPS: dict[str, tuple[Command, ...]] = {
     ),
     "Inspect": (
         Command("ls", "list published versions"),
-        Command("show", "files and details of a version"),
+        Command("show", "files and details of a version, or the history of a name"),
         Command("status", "progress of each node, and what slows it down"),
         Command("top", "full-screen view of transfers and machines"),
     ),

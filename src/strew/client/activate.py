@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from strew import clocks
 from strew.api.client import NodeClient
 from strew.client import waiting
@@ -21,6 +23,7 @@ from strew.client.waves import Share, WaveRule, is_in_wave
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.errors import NotFoundError, PartialError, UsageError
+from strew.protocol.history import History
 from strew.protocol.publication import Publication, named_s
 from strew.protocol.releases import CURRENT, is_pointer
 from strew.settings.quantity import format_duration
@@ -113,6 +116,7 @@ class _Waves:
             if progress.has_failed:
                 facts |= {"waves": reports, "complete": False}
                 raise await self._stop(wave, progress, len(readiness.nodes), facts)
+        await self._rollout.save_result(out)
         self._note_left_behind(present, waves)
         known = {node.id for node in readiness.nodes}
         away = await away_from(self._process, f"{name.name}:{CURRENT}", known)
@@ -215,7 +219,9 @@ class _Waves:
         )
         members = [node for node in present.nodes if is_in_wave(node, wave.tag)]
         failed, done = command_results(members, self._name.name, self._artifact)
-        record = await self._record(wave.tag, again=failed > 0)
+        before = await rollout.history()
+        record = await self._record(wave.tag, before, again=failed > 0)
+        await rollout.save_activation(replace(before, trial=True), self._out)
         self._limit.reached = partial(rollout.reached, "" if is_only else wave.rule.text)
         progress = await rollout.wait(record, awaited, tolerance, tag=wave.tag, out=self._out)
         if not progress.has_failed:
@@ -232,7 +238,7 @@ class _Waves:
         progress.overtaken |= await self._is_overtaken(wave)
         return progress, present
 
-    async def _record(self, tag: str, *, again: bool) -> Publication:
+    async def _record(self, tag: str, history: History, *, again: bool) -> Publication:
         """The record that activates the version on a wave: that of an earlier run if it still
         counts, else a new one. With `again` it is always new, so that failed commands run again."""
         rollout = self._rollout
@@ -242,7 +248,7 @@ class _Waves:
             await rollout.withdraw_waves(known)  # an earlier run may have ended before this
             return await rollout.publish(CURRENT) if again else record
         if tag == CURRENT:
-            return await rollout.make_current(known)
+            return await rollout.make_current(known, self._out, history)
         return record if record is not None and not again else await rollout.publish(tag)
 
     async def _is_overtaken(self, wave: Wave) -> bool:
@@ -279,6 +285,7 @@ class _Waves:
             if (others := total - progress.total) > 0:
                 message += f"; it has not reached {counted(others, 'other machine')}"
         if not self._request.rollback_on_failure:
+            await self._rollout.save_result(out)
             hint += f", or undo it: strew rollback {name.name}"
         else:
             out.note(f"{name} has failed: rolling back")
@@ -286,6 +293,7 @@ class _Waves:
                 self._process, self._settings, name.name, out, self._limit, failed=progress
             )
             if back is None:
+                await self._rollout.save_result(out)
                 message += f"; not rolled back: no earlier version of {name.name} is known"
             else:
                 message += f"; rolled back: {back.summary}"

@@ -16,6 +16,7 @@ from strew.client.addresses import address_of, label_of
 from strew.client.away import away_from, finish
 from strew.client.connection import Reached
 from strew.client.expected_nodes import SILENT, ExpectedNodes
+from strew.client.history import save_result
 from strew.client.listener import TransferListener, TransferState
 from strew.client.naming import PublishedName
 from strew.client.pushing import Pushing
@@ -99,6 +100,8 @@ class FleetWait:
             missing = nodes.missing(self._updated_s)
             if failed:
                 failure = self._failure(missing) if failure else activated.error(name)
+        if failure is not None and not (self._replaced or self._pushing.stages):
+            await self._save_failure()
         noted = [
             expected.node for expected in nodes.nodes if expected.done and expected.node.reason
         ]
@@ -136,6 +139,12 @@ class FleetWait:
         """The followers that are away, and not among the expected nodes."""
         name, known = str(self._name), {expected.node.id for expected in self._nodes.nodes}
         return await self._pushing.at_tracker(lambda tracker: away_from(tracker, name, known))
+
+    async def _save_failure(self) -> None:
+        """Save the result in the history now: machines may be away when the next version comes."""
+        name, pushing = self._name, self._pushing
+        if not is_image_name(str(name)):
+            await save_result(pushing.tracker, name.name, pushing.signatory, self._out)
 
     def reached(self) -> Reached:
         """How far the wait has come."""

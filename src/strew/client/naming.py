@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
 
@@ -40,6 +41,8 @@ one."""
 PUBLISH_RETRY_S = 0.1
 
 DATABASE_RETRY_S = 1.0
+
+_T = TypeVar("_T")
 
 
 def own_signatory(settings: Settings) -> Signatory | None:
@@ -80,20 +83,34 @@ async def publish(
     present: Publication | None = None
     with contextlib.suppress(NotFoundError):
         present = await client.resolve(name)
+    is_kept = False
+
+    async def attempt() -> PublishedName:
+        nonlocal is_kept
+        requested_s = asyncio.get_running_loop().time()
+        upload_s = min(requested_s - begun_s, UPLOAD_MAX_S) if begun_s is not None else 0.0
+        if not is_kept:  # even if the name exists: a tracker that lost its state knows names
+            await client.put_manifest(artifact, raw)  # from nodes, not manifests
+            is_kept = True
+        if signatory is None:
+            record = await client.publish(name, artifact, upload_s)
+        else:
+            record = await _signed(client, name, artifact, present, signatory, upload_s)
+        return PublishedName(record, None if record == present else requested_s)
+
+    return await until_accepted(attempt, out)
+
+
+async def until_accepted(attempt: Callable[[], Awaitable[_T]], out: Listener | None) -> _T:
+    """The result of a change of names. It is tried for PUBLISH_WITHIN_S, and for as long as the
+    tracker has no database. Raises UnavailableError."""
     loop = asyncio.get_running_loop()
     until_s = loop.time() + PUBLISH_WITHIN_S
-    is_kept = has_warned = False
+    has_warned = False
     while True:
         requested_s = loop.time()
-        upload_s = min(requested_s - begun_s, UPLOAD_MAX_S) if begun_s is not None else 0.0
         try:
-            if not is_kept:  # even if the name exists: a tracker that lost its state knows names
-                await client.put_manifest(artifact, raw)  # from nodes, not manifests
-                is_kept = True
-            if signatory is None:
-                record = await client.publish(name, artifact, upload_s)
-            else:
-                record = await _signed(client, name, artifact, present, signatory, upload_s)
+            return await attempt()
         except DatabaseAwayError as error:
             if out is not None and not has_warned:
                 out.warn(f"waiting to publish: {error}")
@@ -103,8 +120,6 @@ async def publish(
         except UnavailableError:
             if requested_s > until_s:
                 raise
-        else:
-            return PublishedName(record, None if record == present else requested_s)
         await asyncio.sleep(PUBLISH_RETRY_S)
 
 

@@ -1,11 +1,10 @@
-"""Decides from published names what a rollout has to publish, and where a rollback leads.
+"""Decides from published names what a rollout has to publish.
 
 A pointer is a name that says which version of a NAME is active (strew.protocol.releases). This
 module does no I/O and reads no clock.
 """
 
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple
 
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, PREVIOUS, is_pointer
@@ -44,19 +43,9 @@ def in_force(known: Pointers, tag: str, artifact: str) -> Publication | None:
     return None
 
 
-class WayBack(NamedTuple):
-    """A rollback leads to the version of `target`. If the last rollout `is_partial`, that version
-    is still current, and only the waves have to be withdrawn."""
-
-    target: Publication
-    is_partial: bool
-
-
-def way_back(known: Pointers) -> WayBack | None:
-    """Where a rollback leads; None if no earlier version is known."""
-    current, previous = known.get(CURRENT), known.get(PREVIOUS)
-    if current is not None and in_force(known, CURRENT, current.artifact) is None:
-        return WayBack(current, is_partial=True)
-    if previous is None or (current is not None and current.artifact == previous.artifact):
-        return None
-    return WayBack(previous, is_partial=False)
+def kept_by_waves(known: Pointers) -> Publication | None:
+    """`current`, if another version was activated after it on some waves only. To roll that back,
+    the waves only have to be withdrawn."""
+    current = known.get(CURRENT)
+    is_partial = current is not None and in_force(known, CURRENT, current.artifact) is None
+    return current if is_partial else None

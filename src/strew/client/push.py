@@ -135,7 +135,7 @@ async def run_push(
             hand_over = partial(_uploaded, settings, local, out)
         pushing = Pushing(tracker, settings, name, signatory, hand_over, out)
         pushing.activates, pushing.waits = not request.stage, request.waits
-        pushing.background = request.background
+        pushing.stages, pushing.background = request.stage, request.background
         published = await pushing.run()
         facts = _report_published(published.publication, pushing, out)
         if pushing.waits and len(settings.at) == 1:  # nothing can be sent again

@@ -6,18 +6,22 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from strew.api.client import NodeClient
 from strew.api.failover import MovedError, bound
 from strew.api.values import PriorityRequest, SwarmNode
+from strew.client.history import save_history
 from strew.client.listener import Listener
 from strew.client.naming import PublishedName, keep_published, publish
 from strew.client.notice import UploadNotice
-from strew.client.rollout import Activation, activate_pushed
+from strew.client.rollout import PushActivation, activate_pushed
 from strew.client.text import counted
 from strew.client.upload import check
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
+from strew.protocol.history import History
 from strew.security.trust.signing import Signatory
 from strew.settings.settings import Settings
 
@@ -47,13 +51,15 @@ class Pushing:
     out: Listener
     activates: bool = True
     """Whether the version is still to be activated."""
+    stages: bool = False
+    """Whether it is a version that is not to be activated. An image is neither."""
     waits: bool = False
     """Whether the command also waits for nodes."""
     background: bool = False
     second_name: Name | None = None
     """Is published first, for the same artifact."""
     published: PublishedName | None = None
-    activation: Activation | None = None
+    activation: PushActivation | None = None
     new_bytes: int = 0
     saved_bytes: int = 0
     origin: Address | None = None
@@ -90,6 +96,16 @@ class Pushing:
             except MovedError as moved:
                 self._warn(moved)
 
+    async def _save_history(self, tracker: NodeClient) -> None:
+        """Save the history, with the result of the version that is active now."""
+
+        def change(history: History) -> History:
+            if self.stages:
+                return replace(history, staging=True)
+            return replace(history, staging=False, trial=False)
+
+        await save_history(tracker, self.name.name, change, self.signatory, self.out)
+
     def _warn(self, moved: MovedError) -> None:
         self.out.warn(f"{moved.message}: continuing at {self.tracker.address}")
 
@@ -120,6 +136,8 @@ class Pushing:
                     self.earlier_bytes = await _sent_bytes(tracker, artifact)
             if self.second_name is not None:
                 await publish(tracker, self.second_name, artifact, raw, self.signatory, self.out)
+            if self.activates or self.stages:
+                await self._save_history(tracker)
             begun_s = self.begun_s if notice.given_s is not None else None
             published = await publish(
                 tracker, self.name, artifact, raw, self.signatory, self.out, begun_s

@@ -1,19 +1,26 @@
-"""Activates the version of a NAME that was active before."""
+"""Activates the version of a NAME that was active before, by its history."""
 
 from typing import Any, NamedTuple
 
+from msgspec.structs import replace
+
 from strew.api.client import NodeClient
+from strew.client import waiting
 from strew.client.away import away_from, finish
 from strew.client.connection import Deadline, connected
+from strew.client.history import read_history
 from strew.client.listener import Listener
-from strew.client.pointers import pointers_in, way_back
+from strew.client.pointers import kept_by_waves, pointers_in
 from strew.client.rollout import Rollout, warn_of_failures
 from strew.client.wave_progress import WaveProgress, overtaken_error
+from strew.client.waves import keeps_versions
 from strew.content.digest import ArtifactId
-from strew.discovery.announce.patterns import name_of
-from strew.errors import NotFoundError, PartialError
+from strew.discovery.announce.patterns import follower_of, follows, name_of
+from strew.errors import ConfigurationError, NotFoundError, PartialError
+from strew.protocol.history import Activation, History
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import rank
+from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_pointer, version_in
 from strew.settings.settings import Settings
 
@@ -55,20 +62,35 @@ class RolledBack(NamedTuple):
 
 
 async def run_rollback(
-    name: str, settings: Settings, out: Listener, limit: Deadline, *, fails_if_away: bool
+    name: str,
+    settings: Settings,
+    out: Listener,
+    limit: Deadline,
+    *,
+    fails_if_away: bool,
+    further: bool = False,
 ) -> int:
     """Roll back, and give `out` the result. Returns the exit code. Raises NotFoundError if no
-    earlier version is known."""
+    earlier version is known, or none that is fit."""
     async with connected(settings) as process:
-        back = await roll_back(process, settings, name, out, limit)
+        back = await roll_back(process, settings, name, out, limit, further=further)
         if back is None:
-            raise NotFoundError(
-                f"no earlier version of {name} is known", hint="choose one: strew activate NAME:TAG"
-            )
+            raise await _no_way_back(process, name)
         out.line(back.summary)
         away = await away_from(process, f"{name}:{CURRENT}", back.awaited)
         facts, reference, failure = back.facts(), back.reference, back.failure()
         return finish(out, facts, away, reference, failure=failure, fails_if_away=fails_if_away)
+
+
+async def _no_way_back(process: NodeClient, name: str) -> NotFoundError:
+    history, problem = await read_history(process, name)
+    message, hint = f"no earlier version of {name} is known", "choose one: strew activate NAME:TAG"
+    if problem:
+        message += f": {problem}"
+    elif len({entry.artifact for entry in history.activations}) > 1:
+        message += " that has not failed, been removed or been rolled back"
+        hint = f"'strew show {name} --history' lists them; {hint}"
+    return NotFoundError(message, hint=hint)
 
 
 async def roll_back(
@@ -78,27 +100,35 @@ async def roll_back(
     out: Listener,
     limit: Deadline,
     *,
+    further: bool = False,
     failed: WaveProgress | None = None,
 ) -> RolledBack | None:
-    """Go back, and wait until each machine has done so or has failed. None if no earlier version is
-    known. After an activation that has `failed`, the machines that it gave up are not waited for
-    again, and another rollback does not return to its version."""
+    """Go back, and wait until each machine has done so or has failed. None if the history has no
+    way back; for `further` see History.earlier. After an activation that has `failed`, the machines
+    that it gave up are not waited for again, and no rollback returns to its version."""
+    history, problem = await read_history(process, name)
+    if further and problem:
+        return None  # the pointers do not say which version a rollback has left
     names = await process.names()
     known = pointers_in(names, name)
-    way = way_back(known)
-    if way is None:
+    record, way = kept_by_waves(known), history.way_back(further=further)
+    target = record or way
+    if target is None:
         return None
-    record, artifact = way.target, ArtifactId(way.target.artifact)
+    artifact = ArtifactId(target.artifact)
     rollout = Rollout(process, settings, name, artifact)
     limit.reached = rollout.reached
     nodes = {node.id: node for node in await rollout.machines()}
-    if way.is_partial:
-        await rollout.withdraw_waves(known)
+    left = _left(history, way, has_failed=failed is not None)
+    if record is None:
+        await _check_followers(process, name, history, artifact, names, out)
+        record = await rollout.make_current(known, out, left)
     else:
-        record = await rollout.make_current(known, with_previous=failed is None)
+        await rollout.withdraw_waves(known)
+    await rollout.save_activation(left, out)
     await rollout.swarm(out)  # only now: the machines that are connected go back at once
     nodes |= {node.id: node for node in await rollout.machines()}
-    last = max(pointer.version for pointer in known.values())
+    last = max((pointer.version for pointer in known.values()), default=0)
     given_up = failed.given_up if failed is not None else ()
     progress = await rollout.wait(
         record, nodes.values(), withdrawn=last, given_up=given_up, out=out
@@ -106,3 +136,42 @@ async def roll_back(
     warn_of_failures(progress, out)
     named = sorted((other for other in names if other.artifact == artifact), key=rank)
     return RolledBack((version_in(name, named) or record).reference, artifact, progress, set(nodes))
+
+
+def _left(history: History, way: Activation | None, *, has_failed: bool) -> History:
+    """The history with the marks that a rollback to `way` gives its last activation. One that
+    undoes another rollback goes forward, and marks nothing."""
+    last = history.activations[-1].artifact if history.activations else ""
+    is_back = has_failed or way is None or not way.rolled_back
+    return replace(history.marking(last, rolled_back=is_back, failed=has_failed), trial=False)
+
+
+async def _check_followers(
+    process: NodeClient,
+    name: str,
+    history: History,
+    artifact: ArtifactId,
+    names: list[Publication],
+    out: Listener,
+) -> None:
+    """Warn of machines on which a rollback to an artifact replaces nothing. Raises
+    ConfigurationError if the NAME was only ever pushed, and a rollback would reach no machine."""
+    current, active = f"{name}:{CURRENT}", history.active
+    left = [r for r in names if active is not None and active.is_of(r.artifact)]
+    left = [record for record in left if name_of(record.reference) == name]
+    is_follower = follower_of(record.reference for record in left)
+    nodes = [node for node in await process.nodes(deployments=True) if is_follower(node.follows)]
+    unreached = [node for node in nodes if not follows(node.follows, current)]
+    if unreached:
+        message = f"these machines do not follow {current}: {waiting.listed(unreached)}"
+        hint = f"have them follow '{name}:*', or: strew push {artifact} {left[0].reference}"
+        if len(unreached) == len(nodes) and all(record.reference != current for record in left):
+            raise ConfigurationError(message, hint=hint)
+        out.warn(f"{message}; they keep their version ({hint})")
+    flat = [node for node in nodes if follows(node.follows, current) and not keeps_versions(node)]
+    file = next((record.name for record in names if record.artifact == artifact), None)
+    if flat and file not in (None, left[0].name):
+        out.warn(
+            f"{file!r} does not replace {left[0].name!r} on machines with the layout flat: "
+            f"{waiting.listed(flat)}"
+        )

@@ -17,17 +17,19 @@ from strew.api.values import NodeReport, SwarmReport
 from strew.client import waiting
 from strew.client.addresses import label_of
 from strew.client.connection import Reached
+from strew.client.history import read_history, save_history, save_result, version_text
 from strew.client.listener import Listener
 from strew.client.naming import keep_published, own_signatory, publish, withdraw
 from strew.client.pointers import Pointers, pointers_in, waves_in
 from strew.client.text import first_few
-from strew.client.wave_progress import WAIT_FOR_ALL, Tolerance, WaveProgress, command_results
+from strew.client.wave_progress import WAIT_FOR_ALL, Tolerance, WaveProgress
 from strew.client.waves import keeps_versions
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.discovery.announce.patterns import follows
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, UnavailableError
 from strew.limits.backoff import Backoff
+from strew.protocol.history import Activation, History
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, PREVIOUS, is_pointer
@@ -95,19 +97,57 @@ class Rollout:
                 await keep_published(self.client, record, raw)
                 self._named[tag] = record, self.client.address
 
-    async def make_current(self, known: Pointers, *, with_previous: bool = True) -> Publication:
-        """Activate the version on all machines; `known` are the pointers until now. With
-        `with_previous` the version that was active becomes `previous`, to which a rollback leads,
-        unless its command failed on most machines."""
-        before = known.get(CURRENT)
-        if with_previous and before is not None and before.artifact != self._artifact:
-            failed, done = command_results(await self.machines(), self._name, before.artifact)
-            if not failed or failed < done:
-                # first: machines with one version of each file install what is published last
-                await self.publish(PREVIOUS, ArtifactId(before.artifact))
+    async def history(self) -> History:
+        """The history as it is now. Raises UnavailableError if the tracker stays away."""
+        return (await waiting.retrying(lambda: read_history(self.client, self._name)))[0]
+
+    async def save_activation(self, before: History, out: Listener) -> None:
+        """Save the history as it was `before` the version was activated, with that activation.
+
+        It is not saved first: the record has released nodes apply `keep`, and between `previous`
+        and `current` they would delete the version that is being activated."""
+
+        def change(now: History) -> History:
+            last = now.activations[-1] if now.activations else None
+            if last is None or not last.is_of(self._artifact):
+                return now  # another command has overtaken this one
+            return before.activating(self._artifact, last.activated_s, partial=last.partial)
+
+        await save_history(self.client, self._name, change, self._signatory, out)
+
+    async def save_result(self, out: Listener) -> None:
+        """As strew.client.history.save_result."""
+        await save_result(self.client, self._name, self._signatory, out)
+
+    async def make_current(
+        self, known: Pointers, out: Listener, history: History | None = None
+    ) -> Publication:
+        """Activate the version on all machines. `known` are the pointers until now, and `history`
+        is the history, if the caller has read it."""
+        if history is None:
+            history = await self.history()
+        # first: machines with one version of each file install what is published last
+        await self._point_back(known, history.activating(self._artifact, 0).way_back(), out)
         named = await self.publish(CURRENT)
         await self.withdraw_waves(known)
         return named
+
+    async def _point_back(self, known: Pointers, way: Activation | None, out: Listener) -> None:
+        """Have `previous` name the version to which a rollback leads. That keeps its files on all
+        machines, also without a tag, and it is all that released versions know of the history."""
+        before = known.get(PREVIOUS)
+        if way is not None:
+            if before is not None and way.is_of(before.artifact):
+                return
+            try:
+                await self.publish(PREVIOUS, ArtifactId(way.artifact))
+                return
+            except (NotFoundError, UnavailableError) as error:
+                version = version_text(self._name, way)
+                out.warn(f"a rollback to {version} may fail: {error.message}")
+        if before is not None:
+            with contextlib.suppress(NotFoundError):
+                await withdraw(self.client, before, self._settings, self._signatory)
 
     async def withdraw_waves(self, known: Pointers) -> None:
         """Withdraw the names of waves: what is current counts on all machines then. The oldest
@@ -213,7 +253,7 @@ def warn_of_failures(progress: WaveProgress, out: Listener) -> None:
     waiting.warn_of(progress.failures, out, more="failed")
 
 
-class Activation(msgspec.Struct, frozen=True):
+class PushActivation(msgspec.Struct, frozen=True):
     """The activation of a version that was pushed without --stage. `nodes` were running then."""
 
     rollout: Rollout
@@ -229,7 +269,7 @@ class Activation(msgspec.Struct, frozen=True):
 
 async def activate_pushed(
     client: NodeClient, settings: Settings, name: Name, artifact: ArtifactId, out: Listener
-) -> Activation | None:
+) -> PushActivation | None:
     """Activate a version that was just published, for machines that keep versions side by side.
     None if there are none, and no earlier version was activated either: other machines install it
     without that."""
@@ -243,11 +283,11 @@ async def activate_pushed(
         except (NotFoundError, DeniedError):
             return None
     try:
-        record = await rollout.make_current(await rollout.pointers())
+        record = await rollout.make_current(await rollout.pointers(), out)
     except DeniedError as error:  # of a token or key that is limited to some names
         out.warn(f"{name} is published, but not activated: {error}")
         return None
-    return Activation(rollout, record, nodes)
+    return PushActivation(rollout, record, nodes)
 
 
 async def require_staging(client: NodeClient, name: Name) -> None:

@@ -7,7 +7,7 @@ nobody out: a machine that comes back after the record's time counts again.
 
 from strew.content.reference import FORGOTTEN_NAME
 from strew.protocol.name_index import NameIndex
-from strew.protocol.publication import NOTHING, Publication, is_withdrawn
+from strew.protocol.publication import Publication, is_withdrawn, stand_in_for
 
 
 def reference_for(peer: str) -> str:
@@ -18,17 +18,7 @@ def reference_for(peer: str) -> str:
 def stand_in(reference: str) -> Publication | None:
     """The record from which such a withdrawal is made, because the name was never published. None
     for any other name."""
-    if not reference.startswith(reference_for("")):
-        return None
-    return Publication(
-        reference=reference,
-        artifact=NOTHING,
-        version=1,
-        size_bytes=0,
-        chunk_count=0,
-        published_s=0.0,
-        name="",
-    )
+    return stand_in_for(reference) if reference.startswith(reference_for("")) else None
 
 
 def is_forgotten(peer: str, came_s: float, names: NameIndex) -> bool:

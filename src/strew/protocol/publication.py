@@ -43,7 +43,7 @@ ReferenceText = Annotated[
 """``NAME:TAG``; see strew.content.reference."""
 
 FileText = Annotated[str, msgspec.Meta(pattern=NAME_PATTERN, max_length=255)]
-"""The name of a file or folder; empty for a withdrawn name."""
+"""The name of a file or folder; empty for a withdrawn name, unless it holds a history."""
 
 Seconds = Annotated[float, msgspec.Meta(ge=0.0, le=1e12)]
 
@@ -99,7 +99,7 @@ def parse_valid(entries: Iterable[msgspec.Raw], read: Callable[[msgspec.Raw], T]
 
 
 NOTHING = ArtifactId("blake3:" + "0" * 64)
-"""The artifact of a record that is about a machine: one that evicts or forgets it."""
+"""The artifact of a record that evicts or forgets a machine, or holds the history of a NAME."""
 
 TAKEN_BACK_S = 1.0
 """`expires_s` of a record that withdraws a name. It is in the past, so nodes that do not know
@@ -110,6 +110,19 @@ def is_withdrawn(publication: Publication) -> bool:
     """Whether the record withdraws its name. Nodes keep it until the name is published again, so
     that older records cannot return."""
     return publication.expires_s == TAKEN_BACK_S
+
+
+def stand_in_for(reference: str) -> Publication:
+    """The record from which a withdrawal is made for a name that was never published."""
+    return Publication(
+        reference=reference,
+        artifact=NOTHING,
+        version=1,
+        size_bytes=0,
+        chunk_count=0,
+        published_s=0.0,
+        name="",
+    )
 
 
 def named_s(published_s: float, version: int, now_s: float) -> float:

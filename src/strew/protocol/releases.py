@@ -5,7 +5,7 @@ report.
     app:current         the version that is active on all machines
     app:current.canary  the same for machines with the label `wave=canary`
     app:current.0999    the same for machines whose number is 999 or below
-    app:previous        the version that `strew rollback` activates
+    app:previous        the version that `strew rollback` activates, by strew.protocol.history
 
 Of the records that apply to a machine the newest counts. So a machine that was away activates what
 is current when it is back, and of two activations at the same time all machines end with the same.

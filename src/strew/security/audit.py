@@ -39,6 +39,7 @@ Event = Literal[
     "publish",
     "notice",
     "withdraw",
+    "history",
     "fetch",
     "join",
     "member",

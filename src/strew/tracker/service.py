@@ -25,6 +25,7 @@ from strew.api.client import Clients
 from strew.api.events import EventFeed
 from strew.api.fleet import FleetHandlers
 from strew.api.gate import Gate, Guard, Handler, RequestMetrics
+from strew.api.history import HistoryHandlers
 from strew.api.names import NameHandlers, OnChange, require_final
 from strew.api.problem import HttpRefusal, refusal_of_decision, untrusted_record
 from strew.api.progress import ProgressHandlers
@@ -71,8 +72,9 @@ from strew.errors import (
 )
 from strew.fleet import FleetKey
 from strew.logs import Logger
+from strew.protocol.history import is_history
 from strew.protocol.messages import PeerId
-from strew.protocol.publication import Publication, Signature, is_withdrawn
+from strew.protocol.publication import Publication, Signature, is_withdrawn, stand_in_for
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.tasks import Work, in_detached_thread, in_thread, running
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
@@ -245,6 +247,7 @@ class Tracker:
         return {
             **FleetHandlers(self.fleet, self.observer.swarm, clients=clients).handlers(),
             **NameHandlers(self, self.gate).handlers(),
+            **HistoryHandlers(self.fleet, self, self.gate, clients).handlers(),
             **ProgressHandlers(self.observer, self.feed, has_publications=True).handlers(),
             **AnnounceHandlers(self, self.gate).handlers(),
         }
@@ -528,11 +531,16 @@ class Tracker:
             await self.put_manifest(artifact, await self.fleet.gossip.manifest(artifact))
 
     async def withdraw(
-        self, reference: str, on_change: OnChange | None = None, *, draft: bool = False
+        self,
+        reference: str,
+        on_change: OnChange | None = None,
+        *,
+        draft: bool = False,
+        text: str = "",
     ) -> Publication:
-        known = self.fleet.to_withdraw(reference, draft=draft)
+        known = stand_in_for(reference) if text else self.fleet.to_withdraw(reference, draft=draft)
         above = self.fleet.newest_by_gossip()
-        event = WithdrawAsked(known, draft, above)
+        event = WithdrawAsked(known, draft, above, text)
         withdrawn, is_new = await self._change(lambda: self._decided(event))
         if is_new and on_change is not None:
             on_change(withdrawn)
@@ -640,6 +648,9 @@ class Tracker:
             await self._enrol(artifact, others)
             while self.feed.is_sending:
                 await asyncio.sleep(0)
+        if is_history(publication.reference):
+            _log.debug("history saved", reference=publication.reference)
+            return
         _log.info(
             "withdrawn" if is_withdrawn(publication) else "published",
             reference=publication.reference,

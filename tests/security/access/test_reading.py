@@ -103,6 +103,9 @@ def paths(limited: Limited) -> Iterator[tuple[str, str, bool]]:
         elif "{tag}" in path:
             for name in ("app/1", "app/both", "secret/1", "secret/both", "secret/none"):
                 yield row.op, path.replace("{name:.+}/{tag}", name), SECRET in name
+        elif "{name:.+}" in path:
+            for name in ("app", "secret"):
+                yield row.op, path.replace("{name:.+}", name), SECRET in name
         else:
             yield row.op, path, False
 
@@ -166,7 +169,7 @@ def test_events_are_only_those_of_its_names(limited: Limited) -> None:
 def test_it_can_change_nothing(limited: Limited) -> None:
     for row in ROUTES:
         if not isinstance(row.admits, Pass) and row.method == "POST":
-            path = row.path.replace("{name:.+}/{tag}", "app/1")
+            path = row.path.replace("{name:.+}/{tag}", "app/1").replace("{name:.+}", "app")
             assert limited.ask("serve", path, data=b"{}").status == 403, row.op
 
 

@@ -94,6 +94,7 @@ class Process:
         path = (
             path.replace("{node}", "0" * 32)
             .replace("{name:.+}/{tag}", "app/1")
+            .replace("{name:.+}", "app")
             .replace("{path:.*}", "app.bin")
             .replace("{url:.+}", "http://127.0.0.1/")
         )
@@ -252,7 +253,7 @@ def refusal(row: Route, credential: Credential, *, signed_only: bool = False) ->
         return wrong
     if signed_only and isinstance(credential.shown, str) and row.admits != READ:
         return 403
-    if not credential.reads and ("{id}" in row.path or "{tag}" in row.path):
+    if not credential.reads and ("{id}" in row.path or "{name:" in row.path):
         return None if row.op == "transfer" else 403
     return 403 if row.scoped and not credential.names else None
 
@@ -307,7 +308,7 @@ async def test_a_certificate_limits_what_any_token_reads(tmp_path: Path) -> None
         for row in server.rows():
             if isinstance(row.admits, Pass) and row.admits is not Pass.FILES:
                 continue
-            about = "{id}" in row.path or "{tag}" in row.path
+            about = "{id}" in row.path or "{name:" in row.path
             limited = about and row.op not in ("transfer", "upload", "take")
             is_open = row.admits is Pass.FILES or Role.NODE in row.admits
             is_refused = row.op in ("gossip", "reading", "lease", "copy", "import-model")

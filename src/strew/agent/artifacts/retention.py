@@ -122,6 +122,7 @@ class Retention:
         self._deleter = deleter
         self._space = space
         self._repairs = repairs
+        versions.on_success = self._on_success
         self._due = asyncio.Event()
         self._checking = asyncio.Lock()
         self._pushes: dict[ArtifactId, _Push] = {}
@@ -132,6 +133,10 @@ class Retention:
         self._uses: Uses | None = None
         self._uses_s = 0.0
         """When that was read."""
+
+    def _on_success(self) -> None:
+        if self._versions.is_limited:
+            self._due.set()
 
     # --- events ----------------------------------------------------------------------------------
 
@@ -379,6 +384,9 @@ class Retention:
         if self._tracker is not None:
             for artifact in self._versions.surplus():
                 for record in names.of_artifact(artifact):
+                    named = self._names.index().of_artifact(artifact)
+                    if any(is_pointer(other.reference) for other in named):
+                        break  # it was activated since the versions were judged
                     with contextlib.suppress(NotFoundError):  # it was withdrawn already
                         await self._tracker.withdraw(record.reference)
         return marked

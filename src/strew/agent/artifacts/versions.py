@@ -6,10 +6,11 @@ that were in use successfully. Whatever the settings are, these versions are kep
 
     the newest
     each that is active on some machine
-    the one to which `strew rollback` leads
+    the one to which `strew rollback` leads, if a version was ever activated
+    the one before that, until the active one has proved itself
     the last one whose command succeeded, or that was installed where no command is set
 
-A version that is published again counts as newest.
+A version that is published or activated again counts as newest.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import asyncio
 import heapq
 import math
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from operator import itemgetter
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -29,9 +30,10 @@ from strew.agent.artifacts.safe_clock import SavedClock
 from strew.api.turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import name_of
+from strew.protocol.history import history_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import ArtifactText, Publication, is_withdrawn, named_s
-from strew.protocol.releases import RELEASES_MAX, Deleted, is_pointer
+from strew.protocol.releases import CURRENT, RELEASES_MAX, Deleted, is_pointer, is_previous
 from strew.settings.settings import Settings
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
@@ -75,6 +77,8 @@ class Versions:
         """By NAME, the versions that were in use successfully."""
         for name, versions in self._by_name.items():
             self._good[name] = {version.artifact for version in versions if version.is_good}
+        self.on_success: Callable[[], None] = lambda: None
+        """Called when a version is first known to be good: an earlier one may be surplus now."""
         self._updating = asyncio.Lock()
         self._revision: int | None = None
         """The revision of the names at the last `update`."""
@@ -126,6 +130,7 @@ class Versions:
         if artifact not in good:
             good.add(artifact)
             self._due.add(name)
+            self.on_success()
 
     # --- which are kept --------------------------------------------------------------------------
 
@@ -161,6 +166,8 @@ class Versions:
             for record in records
             if not is_withdrawn(record) and is_pointer(record.reference)
         }
+        if any(r.reference == f"{name}:{CURRENT}" and not is_withdrawn(r) for r in records):
+            kept.update(self._for_rollbacks(name, records))
         versions = self._versions_named(name, records)
         kept.update([version.artifact for version in versions if version.is_good][:1])
         newer_s = math.inf
@@ -187,6 +194,21 @@ class Versions:
                 if not counts[artifact]:
                     del counts[artifact]
 
+    def _for_rollbacks(self, name: str, records: Collection[Publication]) -> list[ArtifactId]:
+        """The earlier versions that the history of a NAME needs. If the active version turns out to
+        be bad, the one after the next rollback is needed too; it is not fetched again for that."""
+        here = {version.artifact for version in self._by_name.get(name, ())}
+        history = history_of(records, here)
+        earlier = [ArtifactId(entry.artifact) for entry in history.earlier()]
+        active = history.active
+        has_proved = (
+            active is not None
+            and active.artifact in self._good.get(name, ())
+            and active.result != "failed"
+            and not history.trial
+        )
+        return earlier[:1] + [other for other in earlier[1:2] if other in here and not has_proved]
+
     def _versions_named(self, name: str, records: Collection[Publication]) -> list[Version]:
         """Recorded and present versions of a NAME: each artifact once, the newest first."""
         found = {version.artifact: version for version in self._by_name.get(name, ())}
@@ -197,10 +219,10 @@ class Versions:
                 found.pop(record.artifact, None)
         for record in records:
             known = found.get(record.artifact)
-            if not is_withdrawn(record) and (known is None or known.version < record.version):
-                found[record.artifact] = Version(
-                    record.version, record.published_s, record.artifact
-                )
+            # `previous` comes just before `current`, and must not displace what that will name
+            version = 0 if is_previous(record.reference) else record.version
+            if not is_withdrawn(record) and (known is None or known.version < version):
+                found[record.artifact] = Version(version, record.published_s, record.artifact)
         versions = [
             msgspec.structs.replace(version, is_good=version.artifact in good)
             for version in found.values()

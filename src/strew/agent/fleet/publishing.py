@@ -29,7 +29,7 @@ from strew.discovery.announce.records import ArtifactFacts
 from strew.errors import DeniedError, UnavailableError
 from strew.node import PublishedHere
 from strew.protocol.messages import swarm_key_of
-from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.publication import Publication, is_withdrawn, stand_in_for
 from strew.tasks import in_thread
 from strew.tracker.fleet import FleetView
 
@@ -86,10 +86,15 @@ class GossipPublisher:
         return published
 
     async def withdraw(
-        self, reference: str, on_change: OnChange | None = None, *, draft: bool = False
+        self,
+        reference: str,
+        on_change: OnChange | None = None,
+        *,
+        draft: bool = False,
+        text: str = "",
     ) -> Publication:
-        known = self._fleet.to_withdraw(reference, draft=draft)
-        withdrawn = withdrawal_of(known, newest_version(self._fleet.index), clocks.unix_s())
+        known = stand_in_for(reference) if text else self._fleet.to_withdraw(reference, draft=draft)
+        withdrawn = withdrawal_of(known, newest_version(self._fleet.index), clocks.unix_s(), text)
         if draft:
             return withdrawn
         signed = self._spread_signed(self._trusting.signatory.sign_withdrawal(withdrawn))

@@ -44,7 +44,7 @@ from strew.logs import Logger
 from strew.node import Obtain
 from strew.protocol.messages import StateChanged
 from strew.protocol.name_index import NameIndex, rank
-from strew.protocol.publication import Publication
+from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_pointer, version_in
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
@@ -178,7 +178,11 @@ class Follower:
         known = self._refused.get(reference)
         if known is not None and rank(known) >= rank(publication):
             return
-        if publication.name and follows(self._patterns, reference):
+        if (
+            publication.name
+            and not is_withdrawn(publication)
+            and follows(self._patterns, reference)
+        ):
             self._refused[reference] = publication
             self.names_changed()
 

@@ -141,7 +141,10 @@ class Trusting:
             return
         self._refused[key] = None
         self.on_refusal(refusal.kind)
-        _log.warning("name refused", reason=refusal.message, artifact=publication.artifact)
+        # gossip, trackers and saved names each bring records that have been replaced meanwhile; if
+        # the newer record is missing, the follower warns that it cannot download
+        log = _log.debug if refusal.kind == "older" else _log.warning
+        log("name refused", reason=refusal.message, artifact=publication.artifact)
 
     def shared_anchors(self) -> list[Anchor]:
         """The keys that a joining machine should trust: that of this process, if it has one, and

@@ -26,8 +26,10 @@ from strew.errors import UsageError
 app = command_app(
     "rollback",
     "Activate the version of a NAME that was active before, on all machines.\n\n"
-    "They still have it, so nothing is downloaded. A rollout in waves that has not reached all "
-    "machines is undone. Run it again to return to the newer version.",
+    "Versions that have failed or were removed are skipped. Machines with --layout releases still "
+    "have it, so they download nothing. A rollout in waves that has not reached all machines is "
+    "undone. Run it again to return to the newer version, or with --further to go further back. "
+    "'strew show NAME --history' says where it leads.",
 )
 
 
@@ -36,6 +38,9 @@ async def rollback(
     name: Annotated[str, Parameter(name="NAME", help="Name without a tag, such as app.")],
     /,
     *,
+    further: Annotated[
+        bool, flag("--further", "After a rollback, go further back, not to the newer version.")
+    ] = False,
     fail_if_away: Annotated[bool, AWAY_FLAG] = False,
     within: Annotated[Text, flag("--deadline", "Give up after this long, such as 10m.")] = None,
     client: ClientFlags = ClientFlags(),
@@ -52,4 +57,6 @@ async def rollback(
     word = parse_name(name, LATEST).name
     settings = configuration("client", file, client, publisher, signing).settings
     async with interruptible(), deadline(deadline_in(within)) as limit:
-        return await run_rollback(word, settings, out, limit, fails_if_away=fail_if_away)
+        return await run_rollback(
+            word, settings, out, limit, fails_if_away=fail_if_away, further=further
+        )

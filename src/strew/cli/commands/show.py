@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from strew import clocks
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ClientFlags,
@@ -19,6 +20,7 @@ from strew.cli.inputs.flags import (
 from strew.cli.inputs.own_node import configuration_beside_node
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
+from strew.cli.views.history import history_facts, history_lines
 from strew.cli.views.report import report_lines
 from strew.cli.views.signers import (
     ShownSignature,
@@ -30,13 +32,14 @@ from strew.cli.views.signers import (
 )
 from strew.client.connection import Found, connected, display_trust, resolve, trackers_of
 from strew.client.fleetkey import fleet_key
+from strew.client.history import read_history
 from strew.client.status import reference_in
 from strew.client.text import counted
 from strew.content.listing import Entry, encoded
 from strew.content.manifest import Manifest
 from strew.content.paths import printable
-from strew.content.reference import Address, Reference
-from strew.errors import DiskError
+from strew.content.reference import Address, Link, Name, Reference
+from strew.errors import DiskError, NotFoundError, UsageError
 from strew.fleet import FleetKey
 from strew.protocol.prefetches import image_size_in
 from strew.settings.quantity import format_size
@@ -62,6 +65,10 @@ async def show(
     report: Annotated[
         bool, flag("--report", "Show what slowed down its last transfer to the fleet.")
     ] = False,
+    history: Annotated[
+        bool,
+        flag("--history", "List the last activations of a NAME, and where a rollback leads."),
+    ] = False,
     recording: Annotated[
         Text,
         flag(
@@ -73,9 +80,14 @@ async def show(
     file: ConfigFlags = ConfigFlags(),
     out: Output = Output(),
 ) -> None:
-    """Show the artifact, its files' URLs, or the report of its transfer."""
+    """Show the artifact, its files' URLs, the report of its transfer, or a NAME's history."""
     settings = configuration_beside_node("client", file, client, reference=reference).settings
     wanted = await reference_in(reference, settings)
+    if history:
+        if url or report or recording is not None:
+            raise UsageError("--history does not go with --url, --report or --recording")
+        await _show_history(settings, wanted, out)
+        return
     if report or recording is not None:
         await _show_report(settings, wanted, recording, out)
         return
@@ -100,6 +112,20 @@ async def show(
         manifest_signers=facts_of(signed.manifest),
         **({"urls": addresses} if url else {}),
     )
+
+
+async def _show_history(settings: Settings, wanted: Reference, out: Output) -> None:
+    if not isinstance(wanted, Name | Link):
+        raise UsageError("an artifact has no history", hint="strew show NAME --history")
+    name = (wanted.name if isinstance(wanted, Link) else wanted).name
+    async with connected(settings, wanted) as tracker:
+        history, problem = await read_history(tracker, name)
+    if problem:
+        out.warn(f"only the active version and the one before are known: {problem}")
+    if not history.activations:
+        raise NotFoundError(f"no activation of {name} is known", hint="see 'strew ls'")
+    out.lines(history_lines(name, history, clocks.unix_s()))
+    out.result(**history_facts(name, history))
 
 
 async def _show_report(

@@ -73,11 +73,12 @@ class RecordGiven(msgspec.Struct, frozen=True):
 
 class WithdrawAsked(msgspec.Struct, frozen=True):
     """Withdraw the name whose current record is `present`. `draft` and `above` as in
-    PublishAsked."""
+    PublishAsked, `text` as in `withdrawal_of`."""
 
     present: Publication
     draft: bool = False
     above: int = 0
+    text: str = ""
 
 
 def next_version(last: int, now_s: float) -> int:
@@ -158,7 +159,7 @@ def record(event: RecordGiven, view: RegistryView, now: float) -> Decision:
 
 def withdraw(event: WithdrawAsked, view: RegistryView, now: float, signatory: Signer) -> Decision:
     """Decide on a WithdrawAsked."""
-    draft = withdrawal_of(event.present, max(view.last_version(), event.above), now)
+    draft = withdrawal_of(event.present, max(view.last_version(), event.above), now, event.text)
     return Decision(draft) if event.draft else _stored(signatory.sign_withdrawal(draft), view)
 
 
@@ -175,18 +176,19 @@ def draft_of(reference: str, facts: ArtifactFacts, version: int, published_s: fl
     )
 
 
-def withdrawal_of(present: Publication, last: int, now_s: float) -> Publication:
+def withdrawal_of(present: Publication, last: int, now_s: float, text: str = "") -> Publication:
     """An unsigned record that withdraws the name of `present`. `last` is the highest version so
     far.
 
     It has no file name. Nodes find newer versions of a file by its name, so they could take the
-    withdrawal for a newer version of a file that another name has published."""
+    withdrawal for a newer version of a file that another name has published. That field is free for
+    the `text` of a history (strew.protocol.history)."""
     return msgspec.structs.replace(
         present,
         version=next_version(last, now_s),
         published_s=now_s,
         expires_s=TAKEN_BACK_S,
-        name="",
+        name=text,
         signatures=(),
     )
 

@@ -44,6 +44,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(("artifact", "manifest", "envelope", "contents", "files"), Rule("id")),
     **dict.fromkeys(("swarm", "board", "report", "gossip-swarm"), Rule("id")),
     "resolve": Rule("name"),
+    **dict.fromkeys(("history", "save-history"), Rule("name", cuts=False)),
     # for members and publishers whose certificate is limited
     **dict.fromkeys(("announce", "fetch"), Rule(nameless=True)),
     **dict.fromkeys(("telemetry", "certify", "probe"), Rule(cuts=False)),

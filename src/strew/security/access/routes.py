@@ -100,6 +100,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", f"{_V1}/nodes", "nodes", READ),
     Route("GET", f"{_V1}/members", "members", READ),
     Route("GET", f"{_V1}/releases", "releases", READ),
+    Route("GET", f"{_V1}/histories/{{name:.+}}", "history", READ),
     Route("GET", f"{_V1}/targets", "targets", READ),
     Route("GET", f"{_V1}/nodes/{{node}}", "machine", READ),
     Route("GET", f"{_V1}/events", "events", READ, held=True),
@@ -138,6 +139,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("PUT", f"{_V1}/names/{_NAME}", "publish", PUBLISH, scoped=True),
     Route("POST", f"{_V1}/names/{_NAME}", "check", PUBLISH, scoped=True),
     Route("DELETE", f"{_V1}/names/{_NAME}", "withdraw", PUBLISH, scoped=True),
+    Route("PUT", f"{_V1}/histories/{{name:.+}}", "save-history", PUBLISH, scoped=True),
     # for administrators, and joining
     Route("GET", f"{_V1}/tokens", "tokens", ADMIN),
     Route("POST", f"{_V1}/tokens", "token-new", ADMIN),

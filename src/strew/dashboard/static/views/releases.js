@@ -4,7 +4,7 @@ import { link } from "../live/route.js";
 import { useAsked } from "../live/watching.js";
 import { Copy, strew } from "../parts/copy.js";
 import * as format from "../parts/format.js";
-import { html } from "../parts/html.js";
+import { html, useState } from "../parts/html.js";
 import { Bar, MachineName, Panel, State, Table, Trouble, Waiting } from "../parts/pieces.js";
 
 const LOOK_MS = 1000;
@@ -19,7 +19,7 @@ export function Releases() {
     <header class="page">
       <div>
         <h1>Releases</h1>
-        <p class="sub">the versions that are active on machines with <code>--layout releases</code></p>
+        <p class="sub">the versions that are active after an activation or a rollback</p>
       </div>
       <${Copy} command=${strew("status")} path="releases" />
     </header>
@@ -58,7 +58,44 @@ function Release({ release, machines }) {
       ]}
     />
     <${Versions} name=${release.name} machines=${machines} />
+    <${History} name=${release.name} />
   <//>`;
+}
+
+// It is asked for only while it is open: a fleet may have thousands of names.
+function History({ name }) {
+  const [isOpen, setOpen] = useState(false);
+  const { value, error } = useAsked(isOpen ? `histories/${name}?held=1` : "", MACHINES_MS);
+  return html`<details class="on" onToggle=${(event) => setOpen(event.currentTarget.open)}>
+    <summary>History</summary>
+    ${value ? html`<${Activations} name=${name} report=${value} />` : error && html`<p class="empty">${error.message}</p>`}
+  </details>`;
+}
+
+function Activations({ name, report }) {
+  const rows = report.history.activations.map((entry, place) => ({ ...entry, place })).reverse();
+  const active = rows.find((entry) => !entry.partial);
+  const way = rows.find((entry) => !entry.partial && entry.artifact === report.rollback);
+  const remarks = (entry) =>
+    [
+      (entry === active || entry === rows[0]) && "active",
+      entry.partial && "some waves only",
+      entry.rolled_back && "rolled back",
+      entry.removed && "removed",
+      entry === way && "rollback leads here",
+    ].filter(Boolean);
+  const version = (entry) => entry.tag || format.shortId(entry.artifact);
+  return html`<${Table}
+    label=${`history of ${name}`}
+    rows=${rows}
+    keyOf=${(entry) => entry.place}
+    columns=${[
+      ["Version", (entry) => (entry.removed ? version(entry) : html`<a href=${link("transfer", entry.artifact)}>${version(entry)}</a>`), "named"],
+      ["Result", (entry) => (entry.result === "unknown" ? "unknown" : html`<${State} state=${entry.result === "failed" ? "failed" : "done"} />`)],
+      ["Note", (entry) => remarks(entry).join(", "), "text"],
+      ["Activated", (entry) => format.ago(entry.activated_s), "number"],
+    ]}
+  />`;
 }
 
 function Failures({ wave, machines }) {

@@ -1,0 +1,113 @@
+"""Reading and saving the history of a NAME (strew.protocol.history)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING
+
+import msgspec
+from aiohttp import web
+
+from strew.api.bodies import body_of
+from strew.api.gate import Gate, Handler, limit_of_caller, reference_of
+from strew.api.responses import json_response
+from strew.api.values import HELD, HistoryReport, HistoryRequest, NodeReport, PublishRequest
+from strew.discovery.announce.patterns import name_of
+from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
+from strew.errors import DeniedError, UnavailableError, UsageError
+from strew.protocol.history import HISTORY, history_of
+from strew.protocol.name_index import NameIndex
+from strew.protocol.publication import NOTHING, Publication, is_withdrawn
+
+if TYPE_CHECKING:
+    from strew.api.client import Clients
+    from strew.api.fleet import Fleet
+    from strew.api.names import Publisher
+
+
+def history_report(
+    name: str, names: NameIndex, nodes: Iterable[NodeReport], stored: Collection[str]
+) -> HistoryReport:
+    """The history of a NAME, with the result that `nodes` report for its last activation."""
+    history = history_of(names.of_name(name), stored).with_result(
+        release
+        for node in nodes
+        if node.deployment is not None
+        for release in node.deployment.releases
+        if release.name == name
+    )
+    way = history.way_back()
+    return HistoryReport(
+        history=history,
+        rollback=way.artifact if way is not None else "",
+        record=names.get(f"{name}:{HISTORY}"),
+    )
+
+
+class HistoryHandlers:
+    """Without `clients` no node is asked what is active on it."""
+
+    def __init__(
+        self, fleet: Fleet, publisher: Publisher, gate: Gate, clients: Clients | None
+    ) -> None:
+        self._fleet = fleet
+        self._publisher = publisher
+        self._gate = gate
+        self._clients = clients
+        self._saving = asyncio.Lock()
+
+    def handlers(self) -> dict[str, Handler]:
+        """By op of strew.security.access.routes."""
+        return {"history": self._history, "save-history": self._save}
+
+    async def _history(self, request: web.Request) -> web.Response:
+        name = name_of(reference_of(request))
+        if (limit := limit_of_caller()) is not None:
+            limit.check("history", None, f"{name}:*")  # it tells of all tags
+        nodes: Iterable[NodeReport] = ()
+        stored: list[str] = []
+        activations = history_of(self._gate.names().of_name(name)).activations
+        if activations and self._clients is not None:
+            nodes = await self._fleet.deployments(self._clients)
+        elif activations:
+            nodes = self._fleet.nodes()
+        if HELD in request.query and any(e.removed and not e.tag for e in activations):
+            stored = [report.artifact for report in await self._fleet.artifacts() if report.held]
+        return json_response(history_report(name, self._gate.names(), nodes, stored))
+
+    async def _save(self, request: web.Request) -> web.Response:
+        reference = reference_of(request)
+        body = await body_of(request, CONTROL_BODY_BYTES_MAX)
+        asked = decoded(body, _decoder, "history")
+        record = asked.record
+        if record is not None and not (
+            is_withdrawn(record)
+            and (record.reference, record.artifact, record.name) == (reference, NOTHING, asked.text)
+        ):
+            raise UsageError(f"the record is not this history of {name_of(reference)}")
+
+        def note(_saved: Publication) -> None:
+            self._gate.note(request, "history", reference=reference)
+
+        async with self._saving:
+            present = self._gate.names().get(reference)
+            if present is not None and not is_withdrawn(present):
+                raise DeniedError(
+                    f"{reference} is a version, but that tag is kept for the history",
+                    hint=f"strew rm {reference}",
+                )
+            if (present.version if present is not None else 0) != asked.after:
+                raise UnavailableError(
+                    f"the history of {name_of(reference)} has changed meanwhile",
+                    hint="read it again",
+                )
+            if record is not None:
+                handed_in = PublishRequest(NOTHING, record=record)
+                return json_response(await self._publisher.publish(reference, handed_in, note))
+            return json_response(
+                await self._publisher.withdraw(reference, note, draft=asked.draft, text=asked.text)
+            )
+
+
+_decoder = msgspec.json.Decoder(HistoryRequest)

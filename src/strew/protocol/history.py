@@ -1,0 +1,283 @@
+"""The history of a NAME: its last activations with their results, and where a rollback leads.
+
+The history is saved as the withdrawn name `NAME:strew.history`, in the field for the file name. So
+it is signed, spread and stored like any name, also by released versions, and nothing is downloaded
+for it.
+
+That record may lag behind. What is active now follows from the other names
+(strew.protocol.releases), and `history_of` adds it. So a command may be killed at any point,
+released commands may take turns with it, and a NAME that is pushed only once needs no record.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+import struct
+from collections.abc import Iterable, Sequence
+from typing import Annotated, Final, Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from strew.content.digest import ARTIFACT_ID_PREFIX
+from strew.protocol.name_index import rank
+from strew.protocol.publication import Count, Publication, is_withdrawn
+from strew.protocol.releases import CURRENT, PREVIOUS, Release, is_active_name, is_pointer
+
+HISTORY: Final = "strew.history"
+"""The tag of the record."""
+
+ACTIVATIONS_MAX: Final = 10
+"""As many as fit into the 255 characters of a file name."""
+
+Result = Literal["unknown", "succeeded", "failed"]
+"""`failed`: the hook has failed on at least half of the machines on which it ended, or the rollout
+undid itself. `unknown`: no machine has reported a result."""
+
+_RESULTS: Final[tuple[Result, ...]] = ("unknown", "succeeded", "failed")
+
+_ID_BYTES: Final = 12
+"""The record has only the beginning of each artifact's id. To make another artifact that begins
+alike takes 2**96 attempts."""
+
+_ENTRY: Final = struct.Struct(f">{_ID_BYTES}s5sB")
+"""An activation: the beginning of the id, unix seconds, and the result with two flags."""
+
+_RESULT_MASK, _PARTIAL, _ROLLED_BACK = 3, 4, 8
+_STAGING, _TRIAL = 1, 2
+
+TEXT_PATTERN: Final = rf"^h([0-3])[.]((?:[A-Za-z0-9_-]{{24}}){{0,{ACTIVATIONS_MAX}}})\Z"
+"""A saved history: its flags, and its entries in base64, the oldest first."""
+
+_TEXT: Final = re.compile(TEXT_PATTERN)
+
+_ShortId = Annotated[str, msgspec.Meta(pattern=r"^blake3:[0-9a-f]{24}(?:[0-9a-f]{40})?\Z")]
+
+
+class Activation(msgspec.Struct, frozen=True, kw_only=True):
+    """A version became active at `activated_s`, in unix time: on all machines, or if it is
+    `partial`, on some waves only. `rolled_back`: a rollback has left it for an earlier version.
+
+    `tag` is empty if the tag was moved. A `removed` version was unpublished, or has lost its tag
+    and is stored nowhere; then only the beginning of `artifact` may be known."""
+
+    artifact: _ShortId
+    activated_s: Count
+    result: Result = "unknown"
+    partial: bool = False
+    rolled_back: bool = False
+    tag: Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9._-]{0,128}\Z")] = ""
+    removed: bool = False
+
+    def is_of(self, artifact: str) -> bool:
+        """Whether this is an activation of that artifact."""
+        return _short(self.artifact) == _short(artifact)
+
+
+class History(msgspec.Struct, frozen=True, kw_only=True):
+    """The activations of a NAME, the oldest first; the last one is in force.
+
+    `staging`: the newest version was staged, so it is not active without `NAME:current`. `trial`: a
+    rollout has begun, and has not ended."""
+
+    activations: Annotated[tuple[Activation, ...], msgspec.Meta(max_length=ACTIVATIONS_MAX)] = ()
+    staging: bool = False
+    trial: bool = False
+
+    # --- where a rollback leads ------------------------------------------------------------------
+
+    @property
+    def active(self) -> Activation | None:
+        """The last activation on all machines."""
+        return next((entry for entry in reversed(self.activations) if not entry.partial), None)
+
+    def earlier(self, *, further: bool = False) -> list[Activation]:
+        """The other versions that were active on all machines and are fit for it, the last first.
+
+        A version that a rollback has left counts only if it was the last of them, so that a second
+        rollback undoes the first. With `further` it does not count at all."""
+        last: dict[str, Activation] = {}
+        for entry in reversed(self.activations):
+            if not entry.partial:
+                last.setdefault(_short(entry.artifact), entry)
+        return [
+            entry
+            for place, entry in enumerate(list(last.values())[1:])
+            if entry.result != "failed" and not entry.removed
+            if not entry.rolled_back or (place == 0 and not further)
+        ]
+
+    def way_back(self, *, further: bool = False) -> Activation | None:
+        """Where a rollback leads. After a partial rollout, that is what the other machines have."""
+        if self.activations and self.activations[-1].partial:
+            return self.active
+        return next(iter(self.earlier(further=further)), None)
+
+    # --- changes ---------------------------------------------------------------------------------
+
+    def activating(self, artifact: str, at_s: float, *, partial: bool = False) -> History:
+        """With one more activation. One of the same version as the last continues that."""
+        entries = list(self.activations)
+        if entries and entries[-1].is_of(artifact):
+            entries[-1] = replace(entries[-1], partial=partial and entries[-1].partial)
+        else:
+            entries.append(Activation(artifact=artifact, activated_s=int(at_s), partial=partial))
+        longer = replace(self, activations=tuple(entries))
+        if len(entries) <= ACTIVATIONS_MAX:
+            return longer
+        # a row of failures must not push out the versions that a rollback needs
+        needed = (longer.active, *longer.earlier()[:2], longer.way_back(further=True))
+        del entries[next(n for n, old in enumerate(entries) if all(old is not e for e in needed))]
+        return replace(self, activations=tuple(entries))
+
+    def marking(self, artifact: str, *, rolled_back: bool, failed: bool = False) -> History:
+        """With these marks on the last activation, if it is one of this artifact."""
+        if not (self.activations and self.activations[-1].is_of(artifact)):
+            return self
+        last = self.activations[-1]
+        result = "failed" if failed else last.result
+        return self._ending_with(replace(last, rolled_back=rolled_back, result=result))
+
+    def with_result(self, releases: Iterable[Release]) -> History:
+        """With the result of the last activation, by what machines report of this NAME. Without
+        reports the saved result stays."""
+        if not self.activations:
+            return self
+        last = self.activations[-1]
+        states = [release.state for release in releases if last.is_of(release.artifact)]
+        failed, done = states.count("failed"), states.count("done")
+        if not (failed or done):
+            return self
+        return self._ending_with(replace(last, result="succeeded" if failed < done else "failed"))
+
+    def _ending_with(self, last: Activation) -> History:
+        return replace(self, activations=(*self.activations[:-1], last))
+
+    # --- the record ------------------------------------------------------------------------------
+
+    def text(self) -> str:
+        """What the record holds."""
+        raw = b"".join(
+            _ENTRY.pack(
+                bytes.fromhex(_short(entry.artifact).removeprefix(ARTIFACT_ID_PREFIX)),
+                entry.activated_s.to_bytes(5),
+                _RESULTS.index(entry.result)
+                | _PARTIAL * entry.partial
+                | _ROLLED_BACK * entry.rolled_back,
+            )
+            for entry in self.activations
+        )
+        flags = _STAGING * self.staging | _TRIAL * self.trial
+        return f"h{flags}.{base64.urlsafe_b64encode(raw).decode()}"
+
+
+def parse_history(text: str) -> History | None:
+    """The history that a record holds; None if it holds none."""
+    found = _TEXT.match(text)
+    if found is None:
+        return None
+    entries = tuple(
+        Activation(
+            artifact=ARTIFACT_ID_PREFIX + start.hex(),
+            activated_s=int.from_bytes(time),
+            result=_RESULTS[(flags & _RESULT_MASK) % len(_RESULTS)],
+            partial=bool(flags & _PARTIAL),
+            rolled_back=bool(flags & _ROLLED_BACK),
+        )
+        for start, time, flags in _ENTRY.iter_unpack(base64.urlsafe_b64decode(found[2]))
+    )
+    flags = int(found[1])
+    return History(activations=entries, staging=bool(flags & _STAGING), trial=bool(flags & _TRIAL))
+
+
+def is_history(reference: str) -> bool:
+    """Whether this name holds the history of its NAME."""
+    return reference.endswith(f":{HISTORY}")
+
+
+def history_of(records: Iterable[Publication], stored: Iterable[str] = ()) -> History:
+    """The history of a NAME, from the records of all its tags, withdrawn ones included. `stored`
+    are artifacts that can be activated although they have no tag."""
+    by_tag = {record.reference.rpartition(":")[2]: record for record in sorted(records, key=rank)}
+    record = by_tag.pop(HISTORY, None)
+    saved = parse_history(record.name) if record is not None else None
+    describe = _Describer(by_tag, stored)
+    history = describe(saved or History())
+    present = {tag: record for tag, record in by_tag.items() if not is_withdrawn(record)}
+    current = present.get(CURRENT)
+    if current is not None:
+        bases = [current]
+    elif history.staging:
+        bases = []
+    else:  # machines install each version as it is pushed
+        versions = [r for r in present.values() if r.name and not is_pointer(r.reference)]
+        bases = versions[-1 if saved is not None else -ACTIVATIONS_MAX :]
+    if current is not None and (previous := present.get(PREVIOUS)) is not None:
+        # a `previous` that is newer than `current` belongs to an activation that is under way
+        is_news = record is None or current.version > max(previous.version, record.version)
+        history = _with_previous(history, previous, current) if is_news else history
+    wave = _wave_in_force(list(present.values()), bases)
+    for base in bases:
+        active = history.active
+        if active is None or not active.is_of(base.artifact):
+            history = history.activating(base.artifact, base.published_s)
+        elif wave is None and history.activations[-1].partial:  # the waves were withdrawn
+            at_s = max(r.published_s for r in by_tag.values() if is_active_name(r.reference))
+            history = history.activating(base.artifact, at_s)
+    if wave is not None:
+        history = history.activating(wave.artifact, wave.published_s, partial=True)
+    return describe(history)
+
+
+def _wave_in_force(
+    present: Sequence[Publication], bases: Sequence[Publication]
+) -> Publication | None:
+    """The last pointer, if it activates another version on some machines than the last of `bases`
+    does on all."""
+    pointer = next((r for r in reversed(present) if is_active_name(r.reference)), None)
+    is_same = pointer is not None and bases and pointer.artifact == bases[-1].artifact
+    return None if is_same else pointer
+
+
+def _with_previous(history: History, previous: Publication, current: Publication) -> History:
+    """Add what was active before `current`, if the record does not know it: a released command has
+    activated it, or one that could not save the history."""
+    known = [entry for entry in history.activations if entry.is_of(previous.artifact)]
+    way = history.activating(current.artifact, 0).way_back()
+    if previous.artifact == current.artifact or (way is not None and way.is_of(previous.artifact)):
+        return history
+    if known and (known[-1].removed or known[-1].result == "failed"):
+        return history
+    return history.activating(previous.artifact, previous.published_s)
+
+
+class _Describer:
+    """Completes activations with the whole id, the tag, and whether the version was removed."""
+
+    def __init__(self, by_tag: dict[str, Publication], stored: Iterable[str]) -> None:
+        self._known = {_short(artifact): (artifact, "", False) for artifact in stored}
+        # the last counts: a pointer, a removed version, a version; of several tags the oldest
+        for tag, record in sorted(
+            by_tag.items(),
+            key=lambda item: (
+                not is_pointer(item[1].reference),
+                not is_withdrawn(item[1]),
+                -item[1].version,
+            ),
+        ):
+            if not is_pointer(record.reference):
+                self._known[_short(record.artifact)] = record.artifact, tag, is_withdrawn(record)
+            elif not is_withdrawn(record):
+                self._known[_short(record.artifact)] = record.artifact, "", False
+
+    def __call__(self, history: History) -> History:
+        return replace(history, activations=tuple(map(self._described, history.activations)))
+
+    def _described(self, entry: Activation) -> Activation:
+        artifact, tag, removed = self._known.get(_short(entry.artifact), (entry.artifact, "", True))
+        return replace(entry, artifact=artifact, tag=tag, removed=removed)
+
+
+def _short(artifact: str) -> str:
+    return artifact[: len(ARTIFACT_ID_PREFIX) + 2 * _ID_BYTES]

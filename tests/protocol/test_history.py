@@ -1,0 +1,170 @@
+"""The history of a NAME, as it follows from its record and its other names."""
+
+import random
+
+import msgspec
+import pytest
+
+from strew.content.digest import ArtifactId
+from strew.discovery.announce.naming import withdrawal_of
+from strew.protocol.history import ACTIVATIONS_MAX, HISTORY, History, history_of, parse_history
+from strew.protocol.publication import Publication, stand_in_for
+from strew.protocol.releases import Release, ReleaseState
+
+
+def artifact(number: int) -> ArtifactId:
+    return ArtifactId("blake3:" + 32 * f"{number:02x}")
+
+
+def number_in(text: str) -> int:
+    return int(text[7:9], 16)
+
+
+class Names:
+    """The records of `app`."""
+
+    def __init__(self) -> None:
+        self.records: dict[str, Publication] = {}
+        self._version = 1000
+
+    def give(self, tag: str, number: int) -> None:
+        self._version += 1
+        self.records[tag] = Publication(
+            reference=f"app:{tag}",
+            artifact=artifact(number),
+            version=self._version,
+            size_bytes=1,
+            chunk_count=1,
+            published_s=self._version,
+            name="app.bin",
+        )
+
+    def withdraw(self, tag: str, text: str = "") -> None:
+        present = self.records.get(tag) or stand_in_for(f"app:{tag}")
+        self.records[tag] = withdrawal_of(present, self._version, 0.0, text)
+        self._version += 1
+
+    def save(self, history: History | None = None) -> None:
+        self.withdraw(HISTORY, (history or self.history()).text())
+
+    def push(self, tag: str, number: int) -> None:
+        self.save()
+        self.give(tag, number)
+
+    def history(self, *stored: int) -> History:
+        return history_of(self.records.values(), map(artifact, stored))
+
+
+def numbers(history: History) -> list[int]:
+    return [number_in(entry.artifact) for entry in history.activations]
+
+
+def way_of(history: History) -> int | None:
+    way = history.way_back()
+    return number_in(way.artifact) if way is not None else None
+
+
+def test_versions_that_were_only_pushed_need_no_record() -> None:
+    names = Names()
+    for number in range(1, 14):
+        names.give(str(number), number)
+    assert numbers(names.history()) == list(range(4, 14)) and way_of(names.history()) == 12
+
+
+def test_a_staged_version_was_never_active() -> None:
+    names = Names()
+    names.give("1", 1)
+    names.save(msgspec.structs.replace(names.history(), staging=True))
+    names.give("2", 2)
+    names.give("3", 3)
+    assert numbers(names.history()) == [1]
+    names.give("current", 3)
+    assert numbers(names.history()) == [1, 3]
+
+
+def test_a_version_whose_tag_has_moved_counts_while_it_is_stored() -> None:
+    names = Names()
+    for number in (1, 2, 3):
+        names.push("latest", number)
+    assert [way_of(names.history(*stored)) for stored in ((1, 2), (1,), ())] == [2, 1, None]
+    assert names.history(2).activations[1].artifact == artifact(2)
+
+
+def test_a_removed_version_is_skipped_although_previous_names_it() -> None:
+    names = Names()
+    for number in (1, 2, 3):
+        names.push(str(number), number)
+    names.give("previous", 2)
+    names.give("current", 3)
+    names.withdraw("2")
+    assert numbers(names.history()) == [1, 2, 3] and way_of(names.history(2)) == 1
+
+
+def test_what_released_commands_have_activated_is_added() -> None:
+    names = Names()
+    for number in (1, 2, 3, 4):
+        names.give(str(number), number)
+    names.give("current", 1)
+    names.save()
+    names.give("previous", 3)
+    names.give("current", 4)
+    assert numbers(names.history()) == [1, 3, 4]
+
+
+def test_a_rollout_that_has_reached_some_waves_is_never_a_way_back() -> None:
+    names = Names()
+    for number in (1, 2, 3):
+        names.give(str(number), number)
+    names.give("current", 1)
+    names.give("current.canary", 2)
+    names.save()
+    assert numbers(names.history()) == [1, 2] and way_of(names.history()) == 1
+    names.give("current", 3)
+    assert numbers(names.history()) == [1, 2, 3] and way_of(names.history()) == 1
+
+
+def test_a_row_of_failures_does_not_push_out_the_good_versions() -> None:
+    history = History().activating(artifact(1), 0).activating(artifact(2), 0)
+    for number in range(3, 40):
+        history = history.activating(artifact(number), 0)
+        history = history.marking(artifact(number), rolled_back=False, failed=True)
+    assert len(history.activations) == ACTIVATIONS_MAX
+    assert [number_in(entry.artifact) for entry in history.earlier()] == [2, 1]
+
+
+@pytest.mark.parametrize(
+    ("states", "result"),
+    [
+        (["running"], "unknown"),
+        (["done", "done", "failed"], "succeeded"),
+        (["done", "failed", "running"], "failed"),
+    ],
+)
+def test_the_result_is_that_of_most_machines(states: list[ReleaseState], result: str) -> None:
+    reports = [
+        Release(name="app", tag="1", artifact=artifact(number), version=1, state=state)
+        for number, state in [*((1, state) for state in states), (2, "done")]
+    ]
+    history = History().activating(artifact(1), 0).with_result(reports)
+    assert history.activations[0].result == history.with_result([]).activations[0].result == result
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_saving_changes_nothing_and_fits_a_record(seed: int) -> None:
+    rng, names = random.Random(seed), Names()
+    for _ in range(60):
+        tag = rng.choice(("1", "2", "3", "latest", "current", "previous", "current.canary"))
+        if tag in names.records and rng.random() < 0.2:
+            names.withdraw(tag)
+        else:
+            names.give(tag, rng.randint(1, 12))
+        before = names.history()
+        names.save()
+        assert names.history().text() == before.text()
+        saved = names.records[HISTORY]
+        assert msgspec.json.decode(msgspec.json.encode(saved), type=Publication) == saved
+
+
+@pytest.mark.parametrize("text", ["", "app.bin", "h9.", "h0.AAAA", "h0." + 264 * "A", "h0.\n"])
+def test_another_text_is_no_history(text: str) -> None:
+    assert parse_history(text) is None
