@@ -210,12 +210,24 @@ def delete_ours(
 
 def delete_installed(folder_fd: int, name: str, changes: Changes) -> tuple[str, ...]:
     """Delete an installed file or folder, except what is a user's. Returns the paths of that.
-    Raises OSError if a file cannot be deleted."""
+    Raises OSError if a file cannot be deleted.
+
+    A folder without files of users loses its name first, so that no program and no later start
+    finds a part of the version there."""
     inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
     left = changes.users_paths(folder_fd, name)  # first: chunks span files
+    doomed = name
+    if changes and not left and kind_in(folder_fd, name) == "dir":
+        old = hidden.of_inode(name, inode, hidden.OLD)
+        with contextlib.suppress(OSError):  # a mount point, or a lower layer of overlayfs
+            os.rename(name, old, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+            doomed = old
     if changes:
-        delete_ours_at(folder_fd, name, changes.by_mark_only())
-    if kind_in(folder_fd, name):
+        delete_ours_at(folder_fd, doomed, changes.by_mark_only())
+    if kind_in(folder_fd, doomed):
+        if doomed != name:  # a user has added a file just now
+            back = hidden.free_aside(folder_fd, name) if kind_in(folder_fd, name) else name
+            os.rename(doomed, back, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
         return tuple(path or name for path in left) or (name,)
     remove_in(folder_fd, hidden.of_inode(name, inode, hidden.MARK))
     return ()
