@@ -1,0 +1,88 @@
+"""After an outage "you need do nothing": the fleet converges, and takes the next version
+(docs/troubleshooting.md). No file of a user is lost, and what was removed leaves no files."""
+
+import time
+
+from tests.fleets.checkers.installed import NAMES, Installed
+from tests.fleets.checkers.names import possible
+from tests.fleets.checkers.reports import DESTROYING
+from tests.fleets.contents import Content
+from tests.fleets.fleet import Fleet
+from tests.fleets.operations import Operations
+
+CONVERGES_S = 400.0
+"""A node retries a failed transfer every five minutes at the latest."""
+
+
+class Ending:
+    def __init__(self, fleet: Fleet, installed: Installed, operations: Operations) -> None:
+        self._fleet, self._installed, self._operations = fleet, installed, operations
+
+    def converge(self) -> None:
+        fleet, pause_s = self._fleet, 1.0
+        end_s = fleet.now + CONVERGES_S
+        while (problem := self._problem()) and not fleet.violations:
+            if fleet.now >= end_s:
+                fleet.violated("converge", f"{CONVERGES_S:g} s after the last step, {problem}")
+            time.sleep(pause_s)
+            pause_s = min(1.5 * pause_s, 30.0)
+
+    def _problem(self) -> str:
+        fleet, now = self._fleet, self._fleet.now
+        listed, *others = [self._operations.listed([origin]) for origin in fleet.shape.origins]
+        if listed is None or any(other != listed for other in others):
+            return f"the origins list {[listed, *others]}"
+        for version in dict.fromkeys(push.version for push in fleet.records.of("push")):
+            content = fleet.records.contents.get(listed.get(version))
+            is_known = content is not None or version not in listed
+            if is_known and content not in possible(fleet, version, now, now):
+                return f"{version} is {content}"
+        if fleet.records.has_happened(DESTROYING, fleet.shape.origins):
+            return ""  # the only copy may be gone
+        for host in fleet.nodes:
+            for name in NAMES:
+                if problem := self._difference(host.name, name, listed):
+                    return problem
+            if not self._installed.is_intact(host.name, but_for_what_stays=True):
+                return f"a deleted file has not returned on {host.name}"
+        return ""
+
+    def _difference(self, machine: str, name: str, listed: dict[str, str]) -> str:
+        fleet, view = self._fleet, self._installed.views[machine, name][-1]
+        tags = {v.partition(":")[2]: a for v, a in listed.items() if v.startswith(f"{name}:")}
+        if not tags.keys() <= {"current"} and not {*tags.values()} <= fleet.records.contents.keys():
+            return ""  # a push was killed before it told the id
+        wanted = list(tags.values())[-1:]
+        if fleet.shape.layout == "releases":
+            wanted = []
+            for tag, artifact in tags.items():
+                if tag == "current" or (tag == "current.canary" and machine == "node1"):
+                    wanted = [artifact]
+                elif tag.removeprefix("current.").isdigit() and "." in tag:
+                    wanted += [artifact] if wanted else [artifact, None]
+        contents = [fleet.records.contents.get(artifact) for artifact in wanted] or [None]
+        is_touched = fleet.records.has_happened((*DESTROYING, "add"), [machine])
+        if view.active not in contents and (wanted or not (is_touched or tags)):
+            return f"{machine} has {view.active} of {name}, and not {contents}"
+        published = {fleet.records.contents.get(artifact) for artifact in tags.values()}
+        if not is_touched and not tags and view.present - published:
+            return f"{machine} has files of {name} that were removed"
+        return ""
+
+    def push_again(self) -> None:
+        fleet = self._fleet
+        content = Content("last", {"": b"the last version"})
+        given = {"waits": True, "expects": fleet.shape.nodes, "by_python": True}
+        command = self._operations.push(version="app:last", content=content, **given)
+        if command.code != 0 and not fleet.records.is_calm(command.began_s, command.began_s):
+            time.sleep(60.0)
+            command = self._operations.push(version="app:last", content=content, **given)
+        if command.code != 0:
+            fleet.violated("converge", f"the fleet takes no further version: {command}")
+
+    def find_users_files(self) -> None:
+        fleet = self._fleet
+        for machine, digest in fleet.records.users_files:
+            files = fleet.reader.files(str(fleet.hosts[machine].machine.folder), with_others=True)
+            if not any(found == digest and not path.startswith("data/") for path, found in files):
+                fleet.violated("lost", f"a file that a user wrote on {machine} is gone")

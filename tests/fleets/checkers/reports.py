@@ -1,0 +1,171 @@
+"""What a command has reported was true then, and a command fails only for a reason."""
+
+from tests.fleets.checkers.installed import Installed
+from tests.fleets.checkers.names import SPREADS_S, possible
+from tests.fleets.contents import Content, digest_of
+from tests.fleets.fleet import Fleet
+from tests.fleets.records import Command
+from tests.fleets.source import Source
+
+FRESH_S = 60.0
+"""A mirror checks its source again after this time (docs/reference/mirrors.md)."""
+
+NOT_FOUND, PARTIAL = 3, 8
+CHANGING = ("push", "remove", "activate", "rollback")
+DESTROYING = ("rot", "lose_data", "edit", "delete")
+
+
+class Reports:
+    def __init__(self, fleet: Fleet, installed: Installed, source: Source | None) -> None:
+        self._fleet, self._records = fleet, fleet.records
+        self._installed, self._source = installed, source
+
+    def check(self) -> None:
+        for command in self._records.commands:
+            if (judge := getattr(self, f"_{command.kind}", None)) is not None:
+                if command.code == 0:
+                    judge(command)
+                elif not self._has_reason(command):
+                    self._fleet.violated("no-cause", f"{command} has failed without a reason")
+
+    def _untrue(self, command: Command, text: str) -> None:
+        self._fleet.violated("false-success", f"{command}, but {text}")
+
+    def _possible(self, command: Command) -> set[Content | None]:
+        return possible(self._fleet, command.version, command.began_s, command.ended_s)
+
+    def _rivals(self, command: Command, *kinds: str) -> list[Command]:
+        others = self._records.of(*kinds or CHANGING, name=command.name)
+        return [other for other in others if other is not command and other.overlaps(command)]
+
+    def _has_reason(self, command: Command) -> bool:
+        """A fault, a signal, a failing hook, another command, or a version that is not there."""
+        records, shape = self._records, self._fleet.shape
+        if "signal" in command.arguments or not records.is_calm(command.began_s, command.ended_s):
+            return True
+        if command.kind != "push" and records.has_happened(DESTROYING, shape.origins):
+            return True
+        others = [c for c in records.of(*CHANGING, name=command.name) if c is not command]
+        is_raced = any(
+            other.overlaps(command, SPREADS_S * (len(shape.origins) > 1)) for other in others
+        )
+        contents = self._possible(command)
+        match command.kind:
+            case "push":
+                is_bad = command.arguments["content"].is_bad
+                return command.code == PARTIAL and (is_bad or is_raced)
+            case "activate":  # it refuses while a machine lacks the version
+                return True
+            case "rollback":
+                return True
+            case "get" if command.arguments["way"] in ("include", "open"):
+                return command.code in (2, NOT_FOUND) or bool(self._rivals(command, "remove"))
+            case "get":  # only `rm` ends a download that has begun
+                is_missing = command.code == NOT_FOUND and None in contents
+                return is_missing or bool(self._rivals(command, "remove"))
+        return None in contents
+
+    def _has_reached(self, command: Command, content: Content, machines: list[str]) -> None:
+        """Each of these machines had the version, had switched, and its hook had succeeded."""
+        times, records = (command.began_s, command.ended_s), self._records
+        artifact, is_staged = command.last["artifact"], command.arguments.get("stages")
+        is_raced = bool(self._rivals(command))
+        if command.last.get("overtaken") and is_raced:
+            return
+        for machine in machines:
+            if not all(records.is_calm(*times, m) for m in (machine, *self._fleet.shape.origins)):
+                continue
+            views = self._installed.during(machine, command.name, *times)
+            if not any(content in view.present for view in views):
+                self._untrue(command, f"{machine} did not have the version")
+            elif not is_staged and not any(view.active is content for view in views):
+                self._untrue(command, f"the version was not active on {machine}")
+            elif self._fleet.shape.has_hooks and not is_staged:
+                runs = [
+                    r for r in records.hook_runs if (r.machine, r.artifact) == (machine, artifact)
+                ]
+                if not any(run.succeeded and run.ended_s <= command.ended_s for run in runs):
+                    self._untrue(command, f"the hook had not succeeded on {machine}")
+
+    def _push(self, command: Command) -> None:
+        content, nodes = command.arguments["content"], self._fleet.shape.node_names
+        if command.arguments.get("waits"):
+            self._has_reached(command, content, nodes)
+            views = [
+                self._installed.during(node, command.name, 0, command.ended_s) for node in nodes
+            ]
+            count = sum(any(content in view.present for view in own) for own in views)
+            if count < (command.last.get("nodes_done") or 0):
+                self._untrue(command, f"only {count} machines have ever had the version")
+
+    def _activate(self, command: Command) -> None:
+        content = self._records.contents.get(command.last["artifact"])
+        if content is not None and content not in self._possible(command):
+            self._untrue(command, f"that version was not {content}")
+        elif content is not None and not any(w["overtaken"] for w in command.last["waves"]):
+            nodes = self._fleet.shape.node_names
+            is_whole = command.arguments["waves"].endswith("100%")
+            self._has_reached(command, content, nodes if is_whole else nodes[:1])
+
+    def _rollback(self, command: Command) -> None:
+        if (content := self._records.contents.get(command.last["artifact"])) is not None:
+            self._has_reached(command, content, self._fleet.shape.node_names)
+
+    def _remove(self, command: Command) -> None:
+        if self._possible(command) == {None} and not self._records.of("push", name=command.name):
+            self._untrue(command, "the version was not published")
+
+    def _get(self, command: Command) -> None:
+        """`get` and `open` give the bytes of the version that the tag names."""
+        way, found = command.arguments["way"], command.found
+        others = [c for c in self._rivals(command, "get") if c.arguments["way"] == way]
+        if any(other.arguments["machine"] == command.arguments["machine"] for other in others):
+            return  # they have one target
+        for content in self._possible(command) - {None}:
+            if way == "open":
+                is_right = {digest for _, digest in found} <= {
+                    digest for _, digest in content.files
+                }
+            elif way == "include":
+                is_right = {f for f in content.files if ".bin" in f[0]} <= found
+            else:
+                is_right = found == content.files
+            if is_right:
+                return
+        self._fleet.violated("read", f"{command} gave {sorted(found)}")
+
+    def _wait_for(self, command: Command) -> None:
+        files = frozenset(map(tuple, command.last["files"]))
+        is_right = any(content and content.files == files for content in self._possible(command))
+        if not is_right and not self._is_tampered(command):
+            self._fleet.violated("read", f"{command} gave other files than that version has")
+        self._is_unchanged(command)
+
+    def _use(self, command: Command) -> None:
+        """`keep` never deletes a version that a program uses."""
+        if not self._records.of("remove", name=command.name):
+            self._is_unchanged(command)
+
+    def _is_unchanged(self, command: Command) -> None:
+        if not command.last["is_same"] and not self._is_tampered(command):
+            self._fleet.violated("in-use", f"the files of {command} changed while it used them")
+
+    def _is_tampered(self, command: Command) -> bool:
+        return self._records.has_happened(DESTROYING, [command.arguments["machine"]])
+
+    def _repair(self, command: Command) -> None:
+        content = self._records.contents.get(command.last["artifact"])
+        if content and command.found != content.files and not self._rivals(command):
+            self._fleet.violated("repair", f"{command} has left {sorted(command.found)}")
+
+    def _mirror(self, command: Command) -> None:
+        """A mirror gives the bytes of one version, which is at most a minute out of date."""
+        answer, is_calm = command.last, self._records.is_calm(command.began_s, command.ended_s)
+        first_s = command.began_s - FRESH_S - SPREADS_S if is_calm else 0.0
+        versions = self._source.between(first_s, command.ended_s)
+        skipped_bytes = 1000 * command.arguments["is_range"]
+        if answer["status"] in (200, 206):
+            if answer["digest"] not in [digest_of(data[skipped_bytes:]) for data in versions]:
+                self._fleet.violated("mirror", f"{command} gave bytes of no recent version")
+        elif is_calm and len(versions) == 1:
+            self._fleet.violated("no-cause", f"{command} has failed without a reason")

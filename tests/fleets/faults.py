@@ -1,0 +1,152 @@
+"""What goes wrong. Each function causes one kind of fault, and returns when that is over."""
+
+import contextlib
+import os
+import posix
+import shutil
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.fleets.checkers.installed import Installed
+from tests.fleets.fleet import Fleet, Host
+from tests.fleets.records import Disturbance
+from tests.virtual.disks import used_bytes
+from tests.virtual.machines import Disk
+
+STOPS_WITHIN_S = 90.0
+"""After this time systemd kills a service that does not stop."""
+
+
+class Faults:
+    def __init__(self, fleet: Fleet, installed: Installed) -> None:
+        self._fleet, self._world, self._installed = fleet, fleet.world, installed
+        self._rng = fleet.world.generator("faults")
+
+    @contextlib.contextmanager
+    def _disturbing(self, kind: str, *machines: str) -> Iterator[Host]:
+        fleet = self._fleet
+        disturbance = Disturbance(kind, list(machines), fleet.now)
+        fleet.records.disturbances.append(disturbance)
+        yield fleet.hosts[machines[0]]
+        disturbance.ended_s = fleet.now
+        fleet.log(f"{kind} of {', '.join(machines)} is over")
+
+    @contextlib.contextmanager
+    def _stopping(self, kind: str, machine: str) -> Iterator[Host]:
+        with self._disturbing(kind, machine) as host:
+            host.stops += 1
+            yield host
+            host.stops -= 1
+            self._fleet.start_service(host)
+
+    def kill(self, machine: str, for_s: float, disk_calls: int) -> None:
+        """SIGKILL, at once or in place of a later call that changes the disk."""
+        with self._stopping("kill", machine) as host:
+            if disk_calls:
+                host.service.disk_calls_left = disk_calls
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    host.service.wait(5.0)
+            host.service.kill()
+            self._fleet.log(f"{machine} was killed")
+            time.sleep(for_s)
+
+    def restart(self, machine: str, for_s: float) -> None:
+        with self._stopping("restart", machine) as host:
+            self.stop(host)
+            time.sleep(for_s)
+
+    def stop(self, host: Host) -> None:
+        """Stop a service as systemd does."""
+        service = host.service
+        service.terminate()
+        service.send_signal(signal.SIGCONT)
+        try:
+            service.wait(STOPS_WITHIN_S)
+        except subprocess.TimeoutExpired:
+            if service.is_running:
+                self._fleet.violated("hang", f"{host.name} does not stop after SIGTERM")
+            service.kill()
+
+    def switch_off(self, machine: str, for_s: float) -> None:
+        with self._stopping("switch_off", machine) as host:
+            self._world.switch_off(host.machine)
+            time.sleep(for_s)
+            self._world.switch_on(host.machine)
+
+    def pause(self, machine: str, for_s: float) -> None:
+        with self._disturbing("pause", machine) as host:
+            service = host.service
+            service.send_signal(signal.SIGSTOP)
+            time.sleep(for_s)
+            service.send_signal(signal.SIGCONT)
+
+    def partition(self, machines: list[str], one_way: bool, for_s: float) -> None:
+        network, hosts = self._world.network, self._fleet.hosts
+        apart = [hosts[name].machine for name in machines]
+        cuts = [(a, b) for a in apart for b in network.machines.values() if b not in apart]
+        cuts += [] if one_way else [(b, a) for a, b in cuts]
+        with self._disturbing("partition", *machines):
+            network.cuts += cuts
+            network.changed()
+            time.sleep(for_s)
+            for cut in cuts:
+                network.cuts.remove(cut)
+            network.changed()
+
+    def bad_link(self, machine: str, for_s: float, loss: float, delay_s: float) -> None:
+        with self._disturbing("bad_link", machine) as host:
+            host.machine.loss, host.machine.delay_s = loss, delay_s
+            time.sleep(for_s)
+            host.machine.loss, host.machine.delay_s = 0.0, type(host.machine).delay_s
+
+    def full_disk(self, machine: str, for_s: float, free_bytes: int) -> None:
+        with self._disturbing("full_disk", machine) as host:
+            host.machine.disk.size_bytes = used_bytes(host.machine) + free_bytes
+            time.sleep(for_s)
+            host.machine.disk.size_bytes = None
+
+    def bad_disk(self, machine: str, for_s: float, failing: float, call_s: float) -> None:
+        with self._disturbing("bad_disk", machine) as host:
+            disk = host.machine.disk
+            disk.failing, disk.call_s = failing, call_s
+            time.sleep(for_s)
+            disk.failing, disk.call_s = 0.0, Disk.call_s
+
+    def rot(self, machine: str) -> None:
+        """One bit of a stored file flips, and its times stay."""
+        host = self._fleet.hosts[machine]
+        found = [
+            Path(folder, name)
+            for root in (host.into, host.data / "held")
+            for folder, _, names in os.walk(root)
+            for name in names
+        ]
+        files = [path for path in found if ".strew-" not in str(path) and not path.is_symlink()]
+        files = [path for path in files if path.stat().st_size >= 100]
+        if not files or not self._installed.is_intact(machine):
+            return
+        path = self._rng.choice(files)
+        self._fleet.log(f"{path} rots")
+        with self._disturbing("rot", machine), self._installed.tampering(machine, stays=True):
+            fd, at = posix.open(path, os.O_RDWR), self._rng.randrange(path.stat().st_size)
+            before = posix.stat(fd)
+            posix.pwrite(fd, bytes([posix.pread(fd, 1, at)[0] ^ 1]), at)
+            posix.utime(fd, ns=(before.st_atime_ns, before.st_mtime_ns))
+            posix.close(fd)
+            self._fleet.reader.forget()
+
+    def lose_data(self, machine: str) -> None:
+        """A node loses its data folder, and a tracker the files of its artifacts."""
+        with self._stopping("lose_data", machine) as host:
+            host.service.kill()
+            shutil.rmtree(host.data / "held" if host.role == "serve" else host.data, True)
+            time.sleep(1.0)
+
+    def wrong_clock(self, machine: str, for_s: float, by_s: float) -> None:
+        with self._disturbing("wrong_clock", machine) as host:
+            host.machine.epoch_s += by_s
+            time.sleep(for_s)
+            host.machine.epoch_s -= by_s

@@ -1,0 +1,274 @@
+"""A fleet in a virtual world: its machines, their services, and the commands that users run.
+
+Processes start from strew's entry point, with a settings file and variables, as users start them.
+"""
+
+import asyncio
+import datetime
+import json
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from strew import clocks
+from strew.errors import StrewError
+from strew.fleet import FleetKey
+from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
+from strew.security.certificates.files import write_private, write_public
+from strew.security.key_files import new_signing_key
+from tests.fleets.contents import Reader
+from tests.fleets.plans import LAPTOP, Shape
+from tests.fleets.records import Command, Records, Violation
+from tests.virtual.machines import Link, Machine, Site
+from tests.virtual.processes import Process
+from tests.virtual.world import World
+
+SOURCE_HOST = "10.1.0.200"
+"""The web server that mirrors read from."""
+
+RESTART_S = 5.0
+"""As `RestartSec=` of a service."""
+
+COMMAND_MAX_S = 900.0
+"""A push gives a machine up after 300 s, and no fault lasts for longer than two minutes."""
+
+
+@dataclass(eq=False)
+class Host:
+    """A machine, and the service that should run on it."""
+
+    machine: Machine
+    role: str
+    port: int
+    env: dict[str, str]
+    settings: dict[str, Any] = field(default_factory=dict)
+    service: Process | None = None
+    stops: int = 0
+    """So many faults keep its service from running."""
+
+    @property
+    def name(self) -> str:
+        return self.machine.name
+
+    @property
+    def address(self) -> str:
+        return f"{self.machine.host}:{self.port}"
+
+    @property
+    def into(self) -> Path:
+        return self.machine.folder / "srv"
+
+    @property
+    def data(self) -> Path:
+        return self.machine.folder / "data"
+
+    @property
+    def settings_file(self) -> Path:
+        return self.machine.folder.with_name(f"{self.name}.toml")
+
+    def save_settings(self) -> None:
+        lines = [f"{name} = {json.dumps(value)}\n" for name, value in self.settings.items()]
+        self.settings_file.write_text("".join(lines))
+
+
+class Fleet:
+    """`log` gets each line that a process prints."""
+
+    def __init__(self, world: World, shape: Shape, log: Callable[[str], None]) -> None:
+        self.world, self.shape, self._log = world, shape, log
+        self.records, self.reader = Records(), Reader(world.disks.virtual)
+        self.key = FleetKey(os.urandom(32))
+        self.hosts: dict[str, Host] = {}
+        self.on_start: list[Callable[[Host, Process], None]] = []
+        """Told of each process that is started."""
+        self.on_line: list[Callable[[Process, str], None]] = []
+        self.violations: list[Violation] = []
+        self._signer = world.folder / "publisher.key"
+        self._trusted = new_signing_key(self._signer).public.text
+        self._since = clocks.utc_now() - datetime.timedelta(days=2)
+        if shape.is_strict:
+            self._authority = Authority.make(world.folder / "authority", "fleet", self._since)
+        near = self.first_site = Site("eu/fra", 0.0)
+        far = Site("eu/ams", 0.02, "10.9.0.1" * shape.has_nat, Link(5e6), Link(5e6))
+        for number, name in enumerate(shape.tracker_names, 1):
+            self._add(name, f"10.1.0.{number}", near, "serve")
+        for number, name in enumerate(shape.node_names, 1):
+            is_far = number > shape.nodes - shape.far_nodes
+            self._add(name, f"10.{1 + is_far}.1.{number}", far if is_far else near, "node")
+        self._add(LAPTOP, "10.1.0.100", near, "")
+        for host in self.servers:
+            self._configure(host)
+
+    @property
+    def now(self) -> float:
+        return self.world.now
+
+    @property
+    def nodes(self) -> list[Host]:
+        return [self.hosts[name] for name in self.shape.node_names]
+
+    @property
+    def servers(self) -> list[Host]:
+        return [host for host in self.hosts.values() if host.role]
+
+    def log(self, text: str) -> None:
+        self.world.scheduler.record(text.encode())
+        self._log(f"{self.now:9.3f} {text}")
+
+    def violated(self, promise: str, text: str) -> None:
+        """The run ends at its next look. A checker may call this from inside a process."""
+        self.log(f"VIOLATION {promise}: {text}")
+        self.violations.append(Violation(promise, f"at {self.now:.3f} s, {text}"))
+
+    def addresses(self, names: Sequence[str] | None = None) -> str:
+        return ",".join(self.hosts[name].address for name in names or self.shape.origins)
+
+    # --- setting up ------------------------------------------------------------------------------
+
+    def _add(self, name: str, address: str, site: Site, role: str) -> None:
+        machine = self.world.add_machine(name, address, site)
+        (machine.folder / "tmp").mkdir()
+        env = {"HOME": str(machine.folder), "TMPDIR": str(machine.folder / "tmp")}
+        env |= {"STREW_FLEET_KEY": self.key.text, "STREW_TRUST": self._trusted}
+        if self.shape.has_zones:
+            env["STREW_ZONE"] = f"{site.name}/rack"
+        if limit := self.shape.settings.get("node1", {}).get("site-rate"):
+            env["STREW_SITE_RATE"] = limit
+        if role == "serve" or (not role and not self.shape.trackers):
+            env["STREW_SIGN_WITH"] = str(self._signer)
+        if self.shape.is_strict:
+            issued = self._authority.issue(
+                name, [address], self._since, for_s=3e6, is_user=not role
+            )
+            certificate, key = machine.folder / "tls.pem", machine.folder / "tls.key"
+            write_public(certificate, issued.certificate)
+            write_private(key, issued.key)
+            authority = self.world.folder / "authority" / CERTIFICATE_FILE
+            env |= {"STREW_PROFILE": "strict", "STREW_TLS_CA": str(authority)}
+            env |= {"STREW_TLS_CERT": str(certificate), "STREW_TLS_KEY": str(key)}
+        self.hosts[name] = Host(machine, role, 7300 if role == "serve" else 7301, env)
+
+    def _configure(self, host: Host) -> None:
+        shape, settings = self.shape, host.settings
+        settings |= {"listen": f"0.0.0.0:{host.port}", "data": str(host.data), "log-format": "json"}
+        if others := [self.hosts[name].address for name in shape.origins if name != host.name]:
+            settings["join"] = others
+        if shape.has_mirrors:
+            settings["mirror-upstream"] = [SOURCE_HOST]
+        if host.role == "node":
+            settings |= {"follow": ["app:*", "web:*"], "into": str(host.into)}
+            settings["layout"] = shape.layout
+            settings["label"] = ["wave=canary"] * (host.name == "node1")
+            settings["run"] = ["hook"] * shape.has_hooks
+            settings["mirror"] = ["url"] * shape.has_mirrors
+        host.settings = {name: value for name, value in settings.items() if value}
+        host.settings |= shape.settings.get(host.name, {})
+        host.save_settings()
+
+    def boot(self, *, with_read_token: bool) -> None:
+        """Start all services, and wait until they have met."""
+        for host in self.servers:
+            self.start_service(host)
+            time.sleep(0.2)
+        time.sleep(2.0)
+        if self.shape.is_strict:
+            self.hosts[LAPTOP].env["STREW_TOKEN"] = self._new_token("publish")
+        self.read_token = (
+            self._new_token("read", "--scope=*") if with_read_token and self.shape.trackers else ""
+        )
+
+    def _new_token(self, *role: str) -> str:
+        words = ["token", "new", "--role", *role, "--data", str(self.hosts["tracker1"].data)]
+        made = self.command("token", {}, words, machine="tracker1")
+        assert made.code == 0, made
+        return made.last["token"]
+
+    # --- processes -------------------------------------------------------------------------------
+
+    def _watch(self, host: Host, process: Process, events: list[dict[str, Any]]) -> Process:
+        def on_error(line: str) -> None:
+            self.log(f"{host.name} {process.name}: {_without_time(line.strip())}")
+            for listener in self.on_line:
+                listener(process, line)
+
+        def on_output(line: str) -> None:
+            if (event := json.loads(line))["type"] != "progress":
+                events.append(event)
+                on_error(line)
+
+        process.stdout.on_line, process.stderr.on_line = on_output, on_error
+        for listener in self.on_start:
+            listener(host, process)
+        return process
+
+    def start_service(self, host: Host) -> None:
+        """Start it, unless it runs or a fault keeps it from that."""
+        if not host.stops and not (host.service and host.service.is_alive):
+            words = [host.role, "--config", str(host.settings_file), "--json"]
+            process = self.world.start_strew(host.machine, words, host.env, self.world.folder)
+            host.service = self._watch(host, process, [])
+
+    def command(
+        self,
+        kind: str,
+        arguments: dict[str, Any],
+        work: Sequence[str] | Callable[[], Any],
+        *,
+        machine: str = LAPTOP,
+        env: dict[str, str] | None = None,
+    ) -> Command:
+        """Run a command line, or a Python program, to its end. `arguments` are those of its step."""
+        host, world = self.hosts[machine], self.world
+        command = Command(kind, arguments | {"machine": machine}, self.now)
+        self.records.commands.append(command)
+        if not host.machine.is_on:
+            command.code, command.ended_s = -signal.SIGKILL, self.now
+            return command
+        env = host.env | {"STREW_AT": self.addresses(arguments.get("at"))} | (env or {})
+        env = {name: value for name, value in env.items() if value}
+        if callable(work):
+            program = _as_program(work)
+            process = world.start(host.machine, f"python {kind}", program, (), env, world.folder)
+        else:
+            process = world.start_strew(host.machine, [*work, "--json"], env, world.folder)
+        process.command = command
+        self._watch(host, process, command.events)
+        if "signal" in arguments:
+            number = signal.Signals[arguments["signal"]]
+            world.scheduler.after(arguments["signal_after_s"], process.send_signal, number)
+        try:
+            command.code = process.wait(COMMAND_MAX_S)
+        except Exception:
+            self.violated("hang", f"{command} has not ended after {COMMAND_MAX_S:g} s")
+            process.kill()
+        command.ended_s = self.now
+        self.log(f"{machine} {process.name} ended with {command.code}")
+        return command
+
+
+def _as_program(work: Callable[[], Any]) -> Callable[[Sequence[str]], int]:
+    """A Python program that prints its result or its error as commands do."""
+
+    def program(_: Sequence[str]) -> int:
+        try:
+            result = work()
+            result = asyncio.run(result) if asyncio.iscoroutine(result) else result
+        except StrewError as error:
+            print(json.dumps({"type": "error", "code": error.code, "message": str(error)}))
+            return error.exit_code
+        json.dump({"type": "result", **(result or {})}, sys.stdout, default=str)
+        print()
+        return 0
+
+    return program
+
+
+def _without_time(line: str) -> str:
+    """The time of a log line is that of the real clock."""
+    before, found, after = line.partition('"timestamp": "')
+    return before + after.partition('"')[2] if found else line

@@ -1,0 +1,210 @@
+"""What users do. Each function carries out one kind of step, and leaves its facts in the records."""
+
+import dataclasses
+import http.client
+import itertools
+import os
+import signal
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import strew
+import strew.aio
+from tests.fleets.checkers.installed import Installed
+from tests.fleets.contents import OF_USERS, Content, digest_of
+from tests.fleets.fleet import SOURCE_HOST, Fleet
+from tests.fleets.plans import LAPTOP
+from tests.fleets.records import Command, Disturbance, HookRun
+from tests.fleets.source import Source
+
+
+class Operations:
+    def __init__(self, fleet: Fleet, installed: Installed) -> None:
+        self._fleet, self._installed = fleet, installed
+        self._rng, self._numbers = fleet.world.generator("operations"), itertools.count(1)
+        self.source = Source(fleet) if fleet.shape.has_mirrors else None
+        fleet.world.programs["hook"] = self._hook
+
+    def _hook(self, _: Any) -> int:
+        fleet, machine = self._fleet, self._fleet.world.scheduler.current.process.machine.name
+        content = self._installed.active(machine, os.environ["STREW_NAME"])
+        time.sleep(self._rng.choice((0.02, 0.3, 2.0)))
+        content = fleet.records.contents.get(artifact := os.environ["STREW_ARTIFACT"], content)
+        is_bad = content is not None and content.is_bad
+        fleet.records.hook_runs.append(HookRun(machine, artifact, fleet.now, not is_bad))
+        return int(is_bad)
+
+    def push(self, **given: Any) -> Command:
+        version, content, fleet = given["version"], given["content"], self._fleet
+        name = version.partition(":")[0]
+        source = fleet.hosts[LAPTOP].machine.folder / f"build{next(self._numbers)}" / name
+        content.write(source)
+        self._installed.expect(name, content)
+        how = {"wait": "waits", "stage": "stages", "background": "background", "expect": "expects"}
+        how = {flag: given[word] for flag, word in how.items() if given.get(word)}
+
+        def by_python() -> dict[str, Any]:
+            return dataclasses.asdict(strew.push(source, version, **how))
+
+        flags = [f"--{flag}" + f"={value}" * (value is not True) for flag, value in how.items()]
+        words = ["push", str(source), version, *flags]
+        command = fleet.command("push", given, by_python if given.get("by_python") else words)
+        for event in command.events:
+            if event["type"] in ("published", "result"):
+                fleet.records.contents[event["artifact"]] = content
+        return command
+
+    def activate(self, **given: Any) -> None:
+        words = ["activate", given["version"], "--waves", given["waves"]]
+        self._fleet.command("activate", given, words + ["--rollback-on-failure"] * given["undoes"])
+
+    def rollback(self, **given: Any) -> None:
+        self._fleet.command("rollback", given, ["rollback", given["name"]])
+
+    def remove(self, **given: Any) -> None:
+        async def by_python() -> None:
+            await strew.aio.remove(given["version"])
+
+        words = ["rm", given["version"]]
+        self._fleet.command("remove", given, by_python if given.get("by_python") else words)
+
+    def remove_all(self) -> None:
+        for version in self.listed(self._fleet.shape.origins) or ():
+            if not version.partition(":")[2].startswith(("current", "previous")):
+                self.remove(version=version, by_python=True)
+
+    def listed(self, at: list[str]) -> dict[str, str] | None:
+        """The artifact of each version, the oldest first; None if there is no answer."""
+
+        def work() -> dict[str, Any]:
+            return {"names": {name.reference: name.artifact for name in strew.list(timeout=5)}}
+
+        return self._fleet.command("list", {"at": at}, work).last.get("names")
+
+    def get(self, **given: Any) -> None:
+        fleet, version, way, rate = self._fleet, given["version"], given["way"], given["rate"]
+        host, name = fleet.hosts[given["machine"]], version.partition(":")[0]
+        folder = host.machine.folder / f"downloads-{way}"
+        folder.mkdir(exist_ok=True)
+        target, found = folder / name, []
+        if target.is_dir():
+            self._write_own(host.name, target / f"{OF_USERS}{next(self._numbers)}")
+
+        def by_python() -> dict[str, Any]:
+            got = strew.get(version, f"{folder}/", replace=True, rate_down=rate)
+            return {"artifact": got.artifact}
+
+        def by_open() -> None:
+            with strew.open(version, self._file_of(version), rate_down=rate) as file:
+                found.append(digest_of(file.read()))
+
+        words = ["get", version, "-o", f"{folder}/", "--replace"]
+        words += ["--rate-down", f"{rate}B"] * bool(rate) + ["--include=*.bin"] * (way == "include")
+        env = {}
+        if way == "token" and fleet.shape.trackers:  # only the tracker that made a token knows it
+            given = given | {"at": ["tracker1"]}
+            env = {"STREW_FLEET_KEY": "", "STREW_TOKEN": fleet.read_token}
+        work = {"python": by_python, "open": by_open}.get(way, words)
+        command = fleet.command("get", given, work, machine=host.name, env=env)
+        is_read = way == "open"
+        command.found = (
+            frozenset(("", d) for d in found) if is_read else fleet.reader.files(str(target))
+        )
+
+    def _file_of(self, version: str) -> str:
+        """The largest file of what was last pushed as a version."""
+        pushes = [push for push in self._fleet.records.of("push") if push.version == version]
+        content: Content = pushes[-1].arguments["content"] if pushes else Content("", {"": b""})
+        return max(content.entries, key=lambda path: len(content.entries[path]) * (path != "link"))
+
+    def wait_for(self, **given: Any) -> None:
+        """A program asks for a version, and uses its files for a while."""
+        fleet = self._fleet
+
+        def work() -> dict[str, Any]:
+            with strew.wait_for(given["version"], timeout=30) as path:
+                first = fleet.reader.files(str(path))
+                time.sleep(given["for_s"])
+                is_same = fleet.reader.files(str(path)) == first
+                return {"artifact": path.artifact, "files": sorted(first), "is_same": is_same}
+
+        fleet.command("wait_for", given, work, machine=given["machine"])
+
+    def look(self, **given: Any) -> None:
+        self._fleet.command("look", given, given["words"])
+
+    def collect(self, **given: Any) -> None:
+        host = self._fleet.hosts[given["machine"]]
+        self._fleet.command("collect", given, ["gc", "--data", str(host.data)], machine=host.name)
+
+    def _write_own(self, machine: str, path: Path) -> None:
+        data = b"written by a user: " + self._rng.randbytes(8)
+        path.write_bytes(data)
+        self._fleet.records.users_files.append((machine, digest_of(data)))
+
+    def touch(self, **given: Any) -> None:
+        """Somebody changes what a node has installed."""
+        fleet, machine, name, how = self._fleet, given["machine"], given["name"], given["how"]
+        root, content = self._installed.intact(machine, name)
+        if content is None or (how == "add" and not root.is_dir()):
+            return
+        path = root / self._rng.choice(sorted(content.entries.keys() - {"link"}))
+        fleet.log(f"{machine}: a user's {how} at {path}")
+        fleet.records.disturbances.append(Disturbance(how, [machine], fleet.now, fleet.now))
+        with self._installed.tampering(machine, stays=how != "delete"):
+            if how == "delete":
+                path.unlink()
+            else:
+                own = root / f"{OF_USERS}{next(self._numbers)}"
+                self._write_own(machine, own if how == "add" else path)
+        if given["repairs"]:
+            words = ["verify", str(root), "--repair"]
+            command = fleet.command("repair", given, words, machine=machine)
+            command.found = fleet.reader.files(str(root))
+
+    def use(self, **given: Any) -> None:
+        """A program has the active release as its working folder."""
+        fleet = self._fleet
+        link = fleet.hosts[given["machine"]].into / given["name"] / "current"
+
+        def work() -> dict[str, Any]:
+            if not link.exists():
+                return {"is_same": True}
+            os.chdir(folder := link.resolve())
+            first = fleet.reader.files(str(folder))
+            time.sleep(given["for_s"])
+            return {"is_same": fleet.reader.files(str(folder)) == first}
+
+        fleet.command("use", given, work, machine=given["machine"])
+
+    def reload(self, machine: str, changes: dict[str, Any]) -> None:
+        host = self._fleet.hosts[machine]
+        host.settings |= changes
+        host.save_settings()
+        if host.service.handlers.get(signal.SIGHUP):
+            host.service.send_signal(signal.SIGHUP)
+
+    def mirror(self, machines: list[str], changes: bool, is_range: bool) -> None:
+        """Programs on some machines download one URL at the same time."""
+        if changes:
+            self.source.change()
+
+        def download() -> dict[str, Any]:
+            connection = http.client.HTTPConnection("127.0.0.1", 7301, timeout=300)
+            headers = {"Range": "bytes=1000-"} if is_range else {}
+            try:
+                connection.request("GET", f"/url/http://{SOURCE_HOST}/data.bin", headers=headers)
+                answer = connection.getresponse()
+                body = answer.read()
+            except (OSError, http.client.HTTPException) as error:
+                return {"status": 0, "text": repr(error)}
+            text = "" if answer.status < 300 else body.decode()
+            return {"status": answer.status, "digest": digest_of(body), "text": text}
+
+        def ask(machine: str) -> None:
+            self._fleet.command("mirror", {"is_range": is_range}, download, machine=machine)
+
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(ask, machines))

@@ -1,0 +1,283 @@
+"""What a seed chooses: a fleet, and a history of operations and faults.
+
+A plan is drawn before anything runs, and no step depends on another. So any steps can be left out,
+which is how the shortest history of a failure is found.
+"""
+
+import random
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from tests.fleets.contents import Content, draw_content
+
+LAPTOP = "laptop"
+"""The machine at which commands are typed. It runs no node."""
+
+
+@dataclass(frozen=True)
+class Shape:
+    """A fleet. Its trackers and its first node are in the first site, which has no NAT."""
+
+    trackers: int = 1
+    nodes: int = 2
+    far_nodes: int = 0
+    """So many of the nodes are in a second site."""
+    has_nat: bool = False
+    has_zones: bool = False
+    is_strict: bool = False
+    layout: str = "flat"
+    has_hooks: bool = False
+    has_mirrors: bool = False
+    settings: dict[str, dict[str, Any]] = field(default_factory=dict)
+    """Further settings of each machine."""
+
+    @property
+    def tracker_names(self) -> list[str]:
+        return [f"tracker{number}" for number in range(1, self.trackers + 1)]
+
+    @property
+    def node_names(self) -> list[str]:
+        return [f"node{number}" for number in range(1, self.nodes + 1)]
+
+    @property
+    def origins(self) -> list[str]:
+        """The machines that commands talk to."""
+        return self.tracker_names or self.node_names[: min(2, self.nodes - self.far_nodes)]
+
+    def __str__(self) -> str:
+        return ", ".join(f"{name}={value}" for name, value in vars(self).items() if value)
+
+
+@dataclass(frozen=True)
+class Step:
+    """`kind` names a function of `operations` or `faults`, which gets the `arguments`."""
+
+    kind: str
+    arguments: dict[str, Any]
+    after_s: float = 0.0
+    overlaps: bool = False
+    """The next step does not wait for its end."""
+
+    def __str__(self) -> str:
+        given = {k: v.about if isinstance(v, Content) else v for k, v in self.arguments.items()}
+        words = " ".join(f"{name}={value!r}" for name, value in given.items() if value)
+        return f"+{self.after_s:g} s: {self.kind} {words}{' &' * self.overlaps}"
+
+
+@dataclass(frozen=True)
+class Plan:
+    seed: int
+    shape: Shape
+    steps: dict[int, Step]
+    """By their numbers, which stay when others are left out."""
+
+    def only(self, numbers: list[int]) -> "Plan":
+        return Plan(self.seed, self.shape, {number: self.steps[number] for number in numbers})
+
+    def __str__(self) -> str:
+        steps = [f"{number:4} {step}" for number, step in self.steps.items()]
+        return "\n".join([f"fleet: {self.shape}", *steps])
+
+
+def draw_shape(rng: random.Random) -> Shape:
+    trackers, nodes = rng.choice((0, 1, 1, 1, 2)), rng.choice((2, 2, 3, 3, 4, 5))
+    far_nodes = rng.randint(1, nodes - 1) if rng.random() < 0.35 else 0
+    is_strict = trackers == 1 and rng.random() < 0.2
+    shape = Shape(
+        *(trackers, nodes, far_nodes),
+        has_nat=bool(far_nodes) and rng.random() < 0.4,
+        has_zones=rng.random() < 0.6,
+        is_strict=is_strict,
+        layout=rng.choice(("flat", "releases")),
+        has_hooks=rng.random() < 0.5,
+        has_mirrors=not is_strict and rng.random() < 0.2,
+    )
+
+    def sometimes(share: float, name: str, *values: Any) -> dict[str, Any]:
+        return {name: rng.choice(values)} if rng.random() < share else {}
+
+    common = sometimes(0.3, "pack", "always", "always", "never")
+    common |= sometimes(0.15, "payload-threads", 1) | sometimes(0.15, "keep-free", "1MB")
+    common |= sometimes(0.4 * bool(far_nodes), "site-rate", "300KB")
+    of_trackers = sometimes(0.4, "keep", 1, 2, 3) | sometimes(0.1, "keep-for", "20s")
+    limited = rng.choice((0.0, 0.3, 1.0))
+    for name in (*shape.tracker_names, *shape.node_names):
+        own = of_trackers if name.startswith("tracker") else sometimes(0.2, "keep", 1, 2)
+        rates = sometimes(limited, rng.choice(("rate-up", "rate-down")), "200KB", "1MB")
+        shape.settings[name] = common | own | rates
+    return shape
+
+
+class _Author:
+    """Draws the arguments of each kind of step. It remembers what it has pushed, so that most steps
+    are about something that exists."""
+
+    def __init__(self, rng: random.Random, shape: Shape) -> None:
+        self._rng, self._shape = rng, shape
+        self._names = ["app"] + ["web"] * (rng.random() < 0.3)
+        self._contents: dict[str, list[Content]] = {name: [] for name in self._names}
+        self._versions: list[str] = []
+
+    def _maybe(self, share: float) -> bool:
+        return self._rng.random() < share
+
+    def _version(self) -> str:
+        return self._rng.choice(self._versions[-3:] + self._versions[-1:])
+
+    def _node(self) -> str:
+        return self._rng.choice(self._shape.node_names)
+
+    def _server(self) -> str:
+        return self._rng.choice(self._shape.node_names + 2 * self._shape.origins)
+
+    def _lasting(self) -> dict[str, Any]:
+        return {"machine": self._server(), "for_s": self._rng.choice((0.3, 2, 2, 8, 8, 25, 70))}
+
+    def _typed(self) -> dict[str, Any]:
+        """Where a command is sent, and how it may be ended."""
+        origins = self._shape.origins
+        typed: dict[str, Any] = {"at": self._rng.sample(origins, len(origins))}
+        if self._maybe(0.08):
+            typed["signal"] = self._rng.choice(("SIGKILL", "SIGINT"))
+            typed["signal_after_s"] = self._rng.choice((0.01, 0.03, 0.1, 0.5, 2))
+        return typed
+
+    def push(self) -> dict[str, Any]:
+        rng, name = self._rng, self._rng.choice(self._names)
+        earlier = self._contents[name]
+        content = draw_content(rng, earlier, 0.2 * self._shape.has_hooks)
+        earlier.append(content)
+        tag = rng.choice((len(earlier), len(earlier), len(earlier), rng.randint(1, len(earlier))))
+        self._versions.append(f"{name}:{tag}")
+        return {
+            "version": self._versions[-1],
+            "content": content,
+            "waits": self._maybe(0.7),
+            "stages": self._shape.layout == "releases" and self._maybe(0.4),
+            "background": self._maybe(0.1),
+            "by_python": self._maybe(0.3),
+            **self._typed(),
+        }
+
+    def activate(self) -> dict[str, Any]:
+        waves = self._rng.choice(("100%", "100%", "canary,100%", "50%,100%", "canary"))
+        undoes = self._maybe(0.5)
+        return {"version": self._version(), "waves": waves, "undoes": undoes, **self._typed()}
+
+    def rollback(self) -> dict[str, Any]:
+        return {"name": self._version().partition(":")[0], **self._typed()}
+
+    def remove(self) -> dict[str, Any]:
+        return {"version": self._version(), "by_python": self._maybe(0.3), **self._typed()}
+
+    def get(self) -> dict[str, Any]:
+        ways = ["key", "key", "python", "open", "include"] + ["token"] * (not self._shape.is_strict)
+        return {
+            "version": self._version(),
+            "machine": self._rng.choice((LAPTOP, LAPTOP, self._node())),
+            "way": self._rng.choice(ways),
+            "rate": self._rng.choice((None, 100_000)),
+            **self._typed(),
+        }
+
+    def wait_for(self) -> dict[str, Any]:
+        machine = self._rng.choice((LAPTOP, self._node()))
+        return {**self._lasting(), "machine": machine, "version": self._version()}
+
+    def look(self) -> dict[str, Any]:
+        version = self._version()
+        words = self._rng.choice((["status"], ["status", version], ["show", version], ["ls"]))
+        return {"words": words, **self._typed()}
+
+    def collect(self) -> dict[str, Any]:
+        return {"machine": self._server()}
+
+    def touch(self) -> dict[str, Any]:
+        how = self._rng.choice(("edit", "add", "delete"))
+        name, repairs = self._rng.choice(self._names), how == "edit" and self._maybe(0.5)
+        return {"machine": self._node(), "name": name, "how": how, "repairs": repairs}
+
+    def use(self) -> dict[str, Any]:
+        return {**self._lasting(), "machine": self._node(), "name": self._rng.choice(self._names)}
+
+    def reload(self) -> dict[str, Any]:
+        rng = self._rng
+        changes = ({"rate-up": "200KB"}, {"rate-down": "200KB"}, {"rate-down": "unlimited"})
+        return {"machine": self._node(), "changes": rng.choice((*changes, {"keep": 1}))}
+
+    def mirror(self) -> dict[str, Any]:
+        machines = self._rng.sample(self._shape.node_names, self._rng.randint(1, 2))
+        return {"machines": machines, "changes": self._maybe(0.4), "is_range": self._maybe(0.3)}
+
+    def kill(self) -> dict[str, Any]:
+        return {**self._lasting(), "disk_calls": self._rng.choice((0, self._rng.randint(1, 60)))}
+
+    def partition(self) -> dict[str, Any]:
+        machines = [*self._shape.tracker_names, *self._shape.node_names, LAPTOP]
+        apart = self._rng.sample(machines, self._rng.randint(1, len(machines) // 2))
+        return {"machines": apart, "one_way": self._maybe(0.2), "for_s": self._lasting()["for_s"]}
+
+    def bad_link(self) -> dict[str, Any]:
+        loss, delay_s = self._rng.choice((0, 0.05, 0.3)), self._rng.choice((0.001, 0.05, 0.4))
+        return {**self._lasting(), "loss": loss, "delay_s": delay_s}
+
+    def full_disk(self) -> dict[str, Any]:
+        return {**self._lasting(), "free_bytes": self._rng.choice((0, 20_000, 200_000))}
+
+    def bad_disk(self) -> dict[str, Any]:
+        failing, call_s = self._rng.choice(((0.02, 0.001), (0.2, 0.001), (1, 0.001), (0, 0.1)))
+        return {**self._lasting(), "failing": failing, "call_s": call_s}
+
+    def rot(self) -> dict[str, Any]:
+        return {"machine": self._server()}
+
+    def lose_data(self) -> dict[str, Any]:
+        return {"machine": self._server()}
+
+    def wrong_clock(self) -> dict[str, Any]:
+        return {
+            **self._lasting(),
+            "by_s": self._rng.choice((-90_000, -3600, -40, 40, 3600, 90_000)),
+        }
+
+    restart = switch_off = pause = _lasting
+
+
+FAULTS = (
+    *("kill", "kill", "restart", "switch_off", "pause", "partition", "bad_link"),
+    *("full_disk", "bad_disk", "rot", "lose_data", "wrong_clock"),
+)
+
+
+def draw_plan(seed: int) -> Plan:
+    """Each plan uses only some kinds of steps, so that these meet often (Groce et al., "Swarm
+    Testing", 2012)."""
+    rng = random.Random(seed)
+    shape = draw_shape(rng)
+    author = _Author(rng, shape)
+    usual = ["get", "get", "remove", "touch", "reload", "look", "collect", "wait_for"]
+    operations = ["push", "push", "push", *rng.sample(usual, 3)]
+    if shape.layout == "releases":
+        operations += rng.sample(["activate", "activate", "rollback", "rollback", "use"], 3)
+    operations += ["mirror"] * 4 * shape.has_mirrors
+    faults = rng.sample(FAULTS, rng.choice((0, 1, 2, 3)))
+    overlapping = rng.choice((0.0, 0.4, 0.8))
+    steps = []
+
+    def add(kind: str, overlaps: bool) -> None:
+        draw: Callable[[], dict[str, Any]] = getattr(author, kind)
+        after_s = rng.choice((0, 0, 0.01, 0.05, 0.2, 1, 4))
+        steps.append(Step(kind, draw(), after_s, overlaps))
+
+    add("push", False)
+    for _ in range(rng.randint(3, 8)):
+        kind = rng.choice(operations)
+        if not faults or rng.random() < 0.6:
+            add(kind, kind in ("use", "wait_for") or rng.random() < overlapping)
+        else:  # the two meet, in either order
+            for one in rng.sample([kind, rng.choice(faults)], 2):
+                add(one, True)
+    if rng.random() < 0.25:
+        steps.append(Step("remove_all", {}))
+    return Plan(seed, shape, dict(enumerate(steps)))

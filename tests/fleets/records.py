@@ -1,0 +1,93 @@
+"""What was seen from outside during a run. The checkers judge by this alone."""
+
+import math
+from dataclasses import dataclass, field
+from typing import Any
+
+from tests.fleets.contents import Content, Files
+
+RECOVERS_S = 60.0
+"""How long after a fault a fleet may still feel it (docs/troubleshooting.md)."""
+
+
+class Violation(AssertionError):
+    """A broken promise. `promise` is one word, which names the checker."""
+
+    def __init__(self, promise: str, text: str) -> None:
+        super().__init__(f"{promise}: {text}")
+        self.promise = promise
+
+
+@dataclass(eq=False)
+class Command:
+    """A command, or a call of the Python API."""
+
+    kind: str
+    arguments: dict[str, Any]
+    began_s: float
+    ended_s: float = math.inf
+    code: int | None = None
+    events: list[dict[str, Any]] = field(default_factory=list)
+    found: Files | None = None
+    """What it has read or downloaded."""
+
+    @property
+    def last(self) -> dict[str, Any]:
+        return self.events[-1] if self.events else {}
+
+    @property
+    def version(self) -> str:
+        return self.arguments.get("version", "")
+
+    @property
+    def name(self) -> str:
+        return self.arguments.get("name") or self.version.partition(":")[0]
+
+    def overlaps(self, other: "Command", slack_s: float = 0.0) -> bool:
+        return self.began_s <= other.ended_s + slack_s and other.began_s <= self.ended_s + slack_s
+
+    def __str__(self) -> str:
+        about = f"{self.kind} {self.version or self.name}".strip()
+        times = f"{self.began_s:.2f} to {self.ended_s:.2f} s"
+        return f"'{about}' ({times}, exit code {self.code}: {self.last})"
+
+
+@dataclass(eq=False)
+class Disturbance:
+    kind: str
+    machines: list[str]
+    began_s: float
+    ended_s: float = math.inf
+
+
+@dataclass(frozen=True)
+class HookRun:
+    machine: str
+    artifact: str
+    ended_s: float
+    succeeded: bool
+
+
+@dataclass
+class Records:
+    commands: list[Command] = field(default_factory=list)
+    disturbances: list[Disturbance] = field(default_factory=list)
+    hook_runs: list[HookRun] = field(default_factory=list)
+    contents: dict[str, Content] = field(default_factory=dict)
+    """By the artifact's id, as pushes have reported it."""
+    users_files: list[tuple[str, str]] = field(default_factory=list)
+    """The machine and the digest of each file that a user has written."""
+
+    def is_calm(self, began_s: float, ended_s: float, machine: str | None = None) -> bool:
+        """Whether no fault was felt in that time, at one machine or at any."""
+        return not any(
+            fault.began_s <= ended_s and began_s <= fault.ended_s + RECOVERS_S
+            for fault in self.disturbances
+            if machine is None or machine in fault.machines
+        )
+
+    def has_happened(self, kinds: tuple[str, ...], machines: list[str]) -> bool:
+        return any(f.kind in kinds and {*f.machines} & {*machines} for f in self.disturbances)
+
+    def of(self, *kinds: str, name: str | None = None) -> list[Command]:
+        return [c for c in self.commands if c.kind in kinds and name in (None, c.name)]

@@ -1,0 +1,213 @@
+"""Runs a plan in a world of its own, and finds the shortest history of a failure."""
+
+import contextlib
+import fcntl
+import gc
+import logging
+import os
+import pickle
+import shutil
+import signal
+import tempfile
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from time import process_time
+
+from tests.fleets.checkers.ending import Ending
+from tests.fleets.checkers.health import Health
+from tests.fleets.checkers.installed import Installed
+from tests.fleets.checkers.limits import Limits
+from tests.fleets.checkers.reports import Reports
+from tests.fleets.faults import Faults
+from tests.fleets.fleet import Fleet
+from tests.fleets.operations import Operations
+from tests.fleets.plans import Plan, Step
+from tests.virtual.world import World, import_strew, virtual_world
+
+EPOCH_S = 1_800_000_000.0
+LOOK_EVERY_S = 0.5
+PROCESSOR_MAX_S = 600
+"""A run that needs more is stuck in code that never waits."""
+
+
+@dataclass
+class Outcome:
+    """`promise` and `violation` are empty if all checkers are content."""
+
+    promise: str = ""
+    violation: str = ""
+    digest: int = 0
+    virtual_s: float = 0.0
+    processor_s: float = 0.0
+    log: list[str] = field(default_factory=list, repr=False)
+
+
+class Run:
+    """A fleet with all its checkers."""
+
+    def __init__(self, world: World, plan: Plan, log: Callable[[str], None]) -> None:
+        fleet = self.fleet = Fleet(world, plan.shape, log)
+        installed = self.installed = Installed(fleet)
+        self.operations, self.faults = Operations(fleet, installed), Faults(fleet, installed)
+        self.ending, self._health = Ending(fleet, installed, self.operations), Health(fleet)
+        self._reports = Reports(fleet, installed, self.operations.source)
+        self._plan = plan
+        Limits(fleet)
+
+    def watch(self, story: Callable[["Run"], None]) -> None:
+        """Start the fleet, and have the story happen to it. The first violation ends it."""
+
+        def work() -> None:
+            ways = [step.arguments.get("way") for step in self._plan.steps.values()]
+            self.fleet.boot(with_read_token="token" in ways)
+            booted.set()
+            story(self)
+
+        booted, thread = threading.Event(), threading.Thread(target=work)
+        thread.start()
+        while thread.is_alive() and not self.fleet.violations:
+            thread.join(LOOK_EVERY_S)
+            if booted.is_set():
+                self._health.look()
+
+    def take(self, step: Step) -> None:
+        actor = self.operations if hasattr(self.operations, step.kind) else self.faults
+        getattr(actor, step.kind)(**step.arguments)
+
+    def follow_plan(self) -> None:
+        threads = []
+        for number, step in self._plan.steps.items():
+            time.sleep(step.after_s)
+            self.fleet.log(f"STEP {number} {step}")
+            threads.append(threading.Thread(target=self.take, args=(step,)))
+            threads[-1].start()
+            if not step.overlaps:
+                threads[-1].join()
+        for thread in threads:
+            thread.join()
+        self.finish()
+
+    def finish(self) -> None:
+        for check in (self.ending.converge, self.ending.push_again, self._reports.check):
+            self.fleet.log(f"STEP {check.__name__}")
+            check()
+        for host in reversed(self.fleet.servers):
+            host.stops += 1
+            self.faults.stop(host)
+        self.ending.find_users_files()
+
+
+class _Standard(logging.Handler):
+    """asyncio and aiohttp report lost exceptions through `logging`."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        super().__init__(logging.WARNING)
+        self._fleet = fleet
+
+    def emit(self, record: logging.LogRecord) -> None:
+        process = self._fleet.world.scheduler.current.process
+        text = f"{process.machine.name} {process.name}: {self.format(record)}"
+        if record.exc_info or (record.name == "asyncio" and record.levelno >= logging.ERROR):
+            self._fleet.violated("crash", text)
+        else:
+            self._fleet.log(text)
+
+
+@contextlib.contextmanager
+def _folder_for(seed: int) -> Iterator[Path]:
+    """Paths are in messages and in hashed sets, so a seed always has the same folder."""
+    parent = "/dev/shm" if os.access("/dev/shm", os.W_OK) else tempfile.gettempdir()
+    folder = Path(parent, f"strew-fleet-{os.getuid()}-{seed}")
+    lock = os.open(parent, os.O_RDONLY)
+    while True:
+        folder.mkdir(exist_ok=True)
+        os.close(lock)
+        lock = os.open(folder, os.O_RDONLY)
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if os.fstat(lock).st_nlink:  # otherwise another run has just deleted it
+            break
+    shutil.rmtree(folder / "world", ignore_errors=True)
+    (folder / "world").mkdir()
+    try:
+        yield folder / "world"
+    finally:
+        shutil.rmtree(folder)
+        os.close(lock)
+
+
+def _run_here(plan: Plan, story: Callable[[Run], None], folder: Path, end: Callable) -> None:
+    outcome, began_s = Outcome(), process_time()
+    os.chdir(folder)
+    with virtual_world(plan.seed, folder, EPOCH_S) as world:
+        try:
+            run = Run(world, plan, outcome.log.append)
+            logging.getLogger().handlers[:] = [_Standard(run.fleet)]
+            run.watch(story)
+            for violation in run.fleet.violations[:1]:
+                outcome.promise, outcome.violation = violation.promise, str(violation)
+        except BaseException:
+            outcome.promise, outcome.violation = "simulation", traceback.format_exc()
+        outcome.digest, outcome.virtual_s = world.scheduler.digest, world.now
+        outcome.processor_s = process_time() - began_s
+        end(outcome)
+
+
+def run_plan(plan: Plan, story: Callable[[Run], None] = Run.follow_plan) -> Outcome:
+    """Run it in a forked process, so that no run leaves anything to the next."""
+    import_strew()
+    gc.freeze()
+    with _folder_for(plan.seed) as folder:
+        reading, writing = os.pipe()
+        if (pid := os.fork()) == 0:
+            try:
+                with open(writing, "wb") as pipe:
+
+                    def end(outcome: Outcome) -> None:
+                        pickle.dump(outcome, pipe)
+                        pipe.flush()
+                        os._exit(0)
+
+                    signal.signal(signal.SIGVTALRM, _give_up)
+                    signal.setitimer(signal.ITIMER_VIRTUAL, PROCESSOR_MAX_S)
+                    _run_here(plan, story, folder, end)
+            finally:
+                traceback.print_exc()
+                os._exit(1)
+        os.close(writing)
+        with open(reading, "rb") as pipe:
+            data = pipe.read()
+        status = os.waitpid(pid, 0)[1]
+    return pickle.loads(data) if data else Outcome("simulation", f"its process ended: {status}")
+
+
+class Stuck(BaseException):
+    """No code of strew handles it."""
+
+
+def _give_up(*_: object) -> None:
+    raise Stuck(f"the run has used {PROCESSOR_MAX_S} s of processor time")
+
+
+def shortest(plan: Plan, outcome: Outcome) -> tuple[Plan, Outcome]:
+    """Leave out steps for as long as the same promise is broken."""
+    numbers, size = list(plan.steps), max(1, len(plan.steps) // 3)
+    while True:
+        before = numbers
+        for start in reversed(range(0, len(before), size)):
+            fewer = [number for number in numbers if number not in before[start : start + size]]
+            if (tried := run_plan(plan.only(fewer))).promise == outcome.promise:
+                numbers, outcome = fewer, tried
+        if size == 1 and numbers == before:
+            return plan.only(numbers), outcome
+        size = 1
+
+
+def describe(plan: Plan, outcome: Outcome) -> str:
+    """The seed, the history, and the command that repeats a failure."""
+    steps = ",".join(map(str, plan.steps))
+    command = f"python -m tests.fleets --seeds {plan.seed} --steps={steps} --log"
+    return f"seed {plan.seed} breaks a promise. {outcome.violation}\n{plan}\nrepeat it: {command}"

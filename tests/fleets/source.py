@@ -1,0 +1,43 @@
+"""A web server outside the fleet, with one file that changes."""
+
+import math
+from collections.abc import Sequence
+
+from aiohttp import web
+
+from tests.fleets.fleet import SOURCE_HOST, Fleet
+
+
+class Source:
+    def __init__(self, fleet: Fleet) -> None:
+        self._fleet, self._rng = fleet, fleet.world.generator("source")
+        self._versions: list[tuple[float, bytes]] = []
+        machine = fleet.world.add_machine("source", SOURCE_HOST, fleet.first_site)
+        machine.up.bytes_per_s = self._rng.choice((1e6, 1e8))
+        self._file = machine.folder / "data.bin"
+        self.change()
+        fleet.world.start(machine, "web server", self._serve, (), {}, fleet.world.folder)
+
+    def _serve(self, _: Sequence[str]) -> None:
+        async def send(_: web.Request) -> web.FileResponse:
+            return web.FileResponse(self._file)
+
+        application = web.Application()
+        application.router.add_get("/data.bin", send)
+        web.run_app(application, host="0.0.0.0", port=80, print=None, access_log=None)
+
+    def change(self) -> None:
+        """Replace the file. Only those above 1 MiB spread while they are read."""
+        data = self._rng.randbytes(self._rng.choice((90_000, 1_300_000)))
+        self._versions.append((self._fleet.now, data))
+        self._file.with_name("new").write_bytes(data)
+        self._file.with_name("new").replace(self._file)
+
+    def between(self, first_s: float, last_s: float) -> list[bytes]:
+        """What the file has been in that time."""
+        ends = [since_s for since_s, _ in self._versions[1:]] + [math.inf]
+        return [
+            data
+            for (since_s, data), until_s in zip(self._versions, ends, strict=True)
+            if since_s <= last_s and first_s <= until_s
+        ]
