@@ -8,10 +8,10 @@ at a time: a write that follows a version which is not the last one is refused (
 from __future__ import annotations
 
 import hashlib
+import threading
 from collections.abc import Sequence
 from operator import itemgetter
 from pathlib import Path
-from threading import Lock
 from typing import Any
 
 import msgspec
@@ -48,7 +48,7 @@ class PostgresState(SqliteState):
         self._shared = database
         self._catalogue_lock = database.turns
         self._news: list[Publication] = []
-        self._news_lock = Lock()
+        self._news_lock = threading.Lock()
         try:
             self.refresh(whole=True)
         except DatabaseAwayError as error:

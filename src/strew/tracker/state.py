@@ -7,9 +7,9 @@ manifest.
 """
 
 import random
+import threading
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
-from threading import RLock
 from typing import Protocol
 
 from strew.content.digest import ArtifactId
@@ -80,9 +80,9 @@ class MemoryState:
     laboratories, and the working copy of the other backends."""
 
     def __init__(self) -> None:
-        self._lock = RLock()
+        self._lock = threading.RLock()
         """Locks the working copy in memory; never while a disk is written."""
-        self._catalogue_lock: AbstractContextManager[object] = RLock()
+        self._catalogue_lock: AbstractContextManager[object] = threading.RLock()
         """Locks a change of the catalogue, disk included; taken before the other."""
         self._leases = NodeLeases()
         self._facts: dict[ArtifactId, ArtifactFacts] = {}

@@ -5,6 +5,8 @@ signature (64 bytes, RFC 8032) of artifact id, index and digest of the data.
 
 `cryptography` is imported when it is needed: most commands that open a store never see a seal."""
 
+import secrets
+
 from strew.content.digest import ArtifactId, Digest
 from strew.content.manifest import READER_KEY_BYTES
 from strew.errors import PeerError
@@ -23,7 +25,7 @@ class Sealer:
     def __init__(self) -> None:
         from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-        self._private_key = Ed25519PrivateKey.generate()
+        self._private_key = Ed25519PrivateKey.from_private_bytes(secrets.token_bytes(32))
         self.key: bytes = self._private_key.public_key().public_bytes_raw()
         """The public key."""
 
