@@ -42,6 +42,12 @@ SHARED = {
 """The variables of modules that virtual processes may share, and why."""
 
 
+def _dotted(node: ast.AST) -> str:
+    if isinstance(node, ast.Attribute):
+        return f"{_dotted(node.value)}.{node.attr}"
+    return getattr(node, "id", "")
+
+
 def when_imported(node: ast.AST) -> Iterator[ast.AST]:
     """The parts of a module that are evaluated when it is imported, without annotations."""
     match node:
@@ -60,13 +66,17 @@ def when_imported(node: ast.AST) -> Iterator[ast.AST]:
         yield from when_imported(part)
 
 
+def _is_replaced(name: str) -> bool:
+    return name != "random.Random" and re.fullmatch(REPLACED, name) is not None  # the class stays
+
+
 def breaches(text: str, path: str = "") -> Iterator[str]:
     tree, own = ast.parse(text), {name for _, name, _ in OWN_STATE}
     for node in ast.walk(tree):
-        names = [ast.unparse(node)] if isinstance(node, ast.Attribute) else []
+        names = [_dotted(node)] if isinstance(node, ast.Attribute) else []
         if isinstance(node, ast.ImportFrom):
             names = [f"{node.module}.{alias.name}" for alias in node.names]
-            yield from (f"{name} is imported" for name in names if re.fullmatch(REPLACED, name))
+            yield from (f"{name} is imported" for name in names if _is_replaced(name))
         for seam, pattern in SEAMS.items():
             if path != f"{seam}.py":
                 yield from (f"{n} goes round the {seam}" for n in names if re.fullmatch(pattern, n))
@@ -80,7 +90,7 @@ def breaches(text: str, path: str = "") -> Iterator[str]:
         if name.islower() and statement.value and re.fullmatch(STATE, ast.unparse(statement.value)):
             yield f"{name} is not in OWN_STATE"
         for node in when_imported(statement):
-            if isinstance(node, ast.Attribute) and re.fullmatch(REPLACED, ast.unparse(node)):
+            if isinstance(node, ast.Attribute) and re.fullmatch(REPLACED, _dotted(node)):
                 yield f"{ast.unparse(node)} is used during the import"
 
 
