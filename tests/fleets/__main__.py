@@ -14,16 +14,21 @@ def _seeds(text: str) -> list[int]:
 
 def _try_seed(given: argparse.Namespace, seed: int):
     from tests.fleets.plans import draw_plan
-    from tests.fleets.running import describe, run_plan, shortest
+    from tests.fleets.running import Run, describe, run_plan, shortest
+    from tests.fleets.week import live_a_week, week_plan
 
-    plan = draw_plan(seed)
+    plan, story = draw_plan(seed), Run.follow_plan
+    if given.week:
+        plan = week_plan(seed)
+        story = partial(live_a_week, is_suspended_at_night=given.week == "suspended")
     if given.steps is not None:
         plan = plan.only([int(number) for number in given.steps.split(",") if number])
-    outcome = run_plan(plan)
+    outcome = run_plan(plan, story)
     lines = outcome.log if given.log else []
     if outcome.promise:
-        shortens = given.steps is None and not given.whole
-        lines.append(describe(*shortest(plan, outcome) if shortens else (plan, outcome)))
+        if given.steps is None and not given.whole and not given.week:
+            plan, outcome = shortest(plan, outcome)
+        lines.append(describe(plan, outcome, given.week))
     if given.digests:
         lines.append(f"seed {seed}: digest {outcome.digest:08x} after {outcome.virtual_s:.6f} s")
     outcome.log = lines
@@ -37,6 +42,11 @@ def main() -> int:
     parser.add_argument("--whole", action="store_true", help="do not look for a shorter history")
     parser.add_argument("--log", action="store_true", help="print what all processes print")
     parser.add_argument("--digests", action="store_true", help="print a digest of each run")
+    parser.add_argument(
+        "--week",
+        choices=("awake", "suspended"),
+        help="run a week in place of the seed's history; says how the fleet spends the nights",
+    )
     parser.add_argument("--jobs", type=int, default=1, help="seeds that run at the same time")
     given = parser.parse_args()
     failed, virtual_s, processor_s = 0, 0.0, 0.0

@@ -14,7 +14,6 @@ from tests.fleets.checkers.installed import Installed
 from tests.fleets.fleet import Fleet, Host
 from tests.fleets.records import Disturbance
 from tests.virtual.disks import used_bytes
-from tests.virtual.machines import Disk
 
 STOPS_WITHIN_S = 90.0
 """After this time systemd kills a service that does not stop."""
@@ -113,7 +112,7 @@ class Faults:
             disk = host.machine.disk
             disk.failing, disk.call_s = failing, call_s
             time.sleep(for_s)
-            disk.failing, disk.call_s = 0.0, Disk.call_s
+            disk.failing, disk.call_s = 0.0, self._fleet.shape.disk_call_s
 
     def rot(self, machine: str) -> None:
         """One bit of a stored file flips, and its times stay."""

@@ -132,6 +132,8 @@ class Fleet:
 
     def _add(self, name: str, address: str, site: Site, role: str) -> None:
         machine = self.world.add_machine(name, address, site)
+        machine.up.bytes_per_s = machine.down.bytes_per_s = self.shape.link_bytes_per_s
+        machine.disk.call_s = self.shape.disk_call_s
         (machine.folder / "tmp").mkdir()
         env = {"HOME": str(machine.folder), "TMPDIR": str(machine.folder / "tmp")}
         env |= {"STREW_FLEET_KEY": self.key.text, "STREW_TRUST": self._trusted}

@@ -1,4 +1,4 @@
-"""What users do. Each function carries out one kind of step, and leaves its facts in the records."""
+"""What users do. Each function carries out one kind of step, and records its facts."""
 
 import dataclasses
 import http.client

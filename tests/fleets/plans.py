@@ -29,6 +29,9 @@ class Shape:
     layout: str = "flat"
     has_hooks: bool = False
     has_mirrors: bool = False
+    link_bytes_per_s: float = 125e6
+    disk_call_s: float = 0.0002
+    """Slow links and disks give faults the time to hit a transfer or an installation."""
     settings: dict[str, dict[str, Any]] = field(default_factory=dict)
     """Further settings of each machine."""
 
@@ -92,6 +95,8 @@ def draw_shape(rng: random.Random) -> Shape:
         layout=rng.choice(("flat", "releases")),
         has_hooks=rng.random() < 0.5,
         has_mirrors=not is_strict and rng.random() < 0.2,
+        link_bytes_per_s=rng.choice((125e6, 2e6, 5e5)),
+        disk_call_s=rng.choice((0.0002, 0.0002, 0.005)),
     )
 
     def sometimes(share: float, name: str, *values: Any) -> dict[str, Any]:
@@ -261,19 +266,19 @@ def draw_plan(seed: int) -> Plan:
     if shape.layout == "releases":
         operations += rng.sample(["activate", "activate", "rollback", "rollback", "use"], 3)
     operations += ["mirror"] * 4 * shape.has_mirrors
-    faults = rng.sample(FAULTS, rng.choice((0, 1, 2, 3)))
+    faults = rng.sample(FAULTS, rng.choice((0, 1, 1, 2, 2, 3)))
     overlapping = rng.choice((0.0, 0.4, 0.8))
     steps = []
 
     def add(kind: str, overlaps: bool) -> None:
         draw: Callable[[], dict[str, Any]] = getattr(author, kind)
-        after_s = rng.choice((0, 0, 0.01, 0.05, 0.2, 1, 4))
+        after_s = rng.choice((0, 0, 0.01, 0.05, 0.2, 0.5, 1, 4))
         steps.append(Step(kind, draw(), after_s, overlaps))
 
     add("push", False)
     for _ in range(rng.randint(3, 8)):
         kind = rng.choice(operations)
-        if not faults or rng.random() < 0.6:
+        if not faults or rng.random() < 0.45:
             add(kind, kind in ("use", "wait_for") or rng.random() < overlapping)
         else:  # the two meet, in either order
             for one in rng.sample([kind, rng.choice(faults)], 2):

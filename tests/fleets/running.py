@@ -15,6 +15,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
+from signal import signal as handle_real_signal  # the world replaces these two
 from time import process_time
 
 from tests.fleets.checkers.ending import Ending
@@ -30,8 +31,8 @@ from tests.virtual.world import World, import_strew, virtual_world
 
 EPOCH_S = 1_800_000_000.0
 LOOK_EVERY_S = 0.5
-PROCESSOR_MAX_S = 600
-"""A run that needs more is stuck in code that never waits."""
+STUCK_S = 120
+"""So much processor time without a turn of another thread means a loop that never waits."""
 
 
 @dataclass
@@ -144,6 +145,7 @@ def _run_here(plan: Plan, story: Callable[[Run], None], folder: Path, end: Calla
     os.chdir(folder)
     with virtual_world(plan.seed, folder, EPOCH_S) as world:
         try:
+            _watch_processor(world)
             run = Run(world, plan, outcome.log.append)
             logging.getLogger().handlers[:] = [_Standard(run.fleet)]
             run.watch(story)
@@ -171,8 +173,6 @@ def run_plan(plan: Plan, story: Callable[[Run], None] = Run.follow_plan) -> Outc
                         pipe.flush()
                         os._exit(0)
 
-                    signal.signal(signal.SIGVTALRM, _give_up)
-                    signal.setitimer(signal.ITIMER_VIRTUAL, PROCESSOR_MAX_S)
                     _run_here(plan, story, folder, end)
             finally:
                 traceback.print_exc()
@@ -188,8 +188,16 @@ class Stuck(BaseException):
     """No code of strew handles it."""
 
 
-def _give_up(*_: object) -> None:
-    raise Stuck(f"the run has used {PROCESSOR_MAX_S} s of processor time")
+def _watch_processor(world: World) -> None:
+    turns = [-1]
+
+    def look(*_: object) -> None:
+        if turns[0] == world.scheduler.turns:
+            raise Stuck(f"no thread has waited for {STUCK_S} s of processor time")
+        turns[0] = world.scheduler.turns
+
+    handle_real_signal(signal.SIGVTALRM, look)
+    signal.setitimer(signal.ITIMER_VIRTUAL, STUCK_S, STUCK_S)
 
 
 def shortest(plan: Plan, outcome: Outcome) -> tuple[Plan, Outcome]:
@@ -206,8 +214,8 @@ def shortest(plan: Plan, outcome: Outcome) -> tuple[Plan, Outcome]:
         size = 1
 
 
-def describe(plan: Plan, outcome: Outcome) -> str:
+def describe(plan: Plan, outcome: Outcome, week: str | None = None) -> str:
     """The seed, the history, and the command that repeats a failure."""
-    steps = ",".join(map(str, plan.steps))
-    command = f"python -m tests.fleets --seeds {plan.seed} --steps={steps} --log"
+    history = f"--week {week}" if week else f"--steps={','.join(map(str, plan.steps))}"
+    command = f"python -m tests.fleets --seeds {plan.seed} {history} --log"
     return f"seed {plan.seed} breaks a promise. {outcome.violation}\n{plan}\nrepeat it: {command}"

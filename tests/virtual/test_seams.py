@@ -15,7 +15,8 @@ SOURCE = Path(__file__).parents[2] / "src" / "strew"
 SEAMS = {
     "clocks": r"time\.(time|monotonic|perf_counter|process_time|thread_time|clock_gettime)(_ns)?"
     r"|(datetime\.)?(datetime|date)\.(now|utcnow|today)|os\.times",
-    "randomness": r"os\.getrandom|ssl\.RAND_bytes|uuid\.uuid1|.*PrivateKey\.generate|.*\.generate_key",
+    "randomness": r"os\.getrandom|ssl\.RAND_bytes|uuid\.uuid1"
+    r"|.*PrivateKey\.generate|.*\.generate_key",
     "threads": r"(_thread|multiprocessing)\..*|.*ProcessPoolExecutor|os\.fork",
     "sockets": r"_socket\..*|socket\.(fromfd|gethostby.*|getnameinfo)|select\.epoll"
     r"|selectors\.(Select|Poll|Epoll)Selector",
@@ -27,7 +28,7 @@ REPLACED = (
     r"time\.sleep|os\.(urandom|getpid)|secrets\.\w+|random\.\w+|threading\.(R?Lock|Condition|Event)"
     r"|queue\.SimpleQueue|socket\.(socket|socketpair|getaddrinfo|gethostname)|select\.poll"
 )
-"""What must be looked up when it is used: an import or a module's variable would keep the real one."""
+"""These must be looked up when they are used: an import would keep the real ones."""
 
 STATE = r"\{\}|\[\]|(set|dict|list|deque|BoundedMap|itertools\.count|weakref\.\w+)\(.*"
 
