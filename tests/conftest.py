@@ -16,6 +16,7 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 from strew.logs import write_with
+from tests.arguments import derive_arguments_once
 from tests.guards import is_guard
 from tests.postgres import database_url as database_url
 from tests.postgres import postgres as postgres
@@ -38,6 +39,8 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "seeded"))
 # All tests and modules that are collected stay until the end: looking for garbage among them again
 # and again takes a third of the time of collecting them, and slows down long tests.
 gc.disable()
+
+derive_arguments_once()
 
 # A shell that starts this run in the background has it ignore Ctrl-C, and every process that the
 # tests start and interrupt would inherit that.
@@ -68,7 +71,8 @@ def _survivors_frozen() -> Iterator[None]:
 def virtual(request: pytest.FixtureRequest) -> Iterator[Any]:
     """The world of a test with the mark `virtual`. The test, its fixtures and the processes of
     tests.cli.processes run in it."""
-    if request.node.get_closest_marker("virtual") is None:
+    marks = {mark.name for mark in request.node.iter_markers()}
+    if "virtual" not in marks or "real" in marks:
         yield None
         return
     from tests.virtual.world import virtual_world

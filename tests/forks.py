@@ -200,6 +200,7 @@ def _attach(tracer: list[str]) -> None:
 if __name__ == "__main__":
     from strew.cli.main import COMMANDS, main
     from strew.client.loading import without_rich
+    from tests.arguments import derive_arguments_once
 
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     gc.disable()
@@ -207,6 +208,7 @@ if __name__ == "__main__":
         importlib.import_module(command.module)
     with without_rich():
         importlib.import_module("structlog")  # for nodes, which import it when they run
+    derive_arguments_once("serve", "node", "push", "get")
     gc.freeze()
     if forked(socket.socket(fileno=int(sys.argv[1]))) is not None:
         sys.exit(main())

@@ -7,6 +7,8 @@ import re
 import socket
 from pathlib import Path
 
+import pytest
+
 from strew.security.vault import ADMIN_FILE
 from tests.cli.processes import Running, environment, run, until
 from tests.machines import Fleet
@@ -85,6 +87,7 @@ def test_in_lab_the_fleet_gets_a_new_key_and_the_others_join_again(tmp_path: Pat
         assert line["name"] == leaves.at
 
 
+@pytest.mark.virtual
 def test_a_key_from_a_setting_is_reported_at_once(tmp_path: Path) -> None:
     env = environment(tmp_path)
     serve = Running(
@@ -97,6 +100,7 @@ def test_a_key_from_a_setting_is_reported_at_once(tmp_path: Path) -> None:
     assert serve.stop() == 0
 
 
+@pytest.mark.virtual
 def test_in_strict_a_certificate_ends_on_all_members(tmp_path: Path) -> None:
     with Strict(tmp_path) as fleet:
         one, two, gone = (fleet.machine(name) for name in ("one", "two", "gone"))

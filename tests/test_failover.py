@@ -17,6 +17,8 @@ from tests.members import Members, Process, make_file
 from tests.test_several_trackers import WITHIN_S, start
 from tests.trees import same_bytes
 
+pytestmark = pytest.mark.virtual
+
 
 class Moment(NamedTuple):
     """The tracker dies at the first request like this: before it hears of it, or with the answer on
@@ -62,7 +64,7 @@ def dies(moment: Moment, tracker: Process) -> Iterator[None]:
 @pytest.mark.parametrize(
     ("kind", "moments"),
     [
-        ("database", list(PUSHES)),
+        pytest.param("database", list(PUSHES), marks=pytest.mark.real),
         ("gossip", ["before the answer to the name", "while the command waits"]),
     ],
 )
@@ -116,6 +118,7 @@ def has_heard(tracker: Process, node: Process, complete: int) -> bool:
 
 
 @pytest.mark.long
+@pytest.mark.real
 def test_other_commands_go_on_at_the_next_tracker(database_url: str, tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         fleet.env["STREW_STATE"] = database_url

@@ -1,4 +1,4 @@
-"""`strew forget` takes a retired machine out of a fleet of real processes, without a new key."""
+"""`strew forget` takes a retired machine out of a fleet of processes, without a new key."""
 
 from pathlib import Path
 
@@ -8,6 +8,8 @@ from tests.cli.processes import until
 from tests.machines import Machine
 from tests.members import Members, make_file
 from tests.test_strict import Strict
+
+pytestmark = pytest.mark.virtual
 
 
 def away_ports(process: Machine) -> list[int]:
@@ -40,7 +42,6 @@ def test_a_retired_machine_is_forgotten_until_it_returns(tmp_path: Path) -> None
         until(lambda: away_ports(serve) == [retired.port], "the node to be away again")
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("has_tracker", [True, False])
 def test_all_processes_forget_a_dead_machine_also_over_restarts(
     tmp_path: Path, has_tracker: bool
@@ -69,7 +70,6 @@ def test_all_processes_forget_a_dead_machine_also_over_restarts(
         assert fleet.call("push", path, "app:1", "--fail-if-away", "--at", first.at).code == 0
 
 
-@pytest.mark.long
 def test_a_machine_is_forgotten_in_profile_strict(tmp_path: Path) -> None:
     with Strict(tmp_path) as fleet:
         retired = fleet.machine("retired")

@@ -18,11 +18,13 @@ from tests.postgres import PASSWORD, server
 from tests.promises import Measured
 from tests.trees import same_bytes
 
+pytestmark = pytest.mark.virtual
+
 WITHIN_S = 90.0
 MOVES_WITHIN_S = 10.0
 """The promise: a node whose tracker died has another one so soon."""
 
-KINDS = ("database", "gossip")
+KINDS = (pytest.param("database", marks=pytest.mark.real), "gossip")
 
 
 def start(fleet: Members, kind: str, request: pytest.FixtureRequest) -> tuple[Process, Process]:
@@ -54,6 +56,7 @@ def test_a_file_outlives_the_tracker_it_was_pushed_to(
         assert got.code == 0 and same_bytes(file, copy)
 
 
+@pytest.mark.real
 def test_no_name_is_lost_or_given_twice_when_a_tracker_dies(
     database_url: str, tmp_path: Path, measured: Measured
 ) -> None:
@@ -128,6 +131,7 @@ def test_push_waits_for_the_nodes_of_trackers_without_a_database(
         assert far.shows(file) and near.shows(file)
 
 
+@pytest.mark.real
 def test_a_tracker_moves_to_a_database_and_others_need_no_key(
     database_url: str, tmp_path: Path
 ) -> None:
@@ -160,6 +164,7 @@ def test_a_tracker_moves_to_a_database_and_others_need_no_key(
         assert shown.code == 0 and PASSWORD not in shown.out
 
 
+@pytest.mark.real
 def test_a_push_waits_for_the_database_and_says_so(tmp_path: Path) -> None:
     with server() as database, Members(tmp_path) as fleet:
         fleet.env["STREW_STATE"] = database.url()
@@ -178,7 +183,6 @@ def test_a_push_waits_for_the_database_and_says_so(tmp_path: Path) -> None:
         node.has(newer, published["artifact"], within_s=WITHIN_S)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("shares_key", [True, False])
 def test_nodes_that_would_refuse_the_second_tracker_are_reported(
     shares_key: bool, tmp_path: Path

@@ -161,6 +161,7 @@ def test_a_limited_certificate_gets_only_its_names(fleet: Strict) -> None:
     assert "lib:9" not in fleet.call("ls", env=env).out
 
 
+@pytest.mark.virtual
 def test_a_staged_folder_spreads_while_it_is_uploaded(tmp_path: Path) -> None:
     """Signed by its publisher, with a scoped token, to a node that may read only these names; and
     continued after an interruption."""
@@ -344,12 +345,13 @@ def serial_at(port: int, context: ssl.SSLContext) -> int:
     return x509.load_der_x509_certificate(der).serial_number
 
 
+@pytest.mark.virtual
 def test_new_files_are_taken_up_and_cut_no_transfer(tmp_path: Path) -> None:
-    with Strict(tmp_path, "--rate-up", "3M") as fleet:
+    with Strict(tmp_path, "--rate-up", "400K") as fleet:
         assert fleet.tls is not None
         machine = fleet.machine("box", "--log-level", "debug")
         fleet.knows("box")
-        path = make_file(tmp_path / "app.bin", 16 << 20)
+        path = make_file(tmp_path / "app.bin", 2 << 20)
         manifest = fleet.push(path, "app:1")
         machine.reaches(manifest.id, 0.1)
         before = {port: serial_at(port, fleet.tls) for port in (machine.port, fleet_port(fleet))}
@@ -366,6 +368,7 @@ def test_new_files_are_taken_up_and_cut_no_transfer(tmp_path: Path) -> None:
         assert same_bytes(path, machine.into / "app.bin")
 
 
+@pytest.mark.virtual
 def test_invalid_files_are_reported_and_not_loaded(tmp_path: Path) -> None:
     with Strict(tmp_path) as fleet:
         assert fleet.tls is not None
@@ -378,6 +381,7 @@ def test_invalid_files_are_reported_and_not_loaded(tmp_path: Path) -> None:
         assert serial_at(machine.port, fleet.tls) == serial
 
 
+@pytest.mark.virtual
 def test_a_node_renews_its_certificate_with_a_serve_that_issues_them(tmp_path: Path) -> None:
     issuing = Strict(tmp_path)
     issuing._flags = (*issuing._flags, "--tls-issuer", str(issuing.issuer.folder))

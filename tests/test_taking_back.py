@@ -8,6 +8,8 @@ import pytest
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file
 
+pytestmark = pytest.mark.virtual
+
 SIZE_BYTES = 300_000
 
 WITHIN_S = 90.0
@@ -46,7 +48,6 @@ def live_anew(fleet: Members, *processes: Process) -> None:
     fleet.all_know()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("receiver", ["serve", "one"])
 def test_a_name_is_withdrawn_for_members_that_are_away_too(
     fleet: Members, tmp_path: Path, receiver: str
@@ -82,7 +83,6 @@ def test_a_name_is_withdrawn_for_members_that_are_away_too(
     one.has(tmp_path / "again", again, within_s=WITHIN_S)
 
 
-@pytest.mark.long
 def test_a_tracker_that_was_away_does_not_bring_a_name_back(fleet: Members, tmp_path: Path) -> None:
     """Its own state still has the name, and a new node asks it first of all."""
     serve = fleet.tracker("serve")
@@ -116,6 +116,7 @@ def test_a_name_is_withdrawn_without_a_tracker(fleet: Members, tmp_path: Path) -
     agreed(fleet, "app:1", fleet.publish(make_file(tmp_path / "old", 9_000), "app:1", three))
 
 
+@pytest.mark.real
 def test_names_are_withdrawn_by_the_key_that_signed_them(fleet: Members, tmp_path: Path) -> None:
     """Nodes that trust only a key that lies elsewhere heed nobody else."""
     key = fleet.call("key", "new", "release.key").final["key"]

@@ -22,8 +22,10 @@ from tests.cli.processes import until
 from tests.members import Members, Process, make_file
 from tests.trees import same_bytes
 
-SIZE_BYTES = 3_000_000
-RATE = "6M"
+pytestmark = pytest.mark.virtual
+
+SIZE_BYTES = 500_000
+RATE = "1M"
 
 WITHIN_S = 90.0
 """For all to have a small file, on a machine that does other things too."""
@@ -35,7 +37,7 @@ FOLLOWERS = ("one", "two", "four")
 ALL = (*FOLLOWERS, "three")
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
     """Three nodes that follow everything and one, `three`, that follows nothing; `one` was first,
     and `four` never heard of it from its user."""
@@ -188,8 +190,8 @@ def test_names_given_at_two_nodes_at_once_conflict_for_all_to_see(
 def test_a_publisher_that_dies_is_not_missed_once_it_gave_all(
     fleet: Members, tmp_path: Path
 ) -> None:
-    file = make_file(tmp_path / "last-words", 24_000_000, seed=6)
-    publisher = fleet.member("publisher", "--rate-up", "18M", by=[fleet.machines["one"].at])
+    file = make_file(tmp_path / "last-words", 4_000_000, seed=6)
+    publisher = fleet.member("publisher", "--rate-up", "3M", by=[fleet.machines["one"].at])
     fleet.all_know(*ALL, "publisher")
     artifact = fleet.publish(file, "last:words", publisher)
     manifest = fleet.manifest_at(publisher, artifact)
@@ -315,6 +317,7 @@ def test_a_node_drops_and_counts_bad_datagrams_and_answers_none(
 # --- the hash table in the open ------------------------------------------------------------------
 
 
+@pytest.mark.real
 def test_in_the_open_anybody_may_ask_who_has_an_artifact_and_get_asks_so_too(
     tmp_path: Path,
 ) -> None:

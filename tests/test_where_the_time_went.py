@@ -1,4 +1,4 @@
-"""Reports of real fleets: made at a tracker, shown, simulated again; and without a tracker."""
+"""Reports of fleets: made at a tracker, shown, simulated again; and without a tracker."""
 
 from __future__ import annotations
 
@@ -12,9 +12,11 @@ from tests.cli.processes import until
 from tests.machines import Api, Fleet
 from tests.members import Members, make_file
 
-SIZE_BYTES = 8_000_000
-RATE = "4M"
-RATE_BYTES_PER_S = 4 << 20
+pytestmark = pytest.mark.virtual
+
+SIZE_BYTES = 2_000_000
+RATE = "1M"
+RATE_BYTES_PER_S = 1 << 20
 NAMES = ("one", "two", "three")
 
 OFF_MAX = 0.03
@@ -58,7 +60,7 @@ def test_a_transfer_is_recorded_shown_and_simulated_again(tmp_path: Path) -> Non
         shown = fleet.result("show", "app:1", "--report", "--recording", "recorded.json")
         assert {**shown, "type": None} == {**report, "type": None}
         text = fleet.run("show", "app:1", "--report").out
-        assert "through its link of 4.00 MiB/s" in text and "lost " in text
+        assert "through its link of 1.00 MiB/s" in text and "lost " in text
 
         for like in ("recorded.json", "app:1"):
             simulated = fleet.result("sim", "--like", like)

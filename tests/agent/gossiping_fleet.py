@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import glob
+import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -109,10 +110,11 @@ def write(path: Path, content: bytes) -> Path:
 
 
 async def until(true: Callable[[], Any], within_s: float = WITHIN_S) -> None:
-    """Poll until it holds."""
+    """Poll until it holds, less often as time goes by."""
+    begun_s = time.monotonic()
     async with asyncio.timeout(within_s):
         while not true():
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(max(0.02, (time.monotonic() - begun_s) / 50))
 
 
 def content(path: Path) -> bytes:

@@ -9,9 +9,7 @@ import msgspec
 import pytest
 from structlog.testing import capture_logs
 
-from strew.agent.artifacts import retention
 from strew.agent.fleet.saved_names import NAMES_FILE
-from strew.agent.install import following
 from strew.agent.install.activating import Activator
 from strew.agent.process import Process
 from strew.content.digest import ArtifactId
@@ -21,11 +19,7 @@ from strew.protocol.releases import number_of
 from strew.settings.command import HookCommand
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 
-
-@pytest.fixture(autouse=True)
-def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(following, "CHECK_EVERY_S", 0.05)
-    monkeypatch.setattr(retention, "CHECK_EVERY_S", 0.2)
+pytestmark = pytest.mark.virtual
 
 
 def versions(into: Path) -> set[str]:

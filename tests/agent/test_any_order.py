@@ -11,23 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from strew.agent.artifacts import retention
-from strew.agent.install import following
 from strew.agent.process import Process
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_active_name, is_pointer, is_previous
 from tests.agent.gossiping_fleet import content, matching, member, publish, until, write
 
+pytestmark = pytest.mark.virtual
+
 STEPS = 24
 FILES, TAGS = ("app", "tool"), ("1", "2", "latest", "current", "previous")
-
-
-@pytest.fixture(autouse=True)
-def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(following, "CHECK_EVERY_S", 0.05)
-    monkeypatch.setattr(following, "START_WITHIN_S", 0.2)
-    monkeypatch.setattr(following, "RETRY", following.RETRY._replace(first_s=0.05))
-    monkeypatch.setattr(retention, "CHECK_EVERY_S", 0.1)
 
 
 def names_at(origin: Process) -> list[Publication]:

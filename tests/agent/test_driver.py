@@ -159,10 +159,10 @@ async def test_a_node_without_events_is_woken_too() -> None:
     recorder.driver.stop()
 
 
+@pytest.mark.virtual
 async def test_a_node_is_woken_after_a_decision_that_failed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("strew.agent.driver.RETRY_S", 0.01)
     recorder, node = Recorder(), RecordingNode()
     with monkeypatch.context() as broken:
         broken.setattr(node, "decide", Mock(side_effect=ValueError()))

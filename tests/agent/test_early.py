@@ -1,4 +1,4 @@
-"""A push spreads while it is uploaded, between agents with real sockets and stores."""
+"""A push spreads while it is uploaded, between agents with real stores."""
 
 from __future__ import annotations
 
@@ -43,6 +43,9 @@ from strew.store.reuse import borrowing
 from strew.store.system.posix import no_room_error
 from tests.agent.gossiping_fleet import content, member, serving, until, write
 from tests.agent.test_fetches import KEY, settings_in
+from tests.virtual.world import World
+
+pytestmark = pytest.mark.virtual
 
 SIZE_BYTES = 1_500_000
 
@@ -214,9 +217,8 @@ async def test_a_notice_starts_nothing_that_its_name_would_not(tmp_path: Path) -
 
 @pytest.mark.parametrize("layout", ["flat", "releases"])
 async def test_a_push_that_is_given_up_leaves_nothing_and_can_be_continued_until_then(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, layout: str
+    tmp_path: Path, layout: str, virtual: World
 ) -> None:
-    monkeypatch.setattr(life, "CHECK_EVERY_S", 0.02)
     path, into = version(tmp_path, 1), tmp_path / "node/into"
     async with (
         serving(tmp_path / "origin") as origin,
@@ -227,20 +229,17 @@ async def test_a_push_that_is_given_up_leaves_nothing_and_can_be_continued_until
             async with uploading(origin, path, "app:1") as upload:
                 await upload.give_notice()
                 await until(lambda: have(node, upload.manifest) == upload.half)
-            with monkeypatch.context() as patch:
-                patch.setattr(life, "PUBLISHER_GONE_S", 0.0)
-                patch.setattr(life, "IDLE_S", 0.0)
-                await until(lambda: not (node.artifacts.running or origin.artifacts.running))
+            virtual.here.skip(life.IDLE_S)
+            await until(lambda: not (node.artifacts.running or origin.artifacts.running))
             assert node.node is not None
             assert not node.node.snapshot(node.now())["inactive"]
             assert not node.artifacts.transfers
 
         await give_up()
-        with monkeypatch.context() as patch:
-            patch.setattr(retention, "UNFINISHED_S", 0.0)
-            for process in (origin, node):
-                await process.retention.check()
-                assert not process.store.artifacts()
+        virtual.here.skip(retention.UNFINISHED_S)
+        for process in (origin, node):
+            await process.retention.check()
+            assert not process.store.artifacts()
         assert os.listdir(into) == []
 
         await give_up()
@@ -263,7 +262,6 @@ async def test_a_node_beside_the_publisher_downloads_there_and_leaves_it_the_upl
 ) -> None:
     """If the publisher ends too early, the node joins the others."""
     monkeypatch.setattr(notices, "is_own_address", lambda host: False)
-    monkeypatch.setattr(life, "CHECK_EVERY_S", 30.0 if stays else 0.2)
     path = version(tmp_path, 1)
     async with serving(tmp_path / "origin") as origin, follower(tmp_path / "node", origin) as node:
         async with uploading(origin, path, "app:1", node) as upload:
@@ -317,9 +315,8 @@ async def test_another_machine_cannot_name_a_publisher_at_a_loopback_address(
 
 
 async def test_an_early_download_that_gets_a_name_of_others_leaves_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, virtual: World
 ) -> None:
-    monkeypatch.setattr(life, "CHECK_EVERY_S", 0.02)
     async with (
         serving(tmp_path / "origin") as origin,
         follower(tmp_path / "node", origin) as node,
@@ -331,12 +328,12 @@ async def test_an_early_download_that_gets_a_name_of_others_leaves_nothing(
         upload.reference = "other:1"
         await upload.name()
         await until(lambda: node.names.index().has_artifact(upload.manifest.id))
-        monkeypatch.setattr(life, "IDLE_S", 0.0)
+        virtual.here.skip(life.IDLE_S)
         await until(lambda: not node.artifacts.running)
-        monkeypatch.setattr(retention, "UNNAMED_S", 0.0)
+        virtual.here.skip(retention.UNNAMED_S)
         await node.retention.check()
         assert hidden(tmp_path / "node/into")
-        monkeypatch.setattr(retention, "UNFINISHED_S", 0.0)
+        virtual.here.skip(retention.UNFINISHED_S)
         await node.retention.check()
         assert os.listdir(tmp_path / "node/into") == []
 
@@ -345,7 +342,6 @@ async def test_a_deleted_file_that_has_borrowed_chunks_is_fetched_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(borrowing, "BORROWED_BYTES_MIN", 0)
-    monkeypatch.setattr(borrowing, "COPY_AFTER_S", 3600.0)
     old = version(tmp_path, 1)
     new = write(tmp_path / "new/file", content(old) + b"new")
     async with serving(tmp_path / "origin") as origin, follower(tmp_path / "node", origin):

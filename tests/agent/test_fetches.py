@@ -15,7 +15,6 @@ from structlog.testing import capture_logs
 
 from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.targets import Followed
-from strew.agent.fleet import gossip_fleet, trackers
 from strew.agent.process import open_process
 from strew.api.connection import REFERRED
 from strew.api.problem import CONTENT_TYPE, Problem
@@ -25,7 +24,6 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import NotFoundError, UnavailableError
 from strew.fleet import FleetKey
-from strew.lifecycle import life
 from strew.lifecycle.holds import HoldKind
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.publication import Publication
@@ -139,11 +137,8 @@ async def test_who_takes_an_artifact_over_is_an_origin_that_deals_with_everybody
     ours.close()
 
 
-async def test_an_upload_whose_publisher_is_gone_ends_and_the_next_goes_on(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(life, "PUBLISHER_GONE_S", 0.1)
-    monkeypatch.setattr(life, "CHECK_EVERY_S", 0.05)
+@pytest.mark.virtual
+async def test_an_upload_whose_publisher_is_gone_ends_and_the_next_goes_on(tmp_path: Path) -> None:
     path = _write(tmp_path / "input/file", random.Random(1).randbytes(300_000))
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
     manifest = theirs.ingest(path)
@@ -159,7 +154,6 @@ async def test_an_upload_whose_publisher_is_gone_ends_and_the_next_goes_on(
             with pytest.raises(UnavailableError):
                 await ended.finished
             assert origin.node is not None and not origin.node.participations
-            monkeypatch.setattr(life, "PUBLISHER_GONE_S", 20.0)
             async with open_process(
                 settings_in(tmp_path / "theirs"), theirs, KEY, announces=False
             ) as publisher:
@@ -193,11 +187,10 @@ class Holder:
         return listening(app)
 
 
+@pytest.mark.virtual
 async def test_a_manifest_comes_from_whoever_one_is_referred_to_once_that_one_has_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
 ) -> None:
-    for module in (gossip_fleet, trackers):  # both ends wait as long as a busy machine may need
-        monkeypatch.setattr(module, "REFERRED_WITHIN_S", 20.0)
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
     manifest = DiskStore(tmp_path / "made").ingest(_write(tmp_path / "input/file", bytes(300_000)))
     async with (
@@ -282,12 +275,11 @@ async def test_only_what_the_user_named_is_asked_where_that_is_wanted(tmp_path: 
         assert transfer.manifest is not None and busy.queries == [""]
 
 
+@pytest.mark.virtual
 async def test_published_content_that_nobody_has_is_missed_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In the log; every check looks for it."""
-    monkeypatch.setattr(trackers, "MANIFEST_ROUNDS", 1)
-    monkeypatch.setattr(trackers, "MANIFEST_RETRY_S", 0.0)
     store = DiskStore(tmp_path / "store")
     manifest = store.take(_write(tmp_path / "source/file", b"content"))
     (published,) = store.artifacts()

@@ -1,12 +1,12 @@
-"""The folder of a node that follows names, between agents with real sockets and stores."""
+"""The folder of a node that follows names, between agents with real stores."""
 
+import asyncio
 import math
 import threading
 from pathlib import Path
 
 import pytest
 
-from strew.agent.artifacts import retention
 from strew.agent.artifacts.runner import Artifacts, Deletion
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.install import following
@@ -19,13 +19,9 @@ from strew.security.trust_file import TrustFile
 from strew.store.disk import DiskStore
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 
+pytestmark = pytest.mark.virtual
+
 OLD, NEW = b"old" * 1000, b"new" * 1000
-
-
-@pytest.fixture(autouse=True)
-def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(following, "CHECK_EVERY_S", 0.05)
-    monkeypatch.setattr(retention, "CHECK_EVERY_S", 0.2)
 
 
 def state_told(by: Process, artifact: str, to: Process) -> str:
@@ -36,9 +32,7 @@ def state_told(by: Process, artifact: str, to: Process) -> str:
 
 
 @pytest.mark.parametrize("memory", ["names", "floors"])
-async def test_a_restart_brings_no_older_version_back(
-    tmp_path: Path, memory: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_restart_brings_no_older_version_back(tmp_path: Path, memory: str) -> None:
     """Whatever is heard first, and also if the names were not written down before a kill."""
     into, data = tmp_path / "into", tmp_path / "node"
     async with member(tmp_path / "origin") as origin:
@@ -52,7 +46,7 @@ async def test_a_restart_brings_no_older_version_back(
         assert node.follower is not None
         await until(lambda: node.follower is not None and node.store.artifacts())
         node.tell(Remembered(old, ()))
-        monkeypatch.setattr(following, "START_WITHIN_S", 0.0)
+        await asyncio.sleep(following.START_WITHIN_S)
         for _ in range(2):
             await node.follower.check()
         assert not node.artifacts.running
@@ -63,7 +57,6 @@ async def test_a_new_machine_begins_few_downloads_at_a_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(following, "BEGUN_MAX", 2)
-    monkeypatch.setattr(following, "BEGUN_FOR_S", 1000.0)
     fetch, running = Artifacts.want, []
 
     def counted(self, *arguments, **options):
@@ -85,7 +78,6 @@ async def test_downloads_that_are_stuck_hold_up_no_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(following, "BEGUN_MAX", 1)
-    monkeypatch.setattr(following, "BEGUN_FOR_S", 0.1)
     into = tmp_path / "into"
     async with member(tmp_path / "origin") as origin:
         publish(origin, write(tmp_path / "source/app", OLD), "app:1")
@@ -172,7 +164,6 @@ class Unmounted(DiskStore):
 async def test_a_missing_disk_is_waited_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("strew.lifecycle.life.DISK_RETRY_S", 0.05)
     into = tmp_path / "into"
     async with (
         member(tmp_path / "origin") as origin,
@@ -212,7 +203,6 @@ async def test_what_is_pushed_to_a_node_counts_as_there_once_it_is_in_place(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its chunks are served all the time."""
-    monkeypatch.setattr("strew.lifecycle.life.DISK_RETRY_S", 0.05)
     into = tmp_path / "into"
     async with member(tmp_path / "node", into=into, store=Unmounted) as node:
         async with member(tmp_path / "publisher") as publisher:

@@ -5,9 +5,13 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from strew.telemetry.view import MachineRow
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file
+
+pytestmark = pytest.mark.virtual
 
 SIZE_BYTES = 6_000_000
 RATE = "2M"

@@ -344,13 +344,13 @@ def test_an_incarnation_exceeds_earlier_ones_whatever_the_clock_says(tmp_path: P
     assert next_incarnation(tmp_path / "no folder", 1.7e9) == 1_700_000_000_000
 
 
+@pytest.mark.virtual
 async def test_a_machine_that_gets_another_address_tells_its_members(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     no_network, new = "127.0.0.2", "127.0.0.3"
     found = ["127.0.0.1"] * 2 + [no_network] * 2
     async with fleet(tmp_path, 2) as (moving, other):
-        monkeypatch.setattr(gossiping, "ADDRESS_EVERY_S", 0.0)
         monkeypatch.setattr(gossiping, "ALL_INTERFACES", ("127.0.0.1",))
         monkeypatch.setattr(gossiping, "is_loopback", lambda host: host == no_network)
         monkeypatch.setattr(gossiping, "own_host", lambda *_, **__: found.pop(0) if found else new)

@@ -3,6 +3,7 @@ against the same."""
 
 from __future__ import annotations
 
+import asyncio
 import re
 import shutil
 import subprocess
@@ -188,10 +189,8 @@ def test_a_transfer_is_counted_at_both_ends(scrapes: Scrapes) -> None:
     assert value(serve, "strew_tracker_nodes") == 2
 
 
-async def test_a_node_that_left_without_the_newest_publication_is_missing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(rows, "COME_BACK_S", 0.0)
+@pytest.mark.virtual
+async def test_a_node_that_left_without_the_newest_publication_is_missing(tmp_path: Path) -> None:
     async with serving(tmp_path / "serve") as origin:
         client = origin.clients.at(Address(*origin.address))
         missing = partial(origin.metrics.registry.get_sample_value, "strew_tracker_nodes_missing")
@@ -199,14 +198,13 @@ async def test_a_node_that_left_without_the_newest_publication_is_missing(
         await push(origin, write(tmp_path / "input/app", b"bytes"), "app:1")
         assert missing() == 0
         await client.announce(announce(2, leaving=True))
+        await asyncio.sleep(rows.COME_BACK_S)
         assert missing() == 1
 
 
-async def test_a_scrape_does_not_wait_for_a_disk_that_hangs(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.virtual
+async def test_a_scrape_does_not_wait_for_a_disk_that_hangs(tmp_path: Path) -> None:
     """And takes one thread at most, however many follow."""
-    monkeypatch.setattr(metrics, "DISK_MAX_S", 0.001)
     answers, calls = threading.Event(), []
 
     def artifacts() -> list[StoredArtifact]:

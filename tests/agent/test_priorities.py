@@ -17,6 +17,8 @@ from strew.protocol.pacing import Priority
 from tests.cli.processes import until
 from tests.machines import Fleet, Machine
 
+pytestmark = pytest.mark.virtual
+
 
 def known(machine: Machine) -> list[bool]:
     """Whether each artifact that the machine has heard of is in the background."""

@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from strew.agent import rates
 from strew.agent.process import Process
 from strew.agent.trust.trusting import trusting_of
 from strew.errors import ConfigurationError
@@ -18,6 +17,8 @@ from strew.settings.timetable import parse_rate_or_timetable
 from tests.agent.gossiping_fleet import KEY, content, member, publish, until, write
 from tests.agent.test_fetches import settings_in
 from tests.security.trust.makers import ALICE
+
+pytestmark = pytest.mark.virtual
 
 SLOW = 20_000
 """Bytes/s at which a file of LARGE bytes takes longer than any test waits."""
@@ -73,7 +74,6 @@ async def test_a_download_goes_on_when_its_timetable_lifts_the_limit(
 ) -> None:
     into, data, hour = tmp_path / "files", os.urandom(LARGE), 17
     into.mkdir()
-    monkeypatch.setattr(rates, "LOOK_EVERY_S", 0.02)
     monkeypatch.setattr(
         time, "localtime", lambda *_: time.struct_time((2025, 1, 6, hour, 0, 0, 0, 6, 0))
     )

@@ -19,10 +19,14 @@ from strew.protocol.publication import Publication
 from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact
 from tests.agent.gossiping_fleet import content, member, publish, push, serving, until, write
+from tests.virtual.world import World
+
+pytestmark = pytest.mark.virtual
 
 
-@pytest.fixture(autouse=True)
-def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture
+def in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For tests with real programs, which run on the real clock."""
     monkeypatch.setattr(retention, "CHECK_EVERY_S", 0.2)
 
 
@@ -87,7 +91,7 @@ async def test_a_full_disk_is_helped_by_what_no_name_names(
 
 
 async def test_what_a_push_left_goes_with_the_next_or_after_a_while(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual: World
 ) -> None:
     publisher = DiskStore(tmp_path / "publisher")
     left = [publisher.ingest(version(tmp_path, n, name)) for n, name in ((1, "app"), (2, "tool"))]
@@ -99,13 +103,13 @@ async def test_what_a_push_left_goes_with_the_next_or_after_a_while(
         assert set(stored(origin)) == {manifest.id for manifest in left}
         pushed = await push(origin, version(tmp_path, 3), "app:1")
         await until(lambda: set(stored(origin)) == {pushed.artifact, left[1].id})
-        monkeypatch.setattr(retention, "UNFINISHED_S", 0.1)
+        virtual.here.skip(retention.UNFINISHED_S)
         await until(lambda: set(stored(origin)) == {pushed.artifact})
     publisher.close()
 
 
 async def test_a_push_that_is_given_no_name_goes_after_a_while(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual: World
 ) -> None:
     async with serving(tmp_path / "serve") as origin:
         publisher = DiskStore(tmp_path / "publisher")
@@ -118,7 +122,7 @@ async def test_a_push_that_is_given_no_name_goes_after_a_while(
         for _ in range(3):
             await origin.retention.check()
         assert stored(origin)[manifest.id].pinned
-        monkeypatch.setattr(retention, "UNNAMED_S", 0.1)
+        virtual.here.skip(retention.UNNAMED_S)
         await until(lambda: not stored(origin))
 
 
@@ -220,7 +224,7 @@ async def test_a_node_keeps_so_many_versions_too(tmp_path: Path) -> None:
 
 
 async def test_the_transfers_of_replaced_versions_are_forgotten_after_a_while(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, virtual: World
 ) -> None:
     into, published = tmp_path / "into", []
     async with (
@@ -232,7 +236,7 @@ async def test_the_transfers_of_replaced_versions_are_forgotten_after_a_while(
             await until(lambda: placed(node, published[-1]) == into / "app")
         await node.retention.check()
         assert set(node.artifacts.transfers) == artifacts(published)
-        monkeypatch.setattr(retention, "ENDED_S", 0.0)
+        virtual.here.skip(retention.ENDED_S)
         await until(lambda: set(node.artifacts.transfers) == {published[-1].artifact})
 
 
@@ -264,6 +268,8 @@ async def test_nothing_goes_while_somebody_fetches_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("layout", ["flat", "releases"])
+@pytest.mark.real
+@pytest.mark.usefixtures("in_haste")
 async def test_a_version_that_a_program_works_in_is_deleted_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, layout: str
 ) -> None:
@@ -291,6 +297,8 @@ async def test_a_version_that_a_program_works_in_is_deleted_later(
         await until(lambda: not folder.exists())
 
 
+@pytest.mark.real
+@pytest.mark.usefixtures("in_haste")
 async def test_a_replaced_version_that_is_kept_and_in_use_outlives_the_store_s_copy(
     tmp_path: Path,
 ) -> None:
@@ -322,6 +330,8 @@ async def test_a_replaced_version_that_is_kept_and_in_use_outlives_the_store_s_c
         await until(lambda: os.listdir(into) == ["site"])
 
 
+@pytest.mark.real
+@pytest.mark.usefixtures("in_haste")
 async def test_a_release_of_one_file_stays_while_a_program_works_in_its_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

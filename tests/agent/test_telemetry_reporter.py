@@ -39,6 +39,8 @@ from strew.telemetry.recorder import MachineAddress, Recorder
 from strew.telemetry.report import Report, report_of
 from tests.agent.test_fetches import KEY, settings_in
 
+pytestmark = pytest.mark.virtual
+
 SIZE_BYTES = 3_000_000
 RATE = 2_000_000
 WITHIN_S = 20.0

@@ -17,10 +17,12 @@ from strew.discovery.announce.protocol import Announce, Handout
 from strew.protocol.messages import Leaving
 from strew.security.access.signing import REPLAY_NONCE
 from strew.store.disk import DiskStore
-from tests.agent.gossiping_fleet import WITHIN_S, until
+from tests.agent.gossiping_fleet import until
 from tests.agent.test_fetches import KEY, settings_in
 from tests.tracker.served import KEY as TRACKER_KEY
 from tests.tracker.served import listening, served
+
+pytestmark = pytest.mark.virtual
 
 
 class Strict:
@@ -87,7 +89,6 @@ async def test_only_a_wrong_key_at_the_first_join_ends_a_node(
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node gives up a stream at its first failure, before it announces again."""
     monkeypatch.setattr(trackers, "STREAM_FAILURES_MAX", 1)
-    monkeypatch.setattr(trackers, "MOVE_WITHIN_S", 0.05)
 
 
 @pytest.mark.usefixtures("impatient")
@@ -139,8 +140,6 @@ async def test_a_node_that_stops_during_its_first_announce_leaves_after_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The tracker is slow with that announce; if the last one overtook it, a lease would stay."""
-    monkeypatch.setattr(trackers, "LAST_WITHIN_S", WITHIN_S)
-    monkeypatch.setattr(trackers, "IN_FLIGHT_WITHIN_S", WITHIN_S)
     arrived, go_on = asyncio.Event(), asyncio.Event()
     settings = msgspec.structs.replace(settings_in(tmp_path), follow=("app:*",))
     with closing(DiskStore(tmp_path)) as store:

@@ -174,11 +174,11 @@ def test_signatures_over_a_manifest_are_kept_if_one_is_by_a_trusted_key(node: Tr
 # --- changes -------------------------------------------------------------------------------------
 
 
+@pytest.mark.virtual
 async def test_a_running_process_takes_up_changes_and_survives_bad_ones(
-    tmp_path: Path, node: Trusting, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, node: Trusting
 ) -> None:
     assert LOOK_EVERY_S <= 1.0, "changes count within 2 s"
-    monkeypatch.setattr("strew.agent.trust.trusting.LOOK_EVERY_S", 0.01)
     changes: list[int] = []
     watching = asyncio.create_task(node.watch(lambda: changes.append(1)))
     file = TrustFile(tmp_path)

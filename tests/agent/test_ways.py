@@ -1,6 +1,7 @@
 """The one way into the folder of a node that follows names: one that is followed and believed."""
 
 import ast
+import asyncio
 import json
 import os
 from collections.abc import AsyncIterator
@@ -13,7 +14,6 @@ import aiohttp
 import pytest
 
 import strew
-from strew.agent.artifacts import retention
 from strew.agent.install import following
 from strew.agent.process import Process
 from strew.agent.requests.transfers import require_member_at
@@ -25,13 +25,9 @@ from strew.security.trust_file import TrustFile
 from strew.store.values import StoredArtifact
 from tests.agent.gossiping_fleet import KEY, content, member, publish, until, write
 
+pytestmark = pytest.mark.virtual
+
 GOOD, EVIL = b"good" * 1000, b"evil" * 1000
-
-
-@pytest.fixture(autouse=True)
-def _in_haste(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(following, "CHECK_EVERY_S", 0.05)
-    monkeypatch.setattr(retention, "CHECK_EVERY_S", 0.2)
 
 
 @pytest.mark.parametrize(
@@ -138,7 +134,7 @@ async def test_a_fetch_that_somebody_asked_for_keeps_no_followed_name_waiting(
 
 
 async def test_what_is_damaged_in_the_folder_is_mended_as_long_as_a_name_wants_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path,
 ) -> None:
     """Else it stays as it is, whoever asks, and after a restart too."""
     into, data = tmp_path / "into", tmp_path / "node"
@@ -162,7 +158,7 @@ async def test_what_is_damaged_in_the_folder_is_mended_as_long_as_a_name_wants_i
         gossip = node.node.gossip
         await until(gossip.members)
         assert node.follower is not None
-        monkeypatch.setattr("strew.agent.install.following.START_WITHIN_S", 0.0)
+        await asyncio.sleep(following.START_WITHIN_S)
         for _ in range(2):
             await node.follower.check()
             assert not node.artifacts.running

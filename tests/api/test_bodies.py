@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from strew.api import bodies, gate
+from strew.api import gate
 from strew.api.bodies import SMALL_BYTES, Room, body_of
 from strew.api.gate import Gate, RequestMetrics
 from strew.content.reference import Address
@@ -111,11 +111,11 @@ async def test_large_bodies_take_turns_and_small_ones_wait_for_none(
         assert uploads.most == 3
 
 
+@pytest.mark.virtual
 async def test_who_finds_no_room_in_time_is_told_to_come_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(gate, "BODIES_BYTES_MAX", LARGE_BYTES - 1)
-    monkeypatch.setattr(bodies, "BODY_WITHIN_S", 0.05)
     async with uploading() as (_, address, session):
         url = f"http://{address}/api/v1/uploads/x"
         async with session.put(url, data=b"x" * LARGE_BYTES) as answer:

@@ -19,7 +19,6 @@ from strew.errors import (
     UnavailableError,
 )
 from strew.security.access.signing import REPLAY_NONCE
-from strew.transfer import introduction
 from tests.discovery.announce.makers import announce, artifact_id
 from tests.tracker.served import KEY, listening
 
@@ -129,12 +128,10 @@ def dripping(raw: bytes, pause_s: float) -> Answer:
     return answer
 
 
-async def test_a_manifest_may_come_slowly_and_not_be_waited_for_in_silence(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+@pytest.mark.virtual
+async def test_a_manifest_may_come_slowly_and_not_be_waited_for_in_silence() -> None:
     raw = b"a manifest's exact bytes"
-    monkeypatch.setattr(client_module, "MANIFEST_SILENCE_S", 0.5)
-    slow, still = dripping(raw, 0.03), dripping(raw, 60.0)
+    slow, still = dripping(raw, client_module.MANIFEST_SILENCE_S / 2), dripping(raw, 60.0)
     assert await answered(slow, lambda client: client.manifest(artifact_id_of(raw))) == raw
     with pytest.raises(UnavailableError, match="in time"):
         await answered(still, lambda client: client.manifest(artifact_id_of(raw)))
@@ -160,8 +157,8 @@ async def test_a_tracker_that_does_not_answer_is_unavailable() -> None:
 @pytest.mark.parametrize(
     "sent", [b"", b"SSH-2.0-x\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{"]
 )
-async def test_what_is_no_http_or_breaks_off(sent: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(introduction, "WITHIN_S", 0.2)
+@pytest.mark.virtual
+async def test_what_is_no_http_or_breaks_off(sent: bytes) -> None:
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")

@@ -59,8 +59,8 @@ async def test_a_closed_port_is_told_of_at_once_with_the_reason() -> None:
     assert "refused" in report.reason.lower()
 
 
-async def test_another_datagram_is_no_echo(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(probing, "ECHO_WITHIN_S", 0.05)
+@pytest.mark.virtual
+async def test_another_datagram_is_no_echo() -> None:
     transport, echo = await asyncio.get_running_loop().create_datagram_endpoint(
         lambda: Echo(other=b"something else"), local_addr=(HERE, 0)
     )

@@ -1,5 +1,7 @@
 """The event feed's queues and ring."""
 
+import pytest
+
 from strew.api import events as feed_module
 from strew.api.events import KINDS, QUEUE_EVENTS_MAX, EventFeed
 
@@ -56,9 +58,8 @@ async def test_an_id_the_ring_has_lost_is_not_resumed() -> None:
             assert b'"resumed":false' in await anext(subscriber.frames())
 
 
-async def test_heartbeats_are_sent(monkeypatch) -> None:  # type: ignore[no-untyped-def]
-    monkeypatch.setattr(feed_module, "HEARTBEAT_S", 0.01)
-    monkeypatch.setattr(feed_module, "LOOK_EVERY_S", 0.01)
+@pytest.mark.virtual
+async def test_heartbeats_are_sent() -> None:
     feed = EventFeed()
     with feed.subscribed(ALL, None) as subscriber:
         frames = subscriber.frames()

@@ -13,7 +13,6 @@ import pytest
 from strew.api.client import NodeClient
 from strew.content.reference import Address
 from strew.errors import DeniedError, ProtocolError
-from strew.transfer import introduction
 from tests.agent.test_fetches import KEY
 from tests.security.access.test_routes import OTHER_KEY, process
 
@@ -56,11 +55,9 @@ async def test_nobody_in_between_gets_a_token_by_playing_an_old_server(tmp_path:
         assert token.encode() not in copy
 
 
-async def test_who_proves_nothing_gets_no_token(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.virtual
+async def test_who_proves_nothing_gets_no_token(tmp_path: Path) -> None:
     """Neither the process of another fleet, nor a server that is none of strew's."""
-    monkeypatch.setattr(introduction, "WITHIN_S", 0.2)
     copy = bytearray()
     async with process(tmp_path, is_tracker=True) as on, changing(on.address, copy) as between:
         with pytest.raises(DeniedError, match="fleet key"):

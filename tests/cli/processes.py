@@ -47,8 +47,10 @@ def environment(home: Path, **more: str) -> dict[str, str]:
 def until(
     true: Callable[[], Any], what: str, within_s: float = PATIENCE_S, every_s: float = 0.02
 ) -> Any:
-    """Poll until `true` gives something; fails with `what` after a while."""
-    end_s = time.monotonic() + within_s
+    """Poll until `true` gives something; fails with `what` after a while. Each look on the virtual
+    clock costs time while waiting does not, so there it looks less often as time goes by."""
+    begun_s = time.monotonic()
+    end_s, slowing = begun_s + within_s, 0.0 if _virtual_world() is None else 0.02
     while True:
         is_last = time.monotonic() >= end_s  # this process may have been paused past the deadline
         value = true()
@@ -56,7 +58,7 @@ def until(
             return value
         if is_last:
             raise AssertionError(f"waited {within_s:.0f} s for {what}")
-        time.sleep(every_s)
+        time.sleep(max(every_s, slowing * (time.monotonic() - begun_s)))
 
 
 def _virtual_world() -> Any:
@@ -69,7 +71,8 @@ def _started(
 ) -> "subprocess.Popen[str] | forks.Process":
     if (world := _virtual_world()) is not None:
         assert not wrapped, "only a real process can be wrapped"
-        return world.start_strew(world.here, words, env, cwd)
+        process: forks.Process = world.start_strew(world.here, words, env, cwd)
+        return process
     if (not wrapped or isinstance(wrapped, forks.Tracer)) and forks.fits(env):
         return forks.Process(words, env, cwd, [word for word in wrapped if word != "-D"])
     return subprocess.Popen(

@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from strew.cli.terminal.output import Output
-from strew.client import download as download_module
 from strew.client.download import Job, download
 from strew.client.download_folder import download_folder, place_for
 from strew.content.digest import ArtifactId
@@ -79,10 +78,8 @@ def test_without_a_home_the_scratch_folder_is_temporary() -> None:
     assert not folder.parent.exists()
 
 
-async def test_a_fetch_without_any_peer_gives_up(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(download_module, "NO_PEER_S", 0.2)
+@pytest.mark.virtual
+async def test_a_fetch_without_any_peer_gives_up(tmp_path: Path) -> None:
     (tmp_path / "app").write_bytes(b"content")
     nobody = Address("127.0.0.1", 1)
     job = Job(
@@ -117,10 +114,10 @@ async def test_what_is_here_already_needs_no_peer(tmp_path: Path) -> None:
     assert (tmp_path / "app").read_bytes() == b"content"
 
 
+@pytest.mark.virtual
 def test_a_node_that_is_asked_sends_although_no_datagram_arrives(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(download_module, "ALONE_S", 0.0)
     monkeypatch.setattr(DatagramPort, "_read", lambda port: port._socket.recv(1))
     with Members(tmp_path) as fleet:
         node = fleet.member("node")

@@ -43,6 +43,7 @@ def test_names_and_an_upload_under_way(fleet: Members, tmp_path: Path) -> None:
     pushing.stop()
 
 
+@pytest.mark.virtual
 def test_a_withdrawn_name_is_listed_no_more(fleet: Members, tmp_path: Path) -> None:
     """Also while it is being deleted; an earlier version is, and can be named again."""
     serve = fleet.tracker("serve")

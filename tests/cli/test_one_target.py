@@ -10,6 +10,8 @@ from strew.content.digest import ArtifactId
 from tests.cli.processes import Running, until
 from tests.members import Members, Process, make_file
 
+pytestmark = pytest.mark.virtual
+
 SIZE_BYTES = 6 << 20
 RATE = "3M"
 """Slow enough for two commands to meet."""
@@ -27,9 +29,9 @@ def ends(running: Running) -> int:
 
 def opened(running: Running, end: str) -> bool:
     """Whether a process has a file open, or had when it was asked for."""
-    fds = Path(f"/proc/{running.process.pid}/fd")
+    fds = f"/proc/{running.process.pid}/fd"
     with contextlib.suppress(FileNotFoundError):
-        return any(os.readlink(fd).endswith(end) for fd in fds.iterdir())
+        return any(os.readlink(f"{fds}/{fd}").endswith(end) for fd in os.listdir(fds))
     return False
 
 
@@ -62,6 +64,7 @@ def test_two_commands_for_one_path_end_well(fleet: Members, other: str) -> None:
         assert left_in(fleet.folder) == [] == fetches(fleet)
 
 
+@pytest.mark.real
 def test_a_command_takes_over_from_one_that_was_killed(fleet: Members) -> None:
     with fleet:
         tracker = fleet.tracker("tracker", "--rate-up", RATE)
@@ -89,6 +92,7 @@ def test_a_command_for_a_file_that_a_node_installs(fleet: Members) -> None:
         assert left_in(node.into) == [] == fetches(fleet)
 
 
+@pytest.mark.real
 def test_a_repair_beside_a_download_of_the_same_file(fleet: Members) -> None:
     with fleet:
         tracker = fleet.tracker("tracker")
@@ -117,6 +121,7 @@ def test_two_pushes_of_one_file(fleet: Members) -> None:
         assert got.code == 0 and (fleet.folder / "got").read_bytes() == path.read_bytes()
 
 
+@pytest.mark.real
 def test_what_a_killed_command_and_a_node_without_its_data_folder_left(fleet: Members) -> None:
     """A new version of the file makes it useless."""
     with fleet:

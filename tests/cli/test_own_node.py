@@ -10,10 +10,10 @@ from strew.client.running_node import SOCKET_FILE, running_node
 from tests.cli.processes import Done, call, until
 from tests.members import Members, Process, make_file
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.virtual
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
     with Members(tmp_path_factory.mktemp("fleet")) as fleet:
         tracker = fleet.tracker("tracker")
@@ -65,6 +65,7 @@ def test_only_commands_that_read_take_the_fleet_of_the_node(fleet: Members) -> N
     assert typed(fleet, "ls", "--fleet-key", "ab" * 32).code == 5
 
 
+@pytest.mark.real
 def test_the_key_is_told_only_for_the_secret_and_is_not_stored(
     fleet: Members, node: Process
 ) -> None:

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from strew.client import waiting
 from tests.cli.processes import call, until
 from tests.cli.test_commands_end_to_end import Fleet
 
@@ -98,6 +97,7 @@ def test_what_may_not_be_pushed_is_not_read(fleet: Fleet) -> None:
     assert (lost.code, lost.events[0]["type"]) == (5, "error")
 
 
+@pytest.mark.virtual
 def test_a_machine_that_refuses_the_name_is_named(tmp_path: Path) -> None:
     fleet = Fleet(tmp_path)
     try:
@@ -120,6 +120,7 @@ def test_a_machine_that_refuses_the_name_is_named(tmp_path: Path) -> None:
         fleet.stop()
 
 
+@pytest.mark.virtual
 def test_a_node_that_reconnects_to_a_restarted_tracker_is_waited_for(tmp_path: Path) -> None:
     fleet = Fleet(tmp_path)
     try:
@@ -155,12 +156,8 @@ def test_a_machine_that_is_away_is_named(fleet: Fleet) -> None:
 
 
 @pytest.mark.faults
-@pytest.mark.long
-@pytest.mark.timeout(180)
-def test_a_machine_that_dies_on_the_way_is_named(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(waiting, "RESTART_S", 1.0)  # the push runs in this process
+@pytest.mark.virtual
+def test_a_machine_that_dies_on_the_way_is_named(tmp_path: Path) -> None:
     fleet = Fleet(tmp_path)
     try:
         dying = fleet.start(
@@ -176,7 +173,7 @@ def test_a_machine_that_dies_on_the_way_is_named(
 
         with ThreadPoolExecutor(1) as pool:
             killed = pool.submit(kill_when_it_downloads)
-            file = make(fleet, "app.bin", 7, 20_000_000)
+            file = make(fleet, "app.bin", 7, 3_000_000)
             done = fleet.run("push", file, "app:1", "--wait", "--json")
             killed.result()
         assert done.code == 8

@@ -97,14 +97,12 @@ class Tracker(NodeClient):
 
 
 @pytest.mark.parametrize("error", [UnavailableError("no space"), NotFoundError("unknown")])
-async def test_the_wait_ends_if_no_tracker_can_take_over(
-    error: StrewError, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(waiting, "TRACKER_S", 0.1)
+@pytest.mark.virtual
+async def test_the_wait_ends_if_no_tracker_can_take_over(error: StrewError) -> None:
     settings = load({}, environ={}, role="client").settings
     rollout = Rollout(Tracker(1, error), settings, "app", ARTIFACT)
     named = await rollout.publish("current")
     rollout.client = Tracker(2, error)
     with pytest.raises(type(error)):
-        async with asyncio.timeout(10.0):
+        async with asyncio.timeout(2 * waiting.TRACKER_S):
             await rollout.wait(named, [machine(1)])

@@ -197,7 +197,7 @@ def test_share_and_get(tmp_path: Path) -> None:
     assert late.code == 5 and "cannot reach the machine that shares it" in late.final["message"]
 
 
-@pytest.mark.long
+@pytest.mark.virtual
 def test_a_sharer_ends_when_its_file_has_changed(tmp_path: Path) -> None:
     (tmp_path / "w").write_bytes(random.Random(3).randbytes(1 << 20))
     env = environment(tmp_path / "home")

@@ -15,7 +15,7 @@ from tests.cli.processes import until
 from tests.faults.races import Races, race
 from tests.machines import Fleet, Machine
 
-pytestmark = pytest.mark.faults
+pytestmark = [pytest.mark.faults, pytest.mark.virtual]
 
 SIZE_BYTES = 4_000_000
 RATE = "1M"
@@ -38,6 +38,7 @@ def only_here(races: Races, machine: Machine, manifest: Manifest) -> set[int]:
     return machine.claimed(manifest) - set().union(*others)
 
 
+@pytest.mark.real
 def test_what_only_a_node_has_outlives_it(races: Races) -> None:
     """The origin dies; whoever has chunks that nobody else has is told to end right then. A chunk
     is nowhere else for a fifth of a second, so that all stand still while that one is looked for.
@@ -72,7 +73,6 @@ def test_what_only_a_node_has_outlives_it(races: Races) -> None:
     assert took_s < LEAVES_WITHIN_S
 
 
-@pytest.mark.long
 def test_a_terminated_origin_sends_the_rest_first(races: Races) -> None:
     fleet = races.fleet
     manifest = races.stage()
@@ -86,6 +86,7 @@ def test_a_terminated_origin_sends_the_rest_first(races: Races) -> None:
     print(f"the origin left after {left_s:.1f} s, all had the file after {took_s:.1f} s")
 
 
+@pytest.mark.real
 def test_a_second_signal_ends_it_at_once(races: Races) -> None:
     fleet = races.fleet
     manifest = races.stage()

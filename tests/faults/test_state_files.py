@@ -15,19 +15,17 @@ from tests.machines import Fleet, Machine, remove
 from tests.members import make_file
 from tests.trees import same_bytes
 
-pytestmark = pytest.mark.faults
-
-LONG = pytest.mark.long
+pytestmark = [pytest.mark.faults, pytest.mark.virtual]
 
 WITHIN_S = 30.0
 
 
 class Place:
-    """A fleet with one file published, shared by all tests here: each has a node of its own."""
+    """A fleet with one file published."""
 
     def __init__(self, fleet: Fleet) -> None:
         self.fleet = fleet
-        self.file = make_file(fleet.folder / "published/file", 3_000_000)
+        self.file = make_file(fleet.folder / "published/file", 300_000)
         self.manifest: Manifest = fleet.push(self.file, "app:1")
 
     def node(self, name: str) -> Machine:
@@ -54,7 +52,7 @@ class Place:
         assert running.stop() == 0
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Place]:
     with Fleet(tmp_path_factory.mktemp("fleet")) as fleet:
         yield Place(fleet)
@@ -78,9 +76,7 @@ def test_a_second_agent_on_a_folder_is_refused(place: Place) -> None:
     place.fetches_nothing(first)
 
 
-@pytest.mark.parametrize(
-    "spoil", ["cut off", pytest.param("newer", marks=LONG), pytest.param("garbage", marks=LONG)]
-)
+@pytest.mark.parametrize("spoil", ["cut off", "newer", "garbage"])
 def test_an_index_that_cannot_be_used_is_refused_and_not_missed(place: Place, spoil: str) -> None:
     machine = place.node(f"index {spoil}".replace(" ", "-"))
     assert machine.running.stop() == 0
@@ -98,14 +94,8 @@ def test_an_index_that_cannot_be_used_is_refused_and_not_missed(place: Place, sp
     place.fetches_nothing(machine)
 
 
-@pytest.mark.parametrize(
-    "kept",
-    [
-        "manifest",
-        *(pytest.param(k, marks=LONG) for k in ("names.json", "node.id", "index.sqlite-wal")),
-    ],
-)
-@pytest.mark.parametrize("how", ["empty", pytest.param("garbage", marks=LONG)])
+@pytest.mark.parametrize("kept", ["manifest", "names.json", "node.id", "index.sqlite-wal"])
+@pytest.mark.parametrize("how", ["empty", "garbage"])
 def test_other_files_of_the_state_may_be_lost(place: Place, kept: str, how: str) -> None:
     """As a power loss leaves what was not flushed."""
     machine = place.node(f"{kept}-{how}")
@@ -119,14 +109,7 @@ def test_other_files_of_the_state_may_be_lost(place: Place, kept: str, how: str)
     place.fetches_nothing(machine)
 
 
-@pytest.mark.parametrize(
-    "what",
-    [
-        "link",
-        pytest.param("folder", marks=LONG),
-        pytest.param("claims that are a link", marks=LONG),
-    ],
-)
+@pytest.mark.parametrize("what", ["link", "folder", "claims that are a link"])
 def test_a_foreign_file_in_the_place_of_the_part_is_reported_and_kept(
     place: Place, what: str
 ) -> None:

@@ -21,11 +21,11 @@ from tests.members import Members, Process, make_file
 from tests.tracker.served import KEY, Served, manifest, served
 from tests.trees import same_bytes
 
-pytestmark = [pytest.mark.faults, pytest.mark.long]
+pytestmark = [pytest.mark.faults, pytest.mark.virtual]
 
 SIZE_BYTES = 300_000
-SLOW_BYTES = 24_000_000
-RATE = "6M"
+SLOW_BYTES = 4_000_000
+RATE = "1M"
 """A slow transfer takes 4 s: long enough to change keys in the middle of it."""
 
 WITHIN_S = 20.0

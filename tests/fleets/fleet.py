@@ -224,7 +224,7 @@ class Fleet:
         machine: str = LAPTOP,
         env: dict[str, str] | None = None,
     ) -> Command:
-        """Run a command line, or a Python program, to its end. `arguments` are those of its step."""
+        """Run a command line or a Python program to its end. `arguments` are those of its step."""
         host, world = self.hosts[machine], self.world
         command = Command(kind, arguments | {"machine": machine}, self.now)
         self.records.commands.append(command)

@@ -14,7 +14,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -82,15 +82,28 @@ def status(node: Process, url: str, **headers: str) -> int:
     return error.value.code
 
 
-@pytest.fixture(scope="module")
-def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
-    """Three nodes without a tracker."""
-    with Members(tmp_path_factory.mktemp("mirrors")) as fleet:
+@contextmanager
+def three_mirrors(folder: Path) -> Iterator[Members]:
+    """Nodes without a tracker."""
+    with Members(folder) as fleet:
         one = fleet.member("one", *MIRROR)
         fleet.member("two", *MIRROR, by=[one.at])
         fleet.member("three", *MIRROR, by=[one.at])
         fleet.all_know()
         yield fleet
+
+
+@pytest.fixture(scope="module")
+def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Members]:
+    with three_mirrors(tmp_path_factory.mktemp("mirrors")) as fleet:
+        yield fleet
+
+
+@pytest.fixture
+def own_nodes(tmp_path: Path) -> Iterator[list[Process]]:
+    """For a test on the virtual clock."""
+    with three_mirrors(tmp_path) as fleet:
+        yield list(fleet.machines.values())
 
 
 @pytest.fixture
@@ -215,13 +228,13 @@ def test_without_a_length(nodes: list[Process]) -> None:
         assert read(nodes[1], source.url("/empty")) == b""
 
 
-@pytest.mark.long
-def test_programs_get_bytes_before_their_node_does(nodes: list[Process]) -> None:
+@pytest.mark.virtual
+def test_programs_get_bytes_before_their_node_does(own_nodes: list[Process]) -> None:
     """A content without a length reaches other nodes only when it is complete."""
     with Source({"/slow": content(26)}) as source:
         source.has_length, source.pauses[1_000_000] = False, threading.Event()
         url = source.url("/slow")
-        with opened(nodes[0], url) as first, opened(nodes[1], url) as second:
+        with opened(own_nodes[0], url) as first, opened(own_nodes[1], url) as second:
             begin = second.read(1)
             source.pauses[1_000_000].set()
             assert first.read() == begin + second.read() == content(26)
@@ -451,8 +464,8 @@ def test_another_node_goes_on_when_the_reader_dies(tmp_path: Path) -> None:
         assert source.sent_bytes < 1.5 * size_bytes, "it was not read again from the start"
 
 
-@pytest.mark.long
 @pytest.mark.faults
+@pytest.mark.virtual
 def test_others_go_on_when_the_member_that_decides_dies(tmp_path: Path) -> None:
     """Without a tracker: the one that has run for the longest time, which may also be the reader.
     What it alone had is read again."""
@@ -470,9 +483,9 @@ def test_others_go_on_when_the_member_that_decides_dies(tmp_path: Path) -> None:
         assert source.sent_bytes < 2 * size_bytes
 
 
-@pytest.mark.long
-def test_a_pause_of_the_source_does_not_end_clients(nodes: list[Process]) -> None:
+@pytest.mark.virtual
+def test_a_pause_of_the_source_does_not_end_clients(own_nodes: list[Process]) -> None:
     with Source({"/file": content(13)}) as source:
         source.pauses[SIZE_BYTES // 2] = pause = threading.Event()
         threading.Timer(15.0, pause.set).start()
-        assert read(nodes[0], source.url("/file"), within_s=10.0) == content(13)
+        assert read(own_nodes[0], source.url("/file"), within_s=10.0) == content(13)

@@ -23,6 +23,8 @@ from tests.tracker.served import Served, served
 from tests.tracker.test_listeners import stream
 from tests.tracker.test_service import APP, whole
 
+pytestmark = pytest.mark.virtual
+
 FOLLOWS = ("app:*",)
 
 
@@ -65,8 +67,7 @@ class Fleet:
 
 
 @pytest.fixture
-async def fleet(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fleet]:
-    monkeypatch.setattr(service, "LEASES_EVERY_S", 0.01)
+async def fleet() -> AsyncIterator[Fleet]:
     fleet = Fleet()
     async with served(fleet.clock) as on:
         await fleet.start(on)

@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from strew import tasks
 from strew.api import turns
 from strew.api.connection import FeedEvent
 from strew.content.bitfield import Bitfield
@@ -353,11 +352,10 @@ async def test_a_silent_machine_is_probed_though_no_client_watches(
     assert "port is closed" in observer.machine(peer_id(2)).why
 
 
+@pytest.mark.virtual
 async def test_a_recording_that_breaks_ends_neither_leases_nor_other_recordings(
     on: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(observers, "TICK_S", 0.01)
-    monkeypatch.setattr(tasks, "RESTART", tasks.RESTART._replace(first_s=0.01))
     calls: list[float] = []
 
     async def breaks(now: float) -> None:
@@ -413,9 +411,7 @@ async def test_no_machine_is_sent_twice_to_a_new_subscriber(
     ]
 
 
-async def test_a_board_that_was_replaced_while_it_was_read_is_not_continued(
-    on: Served, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_board_that_was_replaced_while_it_was_read_is_not_continued(on: Served) -> None:
     """The rows of the new one have other numbers."""
     made = await published(on, 2)
     asking = asyncio.create_task(on.tracker.observer.board_view(made.id))

@@ -4,6 +4,7 @@ import asyncio
 import json
 import socket
 import time
+from contextlib import aclosing
 from typing import Any
 
 import aiohttp
@@ -383,6 +384,17 @@ async def test_a_body_or_head_that_breaks_http_is_the_askers_fault(
         assert (await reader.readline())[9:12] == b"400"
         writer.close()
         await on.client.announce(announce(1))
+
+
+async def test_a_stream_that_broke_before_the_first_event_misses_nothing() -> None:
+    """The tracker's own node learns by such a stream which names it must spread by gossip."""
+    async with served() as on:
+        async with aclosing(on.client.events()) as events:
+            opened = await anext(events)
+        on.tracker.feed.publish("swarm", b"first", on.tracker.clock())
+        async with aclosing(on.client.events(last_event_id=opened.id)) as events:
+            assert b'"resumed":true' in (await anext(events)).data
+            assert (await anext(events)).data == b"first"
 
 
 async def test_a_subscriber_that_does_not_read_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:

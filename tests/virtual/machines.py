@@ -66,3 +66,8 @@ class Machine:
     bound: dict[tuple[int, Any], Any] = field(default_factory=dict)
     """The sockets that have an address here, by their type and that address."""
     ports: Iterator[int] = field(default_factory=lambda: itertools.cycle(range(32768, 61000)))
+
+    def skip(self, seconds: float) -> None:
+        """Both of its clocks jump ahead, which costs less than to wait for an hour."""
+        self.epoch_s += seconds
+        self.booted_s += seconds

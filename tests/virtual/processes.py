@@ -194,6 +194,7 @@ class Process:
     def _end(self, code: int) -> None:
         if self.is_alive:
             self.returncode, self.is_alive, self.is_running = code, False, False
+            self.handlers.clear()  # they hold its event loop, which must be freed within the world
             self.world.bury(self)
             self.stdout.end()
             self.stderr.end()

@@ -10,6 +10,7 @@ import select
 import selectors
 import socket
 import socketserver
+import ssl
 import struct
 import termios
 from functools import partial
@@ -290,6 +291,45 @@ class Socket:
         return data, [], 0, sender
 
 
+class TlsSocket(Socket):
+    """What `ssl.SSLContext.wrap_socket` makes of a connected socket that blocks."""
+
+    def __init__(self, context: ssl.SSLContext, plain: Socket, **how: Any) -> None:
+        self.network, self.descriptors = plain.network, plain.descriptors
+        super().__init__(fileno=plain.detach())
+        self.settimeout(plain.gettimeout())
+        self._received, self._unsent = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._received, self._unsent, **how)
+        self._exchange(self._tls.do_handshake)
+
+    def _exchange(self, call: Any, *arguments: Any) -> Any:
+        while True:
+            try:
+                return call(*arguments)
+            except ssl.SSLWantReadError:
+                pass
+            finally:
+                left = self._unsent.read()
+                while left:
+                    left = left[super().send(left) :]
+            if data := super().recv(BUFFER_BYTES):
+                self._received.write(data)
+            else:
+                self._received.write_eof()
+
+    def getpeercert(self, binary_form: bool = False) -> Any:
+        return self._tls.getpeercert(binary_form)
+
+    def send(self, data: Any, _flags: int = 0) -> int:
+        return self._exchange(self._tls.write, data)
+
+    def recv(self, count: int, flags: int = 0) -> bytes:
+        try:
+            return self._exchange(self._tls.read, count)
+        except ssl.SSLEOFError:
+            return b""
+
+
 def _resolve(network: Network, host: str) -> str:
     if host in network.machines or host in ("127.0.0.1", "0.0.0.0"):
         return host
@@ -432,6 +472,7 @@ def replacements(network: Network, descriptors: Descriptors) -> Replacements:
         (socket, "getaddrinfo"): getaddrinfo,
         (socket, "gethostname"): lambda: scheduler.current.process.machine.name,
         (socket, "getfqdn"): lambda name="": name or scheduler.current.process.machine.name,
+        (ssl.SSLContext, "wrap_socket"): lambda *both, **how: TlsSocket(*both, **how),
         (os, "dup"): dup_any,
         (os, "close"): close_any,
         (os, "sendfile"): sendfile_any,

@@ -25,6 +25,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+import aiohttp.web_app
 import pytest
 
 import strew
@@ -159,6 +160,7 @@ class World:
             raise NotImplementedError("a virtual process cannot fork, or replace its program")
 
         return {
+            (gc, "isenabled"): lambda: True,  # else a command would freeze all, and enable it
             (os, "getpid"): lambda: own().pid,
             (os, "chdir"): chdir,
             (os, "kill"): send,
@@ -185,12 +187,19 @@ class World:
             self._dead.clear()
             del others
             self.scheduler.forget()
+            _forget_handlers()
             gc.collect()
         self.caller.is_alive = True
         for fd, owner in list(self.disks.owners.items()):
             if owner is not self.caller:
                 self.disks.owners.pop(fd)
                 posix.close(fd)
+
+
+def _forget_handlers() -> None:
+    """aiohttp caches them. They would keep dead processes, to be freed during a later test."""
+    for value in vars(aiohttp.web_app).values():
+        getattr(value, "cache_clear", lambda: None)()
 
 
 @contextlib.contextmanager

@@ -193,6 +193,7 @@ class Tracker:
         self.followers = Followers(self.recordings.folder, clock, away_for_s)
         self.fleet = FleetView(clock, self.followers, state=state, recordings=self.recordings)
         self.feed = EventFeed()
+        self.feed.mark(clock())  # a stream that breaks before the first event resumes from this id
         self.observer = Observer(self.fleet, self.feed, clock, on_change=self._note_change)
         self.takes_over = False
         """Whether names that were published at other members are kept here too."""
