@@ -1,5 +1,5 @@
-"""What event loops need in a virtual process: its signals, its children, and sets of tasks whose
-order does not depend on addresses in memory."""
+"""What event loops need in a virtual process: its signals, its children, and sets whose order
+does not depend on addresses in memory."""
 
 import asyncio
 import itertools
@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
 import aiohttp.client_proto
@@ -34,6 +35,18 @@ class Child:
         return self._process.returncode
 
 
+@cache
+def _hashed_by_address() -> list[type]:
+    """The classes whose objects strew or aiohttp may keep in sets. With one hash for all of them,
+    the order of a set follows from what was added to it."""
+    kinds = [aiohttp.client_proto.ResponseHandler, asyncio.Event, asyncio.Queue, asyncio.Timeout]
+    for name, module in list(sys.modules.items()):
+        if name.startswith("strew."):
+            own = [it for it in vars(module).values() if isinstance(it, type)]
+            kinds += [it for it in own if it.__module__ == name and it.__hash__ is object.__hash__]
+    return kinds
+
+
 def replacements(world: "World") -> Replacements:
     scheduler, numbers = world.scheduler, itertools.count(1)
 
@@ -44,11 +57,6 @@ def replacements(world: "World") -> Replacements:
             return made
 
         return type(base.__name__, (base,), {"__new__": new, "__hash__": lambda it: it.number})
-
-    def hash_in_order(it: Any) -> int:
-        if "number" not in vars(it):
-            it.number = next(numbers)
-        return it.number
 
     def add_handler(loop: Any, number: int, call: Callable[..., None], *arguments: Any) -> None:
         signal.signal(number, lambda *_: loop.call_soon_threadsafe(call, *arguments))
@@ -77,7 +85,7 @@ def replacements(world: "World") -> Replacements:
     return {
         (asyncio.tasks, "Task"): numbered(asyncio.Task),
         (asyncio.futures, "Future"): numbered(asyncio.Future),
-        (aiohttp.client_proto.ResponseHandler, "__hash__"): hash_in_order,
+        **{(kind, "__hash__"): lambda _: 0 for kind in _hashed_by_address()},
         (asyncio.SelectorEventLoop, "add_signal_handler"): add_handler,
         (asyncio.SelectorEventLoop, "remove_signal_handler"): remove_handler,
         (asyncio, "create_subprocess_exec"): start_shell,
