@@ -679,7 +679,6 @@ class Process:
         await in_thread(self.storing.stop)
         if self.tracing is not None:
             await in_thread(self.tracing.close)
-        await self.clients.close()
 
     @property
     def node(self) -> Node | None:
@@ -744,12 +743,15 @@ async def open_process(
     )
     if guard.audit is not None:
         process.port.on_failed_handshake = partial(_note_failed_handshake, guard.audit)
-    async with serving(process.application(guard, pages)) as http:
-        try:
-            await process.start(http)
-            yield process
-        finally:
-            await uninterrupted(process.stop())
+    try:
+        async with serving(process.application(guard, pages)) as http:
+            try:
+                await process.start(http)
+                yield process
+            finally:
+                await uninterrupted(process.stop())
+    finally:  # last: the tracker's tasks and the handlers of requests use them
+        await uninterrupted(process.clients.close())
 
 
 def _note_failed_handshake(audit: AuditLog, host: str, error: StrewError) -> None:

@@ -248,8 +248,13 @@ class Follower:
             return stored.path is not None and self._activator.is_linked(
                 stored.artifact, stored.path
             )
-        newest = self._wanted.by_place.get(stored.name)
-        return newest is not None and newest.artifact != stored.artifact
+        # by the names as they are now: the caller may have seen them before the next `check`
+        return any(
+            record.artifact != stored.artifact
+            and follows(self._patterns, record.reference)
+            and not self._versions.is_surplus(record.artifact)
+            for record in self._places.names_at(stored.name, self._names.index())
+        )
 
     def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:
         """See Places.is_overtaken."""
