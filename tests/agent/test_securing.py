@@ -154,7 +154,7 @@ async def test_an_issuing_process_renews_its_own_again_when_its_clock_is_set_bac
     async with kept(security, nobody, monkeypatch):
         await until(lambda: serial(security) != before)
         earlier = utc() - datetime.timedelta(seconds=200)
-        monkeypatch.setattr(securing, "_utc", lambda: earlier)
+        monkeypatch.setattr(securing.clocks, "utc_now", lambda: earlier)
         async with asyncio.timeout(10.0):  # without the pause that follows a failure
             await until(lambda: security._credentials.certificate.not_valid_before_utc <= earlier)
 

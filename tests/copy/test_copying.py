@@ -5,6 +5,7 @@ import asyncio
 import resource
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -134,10 +135,10 @@ async def test_a_host_that_has_the_files_serves_until_the_last_has_them(hosts):
 async def test_a_host_that_has_the_files_leaves_only_for_one_that_needs_its_seat(
     hosts, monkeypatch
 ):
-    limit = DESCRIPTORS_OWN + 3 * DESCRIPTORS_EACH
-    monkeypatch.setattr(copying, "raise_descriptor_limit", lambda: None)
-    monkeypatch.setattr(resource, "getrlimit", lambda kind: (limit, resource.RLIM_INFINITY))
-    monkeypatch.setattr(resource, "setrlimit", lambda kind, limits: None)
+    limits = (DESCRIPTORS_OWN + 3 * DESCRIPTORS_EACH, resource.RLIM_INFINITY)
+    # Only this module sees the limit. The port would also count what earlier tests have left open.
+    low = SimpleNamespace(getrlimit=lambda kind: limits, RLIMIT_NOFILE=resource.RLIMIT_NOFILE)
+    monkeypatch.setattr(copying, "resource", low)
     async with hosts.copying("abcd"):
         await hosts["a"].order()
         assert hosts.states() == ["open", "open", "open", "waiting"]

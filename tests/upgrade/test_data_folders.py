@@ -23,10 +23,12 @@ def tree(folder: Path) -> dict[str, bytes]:
 
 
 def names(tracker: Process) -> dict[str, tuple[str, int]]:
-    """What each name means."""
+    """What each name means. The oldest release also lists histories, as it does not know that a
+    name can be withdrawn."""
     return {
         record["reference"]: (record["artifact"], record["version"])
         for record in tracker.api.json("names")
+        if not record["reference"].endswith(":strew.history")
     }
 
 

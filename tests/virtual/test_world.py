@@ -105,14 +105,16 @@ def test_a_process_has_its_own_variables_and_clock_and_can_be_paused(virtual):
         time.sleep(2)
         seen.append((os.environ["OWN"], socket.gethostname(), time.time()))
 
+    real_threads = set(threading.enumerate())
     process = start(virtual, machine, work)
     time.sleep(1)
+    assert set(threading.enumerate()) <= real_threads
     process.send_signal(signal.SIGSTOP)
     time.sleep(100)
     process.send_signal(signal.SIGCONT)
     process.wait()
     assert seen == [("other", "other", pytest.approx(time.time() - 500, abs=0.001))]
-    assert "OWN" not in os.environ and threading.active_count() < 5
+    assert "OWN" not in os.environ
 
 
 @pytest.mark.virtual

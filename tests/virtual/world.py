@@ -188,7 +188,8 @@ class World:
             del others
             self.scheduler.forget()
             _forget_handlers()
-            gc.collect()
+            while gc.collect():  # the clean-up of a coroutine makes new garbage
+                pass
         self.caller.is_alive = True
         for fd, owner in list(self.disks.owners.items()):
             if owner is not self.caller:
