@@ -98,7 +98,7 @@ class FleetWait:
                 nodes.fail(node.id, why)
                 self._not_activated.add(node.id)
             missing = nodes.missing(self._updated_s)
-            if failed:
+            if failed or activated.overtaken:
                 failure = self._failure(missing) if failure else activated.error(name)
         if failure is not None and not (self._replaced or self._pushing.stages):
             await self._save_failure()

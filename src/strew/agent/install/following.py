@@ -3,7 +3,7 @@
 What belongs in the folder (strew.agent.install.wanted) depends on the known names only, not on the
 order in which they came or what the process did before a restart. `check` compares names and folder
 after each change, for the places that changed, and every few seconds for all: it downloads what is
-missing, deleted files included, cancels downloads of replaced versions, and reports to the fleet
+missing, also what was deleted, cancels downloads of replaced versions, and reports to the fleet
 why an artifact is not in the folder. A place is looked at again until it has what belongs there and
 that was reported, whatever became of earlier downloads.
 """
@@ -52,8 +52,8 @@ from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 
 CHECK_EVERY_S = 3.0
-"""Interval of checks for deleted files and links. Lower: they are restored sooner, but each check
-calls `lstat` on all files."""
+"""Interval of checks for deleted versions and links. Lower: they are restored sooner, but each check
+calls `lstat` on all versions."""
 
 ALL_EVERY_S = 60.0
 """How often all places are compared with the store's index although nothing has changed."""
