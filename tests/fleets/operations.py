@@ -61,7 +61,8 @@ class Operations:
         self._fleet.command("activate", given, words + ["--rollback-on-failure"] * given["undoes"])
 
     def rollback(self, **given: Any) -> None:
-        self._fleet.command("rollback", given, ["rollback", given["name"]])
+        words = ["rollback", given["name"]] + ["--further"] * given.get("further", False)
+        self._fleet.command("rollback", given, words)
 
     def remove(self, **given: Any) -> None:
         async def by_python() -> None:
@@ -153,7 +154,7 @@ class Operations:
         path = root / self._rng.choice(sorted(content.entries.keys() - {"link"}))
         fleet.log(f"{machine}: a user's {how} at {path}")
         fleet.records.disturbances.append(Disturbance(how, [machine], fleet.now, fleet.now))
-        with self._installed.tampering(machine, stays=how != "delete"):
+        with self._installed.tampering(machine, stays=how != "delete" or path != root):
             if how == "delete":
                 path.unlink()
             else:

@@ -171,7 +171,8 @@ class _Author:
         return {"version": self._version(), "waves": waves, "undoes": undoes, **self._typed()}
 
     def rollback(self) -> dict[str, Any]:
-        return {"name": self._version().partition(":")[0], **self._typed()}
+        name = self._version().partition(":")[0]
+        return {"name": name, "further": self._maybe(0.3), **self._typed()}
 
     def remove(self) -> dict[str, Any]:
         return {"version": self._version(), "by_python": self._maybe(0.3), **self._typed()}
@@ -265,6 +266,8 @@ def draw_plan(seed: int) -> Plan:
     operations = ["push", "push", "push", *rng.sample(usual, 3)]
     if shape.layout == "releases":
         operations += rng.sample(["activate", "activate", "rollback", "rollback", "use"], 3)
+    else:
+        operations += ["rollback"] * rng.choice((0, 0, 2))
     operations += ["mirror"] * 4 * shape.has_mirrors
     faults = rng.sample(FAULTS, rng.choice((0, 1, 1, 2, 2, 3)))
     overlapping = rng.choice((0.0, 0.4, 0.8))

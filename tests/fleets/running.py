@@ -23,6 +23,7 @@ from tests.fleets.checkers.health import Health
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.limits import Limits
 from tests.fleets.checkers.reports import Reports
+from tests.fleets.checkers.rollbacks import Rollbacks
 from tests.fleets.faults import Faults
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
@@ -56,7 +57,7 @@ class Run:
         self.operations, self.faults = Operations(fleet, installed), Faults(fleet, installed)
         self.ending, self._health = Ending(fleet, installed, self.operations), Health(fleet)
         self._reports = Reports(fleet, installed, self.operations.source)
-        self._plan = plan
+        self._rollbacks, self._plan = Rollbacks(fleet, installed), plan
         Limits(fleet)
 
     def watch(self, story: Callable[["Run"], None]) -> None:
@@ -93,8 +94,9 @@ class Run:
         self.finish()
 
     def finish(self) -> None:
-        for check in (self.ending.converge, self.ending.push_again, self._reports.check):
-            self.fleet.log(f"STEP {check.__name__}")
+        judges = (self._reports.check, self._rollbacks.check)
+        for check in (self.ending.converge, self.ending.push_again, *judges):
+            self.fleet.log(f"STEP {check.__qualname__}")
             check()
         for host in reversed(self.fleet.servers):
             host.stops += 1

@@ -52,7 +52,7 @@ class Ending:
         tags = {v.partition(":")[2]: a for v, a in listed.items() if v.startswith(f"{name}:")}
         if not tags.keys() <= {"current"} and not {*tags.values()} <= fleet.records.contents.keys():
             return ""  # a push was killed before it told the id
-        wanted = list(tags.values())[-1:]
+        wanted = [a for tag, a in tags.items() if tag != "previous"][-1:] or [*tags.values()]
         if fleet.shape.layout == "releases":
             wanted = []
             for tag, artifact in tags.items():

@@ -108,7 +108,9 @@ class Installed:
     def _look(self, machine: str, name: str) -> None:
         fleet, contents = self._fleet, {}
         for path, files in self._places(machine, name).items():
-            content = self._published.get((name, files))
+            # an edited file stays in a folder whose next version has none of its name
+            edited = {(p, d) for p, d in files if (machine, d) in fleet.records.users_files}
+            content = self._published.get((name, files - edited))
             if content is None:
                 content, _ = self._tampered.get((machine, name, files), (None, False))
             if content is not None:

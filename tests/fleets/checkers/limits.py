@@ -4,12 +4,14 @@ measured at the sockets."""
 from collections.abc import Hashable
 
 from strew.settings.quantity import parse_size
+from strew.transfer.secured import NETWORK_BYTES
 from tests.fleets.fleet import SOURCE_HOST, Fleet
 from tests.virtual.network import Endpoint
 
 MARGIN = 1.15
 BURST_BYTES = 300_000
-"""What may pass beyond a limit: messages, which it does not count, and what a buffer holds."""
+"""What may pass beyond a limit: messages, which it does not count, and what a buffer holds. With
+TLS, each connection also reads NETWORK_BYTES ahead."""
 
 
 class Limits:
@@ -27,7 +29,9 @@ class Limits:
             text = self._fleet.shape.settings.get(host.name, {}).get(name)
             return parse_size(text) if text and text == host.settings[name] else None
         command = getattr(end.process, "command", None)
-        return command.arguments.get("rate") if command and name == "rate-down" else None
+        if command is None or name != "rate-down" or command.arguments.get("way") == "open":
+            return None  # `strew.open` has no limits
+        return command.arguments.get("rate")
 
     def _sent(self, end: Endpoint, peer: Endpoint, count_bytes: int) -> None:
         self._count(end, "rate-up", end.process.pid, count_bytes)
@@ -45,7 +49,9 @@ class Limits:
         excess_bytes, then_s = self._excess.get((name, whose), (0.0, now))
         excess_bytes = max(0.0, excess_bytes - MARGIN * limit * (now - then_s)) + count_bytes
         self._excess[name, whose] = excess_bytes, now
-        if excess_bytes > BURST_BYTES and self._fleet.records.is_calm(now, now):
+        shape = self._fleet.shape
+        ahead_bytes = NETWORK_BYTES * shape.nodes * (shape.is_strict and name == "rate-down")
+        if excess_bytes > BURST_BYTES + ahead_bytes and self._fleet.records.is_calm(now, now):
             self._excess[name, whose] = 0.0, now
             about = (
                 f"'{end.process.name}' on {end.machine.name}, to or from '{end.peer.process.name}'"

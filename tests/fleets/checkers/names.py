@@ -7,6 +7,8 @@ from tests.fleets.contents import Content
 from tests.fleets.fleet import Fleet
 from tests.fleets.records import Command
 
+CHANGING = ("push", "remove", "activate", "rollback")
+
 SPREADS_S = 3.0
 """The time in which all trackers, or all nodes without one, learn of a version."""
 

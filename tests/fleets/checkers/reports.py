@@ -1,7 +1,7 @@
 """What a command has reported was true then, and a command fails only for a reason."""
 
 from tests.fleets.checkers.installed import Installed
-from tests.fleets.checkers.names import SPREADS_S, possible
+from tests.fleets.checkers.names import CHANGING, SPREADS_S, possible
 from tests.fleets.contents import Content, digest_of
 from tests.fleets.fleet import Fleet
 from tests.fleets.records import Command
@@ -10,8 +10,7 @@ from tests.fleets.source import Source
 FRESH_S = 60.0
 """A mirror checks its source again after this time (docs/reference/mirrors.md)."""
 
-NOT_FOUND, PARTIAL = 3, 8
-CHANGING = ("push", "remove", "activate", "rollback")
+USAGE, NOT_FOUND, PARTIAL, CONFIGURATION = 2, 3, 8, 9
 DESTROYING = ("rot", "lose_data", "edit", "delete")
 
 
@@ -50,20 +49,40 @@ class Reports:
             other.overlaps(command, SPREADS_S * (len(shape.origins) > 1)) for other in others
         )
         contents = self._possible(command)
+        is_blind = shape.has_nat and not shape.trackers  # it cannot ask the machines behind NAT
+        if command.code == CONFIGURATION and is_blind:
+            return True
         match command.kind:
+            case "push" if command.code == NOT_FOUND:
+                return bool(self._rivals(command, "remove"))
             case "push":
                 is_bad = command.arguments["content"].is_bad
                 return command.code == PARTIAL and (is_bad or is_raced)
-            case "activate":  # it refuses while a machine lacks the version
-                return True
-            case "rollback":
-                return True
+            case "activate" if command.code == PARTIAL:  # it refuses while a machine lacks it
+                is_bad = any(content and content.is_bad for content in contents)
+                return is_bad or is_raced or not self._is_everywhere(command, contents)
+            case "activate" if command.code == USAGE:  # two waves have the same machines
+                return command.arguments["waves"] != "100%"
+            case "activate":
+                return is_raced or None in contents
+            case "rollback":  # tests.fleets.checkers.rollbacks judges its target
+                is_bad = any(c.arguments["content"].is_bad for c in others if c.kind == "push")
+                return command.code == NOT_FOUND or is_bad or is_raced
             case "get" if command.arguments["way"] in ("include", "open"):
-                return command.code in (2, NOT_FOUND) or bool(self._rivals(command, "remove"))
+                return command.code in (USAGE, NOT_FOUND) or bool(self._rivals(command, "remove"))
             case "get":  # only `rm` ends a download that has begun
                 is_missing = command.code == NOT_FOUND and None in contents
                 return is_missing or bool(self._rivals(command, "remove"))
         return None in contents
+
+    def _is_everywhere(self, command: Command, contents: set[Content | None]) -> bool:
+        """Whether all nodes had had the version for a while when the command began."""
+        times = (command.began_s - SPREADS_S, command.began_s)
+        return all(
+            contents <= view.present
+            for machine in self._fleet.shape.node_names
+            for view in self._installed.during(machine, command.name, *times)
+        )
 
     def _has_reached(self, command: Command, content: Content, machines: list[str]) -> None:
         """Each of these machines had the version, had switched, and its hook had succeeded."""
@@ -72,8 +91,11 @@ class Reports:
         is_raced = bool(self._rivals(command))
         if command.last.get("overtaken") and is_raced:
             return
+        warnings = " ".join(e["message"] for e in command.events if e["type"] == "warning")
         for machine in machines:
             if not all(records.is_calm(*times, m) for m in (machine, *self._fleet.shape.origins)):
+                continue
+            if machine in warnings or self._fleet.hosts[machine].machine.host in warnings:
                 continue
             views = self._installed.during(machine, command.name, *times)
             if not any(content in view.present for view in views):
@@ -95,6 +117,8 @@ class Reports:
                 self._installed.during(node, command.name, 0, command.ended_s) for node in nodes
             ]
             count = sum(any(content in view.present for view in own) for own in views)
+            # a node that has lost its data returns as another one
+            count += sum(fault.kind == "lose_data" for fault in self._records.disturbances)
             if count < (command.last.get("nodes_done") or 0):
                 self._untrue(command, f"only {count} machines have ever had the version")
 
