@@ -52,8 +52,8 @@ from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 
 CHECK_EVERY_S = 3.0
-"""Interval of checks for deleted versions and links. Lower: they are restored sooner, but each check
-calls `lstat` on all versions."""
+"""Interval of checks for deleted versions and links. Lower: they are restored sooner, but each
+check calls `lstat` on all versions."""
 
 ALL_EVERY_S = 60.0
 """How often all places are compared with the store's index although nothing has changed."""
