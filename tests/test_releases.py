@@ -1,4 +1,4 @@
-"""What a team does with a version after it has arrived, with real processes: commands after an
+"""What a team does with a version after it has arrived: commands after an
 installation, versions side by side, activation of all machines at once, in waves, and back."""
 
 import json
@@ -8,11 +8,12 @@ from typing import Any
 
 import pytest
 
-from strew.client import waiting
 from tests.cli.processes import call, until
 from tests.machines import Fleet, Machine
 from tests.members import Members
 from tests.upgrade.released import released
+
+pytestmark = pytest.mark.virtual
 
 
 @pytest.fixture
@@ -69,6 +70,7 @@ def test_a_command_runs_after_each_version_and_knows_it(fleet: Fleet, tmp_path: 
     until(lambda: len(lines(log)) == 4, "the command for the file that came back")
 
 
+@pytest.mark.real
 def test_a_push_fails_where_the_command_fails(fleet: Fleet, tmp_path: Path) -> None:
     fleet.node("good", "--run", "true")
     fleet.node("bad", "--run", "echo no such unit; exit 3")
@@ -88,6 +90,7 @@ def test_a_push_fails_where_the_command_fails(fleet: Fleet, tmp_path: Path) -> N
     assert fleet.machines["bad"].api.metric("strew_commands_failed") == 1
 
 
+@pytest.mark.real
 def test_a_command_that_did_not_end_runs_again(fleet: Fleet, tmp_path: Path) -> None:
     """The machine lost power between the installation and the end of the command."""
     log, go_on = tmp_path / "log", tmp_path / "go on"
@@ -216,10 +219,7 @@ def test_bad_versions_do_not_push_out_the_last_good_one(fleet: Fleet, tmp_path: 
     assert code == 8 and active(machine) == "bad 2", result
 
 
-def test_a_dead_machine_is_covered_by_the_quorum(
-    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(waiting, "START_S", 4.0)  # the command runs in this process
+def test_a_dead_machine_is_covered_by_the_quorum(fleet: Fleet) -> None:
     machines = [fleet.node(name, *SIDE_BY_SIDE) for name in ("one", "two", "dead")]
     fleet.knows("one", "two", "dead")
     stage(fleet, "1")
@@ -231,6 +231,7 @@ def test_a_dead_machine_is_covered_by_the_quorum(
     until(lambda: active(machines[2]) == "1", "the machine that was dead")
 
 
+@pytest.mark.real
 def test_a_machine_that_was_away_takes_what_is_current(fleet: Fleet) -> None:
     """Also one that was killed between the link and the end of its command."""
     log, go_on = fleet.folder / "log", fleet.folder / "go"
@@ -276,6 +277,7 @@ def test_stage_refuses_where_a_machine_would_install_at_once(fleet: Fleet, tmp_p
     assert not fleet.api.json("names"), "nothing was published"
 
 
+@pytest.mark.real
 def test_a_released_node_installs_what_is_active(fleet: Fleet, tmp_path: Path) -> None:
     """`--stage` refuses because of it. It follows activations by installing the version again."""
     old = fleet.node("old", wrapped=released(tmp_path / "released"))

@@ -162,6 +162,9 @@ class Hooks:
         self._due: dict[str, Installed] = {}
         """By place, what is installed and whose command has not ended."""
         self._running: set[str] = set()
+        self._withdrawn: set[str] = set()
+        """Places that were forgotten while their command ran. Its end must not count for a file
+        that comes back."""
         self._turns: dict[str, asyncio.Lock] = {}
         """By NAME: it may have several places."""
         self._reports_soon = False
@@ -262,17 +265,20 @@ class Hooks:
                     due = self._due.get(place)
                     if due is None:
                         break  # its name was withdrawn meanwhile
+                    self._withdrawn.discard(place)
                     ended = await self._count_start(place, due) or await self._execute(place, due)
-                self._ended[place] = ended
+                if place not in self._withdrawn:
+                    self._ended[place] = ended
                 self._started.pop(place, None)
                 await in_thread(self._save_end)
                 self._metrics.command_ended("failed" if ended.problem else "done")
                 now = self._due.get(place)
-                if now is not None and ended.is_over(now.pushed):
+                if now is not None and place not in self._withdrawn and ended.is_over(now.pushed):
                     del self._due[place]
                     self._finish(place, now, ended)
         finally:
             self._running.discard(place)
+            self._withdrawn.discard(place)
 
     async def _count_start(self, place: str, installed: Installed) -> Ended | None:
         """Save that a command starts. Returns its failure instead if it was cut short too often."""
@@ -312,6 +318,8 @@ class Hooks:
             self._ended.pop(place, None)
             self._started.pop(place, None)
             self._due.pop(place, None)
+            if place in self._running:
+                self._withdrawn.add(place)
 
     def _count_failed(self) -> int:
         """For how many places the last command failed."""
