@@ -1,4 +1,4 @@
-"""The history of a NAME with real processes: where rollbacks lead, and who may save it."""
+"""The history of a NAME in a fleet: where rollbacks lead, and who may save it."""
 
 from pathlib import Path
 from typing import Any
@@ -10,6 +10,8 @@ from tests.machines import Fleet
 from tests.members import Members
 from tests.test_releases import SIDE_BY_SIDE, active, wait_for, write
 from tests.upgrade.released import FIRST, LAST, released
+
+pytestmark = pytest.mark.virtual
 
 GOOD = ("--run", "grep good $STREW_PATH")
 
@@ -118,6 +120,7 @@ def test_members_without_a_tracker_share_the_history(tmp_path: Path) -> None:
         assert [entry["reference"][-1] for entry in done.final["activations"]] == list("12321")
 
 
+@pytest.mark.real
 def test_released_nodes_and_commands_take_part(tmp_path: Path) -> None:
     last = released(tmp_path / "last", LAST)
     with Fleet(tmp_path) as fleet:
@@ -133,6 +136,7 @@ def test_released_nodes_and_commands_take_part(tmp_path: Path) -> None:
         assert [path.name for path in first.into.iterdir() if path.name[0] != "."] == ["app.txt"]
 
 
+@pytest.mark.real
 def test_a_released_tracker_rolls_back_one_step(tmp_path: Path) -> None:
     class OldFleet(Fleet):
         def start(self, *words: str, wrapped: Any = ()) -> Any:

@@ -295,9 +295,12 @@ def warnings(monkeypatch: pytest.MonkeyPatch) -> Mock:
     return log.warning  # type: ignore[no-any-return]
 
 
+@pytest.mark.virtual
 async def test_where_udp_is_blocked_both_sides_of_an_exchange_warn(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, warnings: Mock
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(gossiping, "_log", log := Mock())
+    warnings = log.warning
     monkeypatch.setattr(DatagramPort, "send", lambda *_: None)
     async with fleet(tmp_path, 2) as agents:
         await until(lambda: warnings.call_count == 2)

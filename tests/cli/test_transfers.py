@@ -1,10 +1,11 @@
-"""What the logs of real processes say of transfers: one line for each, whatever its number of
+"""What the logs of processes say of transfers: one line for each, whatever its number of
 chunks and however it ends."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,6 +15,8 @@ from tests.cli.processes import Running, until
 from tests.machines import Fleet
 from tests.members import make_file
 
+pytestmark = pytest.mark.virtual
+
 SIZE_BYTES = 20_000_000
 
 NOWHERE = artifact_id_of(b"nobody has this")
@@ -22,13 +25,12 @@ LINES_MAX = 3
 """That it has begun, that it has ended, and one to spare."""
 
 
-@pytest.fixture(scope="module")
-def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
-    with Fleet(tmp_path_factory.mktemp("fleet"), "--log-format", "json") as fleet:
+@pytest.fixture
+def fleet(tmp_path: Path) -> Iterator[Fleet]:
+    with Fleet(tmp_path, "--log-format", "json") as fleet:
         for name in ("one", "two"):
             fleet.node(name, "--log-format", "json", "--log-level", "info")
         fleet.knows("one", "two")
-        fleet.machines["one"].api.post("transfers", {"artifact": NOWHERE})  # takes its time
         yield fleet
 
 
@@ -52,8 +54,7 @@ def test_a_transfer_is_one_line_with_where_its_bytes_came_from(fleet: Fleet) -> 
     for name, machine in fleet.machines.items():
         machine.done(manifest.id, within_s=20.0)
         until(lambda machine=machine: ends(machine.running, manifest.id), f"{name} to log its end")
-        of_others = len(ends(machine.running, NOWHERE))
-        assert len(lines(machine.running)) - before[name] - of_others <= LINES_MAX
+        assert len(lines(machine.running)) - before[name] <= LINES_MAX
         [end] = ends(machine.running, manifest.id)
         assert (end["result"], end["reference"], end["level"]) == ("done", "app:1", "info")
         assert end["timestamp"].endswith("Z") and end["seconds"] > 0
@@ -66,6 +67,7 @@ def test_a_transfer_is_one_line_with_where_its_bytes_came_from(fleet: Fleet) -> 
 
 def test_what_fails_is_one_line_too_and_says_why(fleet: Fleet) -> None:
     machine = fleet.machines["one"]
+    machine.api.post("transfers", {"artifact": NOWHERE})
     [end] = until(lambda: ends(machine.running, NOWHERE), "the end of what nobody has")
     assert (end["result"], end["level"], end["code"]) == ("failed", "warning", "not-found")
     assert NOWHERE in end["reason"] and end["size_bytes"] == 0

@@ -27,7 +27,7 @@ from tests.faults.hosts import Machines
 from tests.members import Members, Process, make_file
 from tests.trees import same_bytes
 
-pytestmark = [pytest.mark.faults, pytest.mark.long]
+pytestmark = pytest.mark.faults
 
 SIZE_BYTES = 48_000_000
 RATE = "12M"
@@ -76,6 +76,7 @@ def neighbours(node: Process, artifact: ArtifactId) -> set[str]:
 # --- trackers that die ---------------------------------------------------------------------------
 
 
+@pytest.mark.virtual
 def test_a_push_at_a_node_needs_no_tracker(fleet: Members, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker")
     nodes = start(fleet, [tracker.at], *NAMES)
@@ -89,6 +90,8 @@ def test_a_push_at_a_node_needs_no_tracker(fleet: Members, tmp_path: Path) -> No
     until(lambda: one.shows(file), "the publisher to have it in place, too")
 
 
+@pytest.mark.long
+@pytest.mark.virtual
 def test_a_tracker_that_dies_in_the_middle_is_not_missed(fleet: Members, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker")
     nodes = start(fleet, [tracker.at], *NAMES)
@@ -123,6 +126,7 @@ def test_a_tracker_that_dies_in_the_middle_is_not_missed(fleet: Members, tmp_pat
     assert same_bytes(file, copy)
 
 
+@pytest.mark.virtual
 def test_a_tracker_that_lost_everything_serves_again(fleet: Members, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker")
     nodes = start(fleet, [tracker.at], *NAMES[:3])
@@ -150,6 +154,7 @@ def nobody() -> Iterator[str]:
 
 
 @pytest.mark.parametrize("dead", ["the first", "the second"])
+@pytest.mark.virtual
 def test_of_two_trackers_one_suffices(fleet: Members, tmp_path: Path, dead: str) -> None:
     tracker = fleet.tracker("tracker")
     with nobody() as absent:
@@ -162,6 +167,8 @@ def test_of_two_trackers_one_suffices(fleet: Members, tmp_path: Path, dead: str)
         all_have(again, fleet.publish(again, "app:2", nodes[0]), nodes[1:])
 
 
+@pytest.mark.long
+@pytest.mark.virtual
 def test_who_joins_by_a_node_hears_what_trackers_publish(fleet: Members, tmp_path: Path) -> None:
     tracker = fleet.tracker("tracker", "--rate-up", RATE)
     near = start(fleet, [tracker.at], *NAMES[:2])
@@ -268,6 +275,7 @@ def _anybody() -> Any:
     return secrets.token_hex(16)
 
 
+@pytest.mark.long
 def test_a_tracker_that_lies_costs_little_and_its_dead_are_forgotten(
     fleet: Members, tmp_path: Path
 ) -> None:
@@ -330,6 +338,7 @@ def known(processes: Sequence[Process]) -> list[int]:
 
 
 @needs_root
+@pytest.mark.long
 def test_who_cannot_reach_the_tracker_finishes_too(machines: Machines, tmp_path: Path) -> None:
     """Half of the fleet has no way to the tracker's machine, nor that to them."""
     origin = machines.bench.origin
@@ -356,6 +365,7 @@ def test_who_cannot_reach_the_tracker_finishes_too(machines: Machines, tmp_path:
 
 
 @needs_root
+@pytest.mark.long
 def test_a_fleet_that_was_cut_in_two_knows_what_both_halves_published(
     machines: Machines, tmp_path: Path
 ) -> None:
