@@ -163,11 +163,11 @@ async def test_a_false_record_costs_one_chunk(fleet, monkeypatch, is_patch):
     assert node.store.verify(fleet.artifact) == []
 
 
-async def test_records_and_bases_are_freed_by_themselves(fleet, monkeypatch):
-    monkeypatch.setattr(packs, "SWEEP_EVERY_S", 0.05)
+@pytest.mark.virtual
+async def test_records_and_bases_are_freed_by_themselves(fleet):
     await (await fleet.start(**SLOW)).node()
     await fleet.push(OLD, 1)
     processes = (fleet.origin, *fleet.nodes)
     assert not any(process.store.records.is_empty for process in processes)
-    monkeypatch.setattr(packs, "KEPT_S", 0.0)
+    await asyncio.sleep(packs.KEPT_S + packs.SWEEP_EVERY_S)
     await until(lambda: all(p.store.records.is_empty and not p.packs.by_swarm for p in processes))

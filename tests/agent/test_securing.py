@@ -19,8 +19,10 @@ from strew.errors import ConfigurationError, NotFoundError, StrewError, Unavaila
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.files import write_public
 from strew.settings.config import load
+from tests.agent.gossiping_fleet import until
 from tests.security.certificates.issued import Issuer, utc
-from tests.transfer.ends import until
+
+pytestmark = pytest.mark.virtual
 
 
 @pytest.fixture
@@ -29,12 +31,8 @@ def issuer(tmp_path: Path) -> Issuer:
 
 
 @asynccontextmanager
-async def kept(
-    security: Security, ask: Callable[[bytes], Awaitable[bytes]], monkeypatch: pytest.MonkeyPatch
-) -> AsyncIterator[None]:
-    """While this lasts files are looked at all the time."""
-    monkeypatch.setattr(securing, "LOOK_EVERY_S", 0.005)
-    monkeypatch.setattr(securing, "RENEW_RETRY_MIN_S", 0.02)
+async def kept(security: Security, ask: Callable[[bytes], Awaitable[bytes]]) -> AsyncIterator[None]:
+    """While this lasts, the files are watched and the certificate is renewed."""
     task = asyncio.ensure_future(security.keep(ask))
     try:
         yield
@@ -87,12 +85,10 @@ def test_a_client_without_tls_gets_an_answer_that_it_understands(issuer: Issuer)
     assert b'"code":"denied"' in body and b"--tls-cert" in body
 
 
-async def test_a_replaced_certificate_is_taken_for_new_connections(
-    issuer: Issuer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_replaced_certificate_is_taken_for_new_connections(issuer: Issuer) -> None:
     security = Security(issuer.files("box"), None)
     before, context = serial(security), security.server
-    async with kept(security, nobody, monkeypatch):
+    async with kept(security, nobody):
         issuer.files("box")
         await until(lambda: serial(security) != before)
         assert security.server is not context and security.for_met.context is security.met
@@ -103,7 +99,7 @@ async def test_half_of_a_replacement_waits_for_the_other_half(
 ) -> None:
     security = Security(issuer.files("box"), None)
     before = serial(security)
-    async with kept(security, nobody, monkeypatch):
+    async with kept(security, nobody):
         issued = issuer.authority.issue("box", (), utc())
         write_public(security.files.certificate, issued.certificate)
         await looks_again(security, monkeypatch)
@@ -122,12 +118,12 @@ async def test_it_is_renewed_when_a_third_of_its_life_is_left_and_not_before(
         return issuer.authority.renew(request, security._credentials.certificate, utc())
 
     security = Security(issuer.files("box", for_s=900, at_s=-560), None)
-    async with kept(security, renew, monkeypatch):
+    async with kept(security, renew):
         await looks_again(security, monkeypatch)
         assert not requests
     security = Security(issuer.files("box", for_s=900, at_s=-610), None)
     before = serial(security)
-    async with kept(security, renew, monkeypatch):
+    async with kept(security, renew):
         await until(lambda: serial(security) != before)
         await looks_again(security, monkeypatch)
     assert len(requests) == 1
@@ -136,12 +132,10 @@ async def test_it_is_renewed_when_a_third_of_its_life_is_left_and_not_before(
     assert not list(issuer.folder.glob("*.new"))
 
 
-async def test_an_issuing_process_renews_its_own_and_asks_nobody(
-    issuer: Issuer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_issuing_process_renews_its_own_and_asks_nobody(issuer: Issuer) -> None:
     security = Security(issuer.files("serve", for_s=900, at_s=-610), issuer.authority)
     before = serial(security)
-    async with kept(security, nobody, monkeypatch):
+    async with kept(security, nobody):
         await until(lambda: serial(security) != before)
 
 
@@ -151,7 +145,7 @@ async def test_an_issuing_process_renews_its_own_again_when_its_clock_is_set_bac
     """What it issued while its clock was ahead is not valid yet, so nobody could connect."""
     security = Security(issuer.files("serve", for_s=900, at_s=-610), issuer.authority)
     before = serial(security)
-    async with kept(security, nobody, monkeypatch):
+    async with kept(security, nobody):
         await until(lambda: serial(security) != before)
         earlier = utc() - datetime.timedelta(seconds=200)
         monkeypatch.setattr(securing.clocks, "utc_now", lambda: earlier)
@@ -161,7 +155,7 @@ async def test_an_issuing_process_renews_its_own_again_when_its_clock_is_set_bac
 
 @pytest.mark.parametrize("answer", ["nobody", "nonsense", "another node's", "another's key"])
 async def test_a_renewal_that_fails_leaves_everything_as_it_was(
-    issuer: Issuer, monkeypatch: pytest.MonkeyPatch, answer: str
+    issuer: Issuer, answer: str
 ) -> None:
     security = Security(issuer.files("box", for_s=900, at_s=-610), None)
     before, raw = serial(security), security.files.certificate.read_bytes()
@@ -180,8 +174,7 @@ async def test_a_renewal_that_fails_leaves_everything_as_it_was(
         current = x509.load_pem_x509_certificate(other.certificate)
         return issuer.authority.renew(request, current, utc())
 
-    monkeypatch.setattr(securing, "RENEW_RETRY_RATIO", 0.0)
-    async with kept(security, ask, monkeypatch):
+    async with kept(security, ask):
         await until(lambda: tries >= 2)
     # A try that was begun ends in its thread, whoever stopped waiting for it.
     await until(lambda: not list(issuer.folder.glob("*.new")))

@@ -1,4 +1,4 @@
-"""Timeouts and size limits of HTTP connections, over real sockets."""
+"""Timeouts and size limits of HTTP connections. Sockets are real unless a test only waits."""
 
 from __future__ import annotations
 
@@ -88,17 +88,15 @@ def head(size_bytes: int) -> bytes:
     return start + b"x" * (size_bytes - len(start) - len(end)) + end
 
 
-async def test_a_head_that_is_not_whole_in_time_is_refused(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(web, "HEAD_WITHIN_S", 0.2)
+@pytest.mark.virtual
+async def test_a_head_that_is_not_whole_in_time_is_refused() -> None:
     async with served() as server:
         reader, writer = await server.connect()
 
         async def drip() -> None:
             for byte in head(400):
                 writer.write(bytes([byte]))
-                await asyncio.sleep(0.02)
+                await asyncio.sleep(web.HEAD_WITHIN_S / 10)
 
         dripping = asyncio.ensure_future(drip())
         answer = await rest_of(reader)
@@ -107,25 +105,25 @@ async def test_a_head_that_is_not_whole_in_time_is_refused(
         writer.close()
 
 
-async def test_a_second_head_has_the_same_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(web, "HEAD_WITHIN_S", 0.2)
+@pytest.mark.virtual
+async def test_a_second_head_has_the_same_time() -> None:
     async with served() as server:
         reader, writer = await server.connect()
         writer.write(head(100))
         await reader.readuntil(b"\r\n\r\n0")
-        await asyncio.sleep(0.3)  # idle is no part of a head
+        await asyncio.sleep(1.5 * web.HEAD_WITHIN_S)  # idle is no part of a head
         writer.write(head(100)[:50])
         assert (await rest_of(reader)).startswith(b"HTTP/1.1 408 ")
         writer.close()
 
 
-async def test_a_slow_body_is_no_slow_head(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(web, "HEAD_WITHIN_S", 0.1)
+@pytest.mark.virtual
+async def test_a_slow_body_is_no_slow_head() -> None:
     async with served() as server:
         reader, writer = await server.connect()
         writer.write(b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\n\r\n")
         for _ in range(4):
-            await asyncio.sleep(0.06)
+            await asyncio.sleep(0.6 * web.HEAD_WITHIN_S)
             writer.write(b"x")
         async with asyncio.timeout(60.0):
             assert await reader.readuntil(b"\r\n\r\n4")
@@ -181,12 +179,14 @@ async def test_bodies_are_not_counted_as_heads() -> None:
                 assert await answer.text() == str(size_bytes)
 
 
-async def test_an_idle_connection_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(web, "IDLE_S", 0.2)
+@pytest.mark.virtual
+async def test_an_idle_connection_ends() -> None:
     async with served() as server:
         reader, writer = await server.connect()
         writer.write(head(100))
         await reader.readuntil(b"\r\n\r\n0")
+        await asyncio.sleep(web.IDLE_S - 1.0)
+        assert not reader.at_eof()
         assert await rest_of(reader) == b""
         writer.close()
 
