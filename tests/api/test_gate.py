@@ -128,6 +128,7 @@ async def test_the_page_has_a_budget_of_its_own(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("by", ["revoked", "expired"])
+@pytest.mark.virtual
 async def test_a_stream_ends_with_the_token_that_opened_it(tmp_path: Path, by: str) -> None:
     opened = asyncio.Event()
 

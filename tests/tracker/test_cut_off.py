@@ -136,10 +136,8 @@ async def test_the_only_tracker_keeps_its_nodes() -> None:
     assert not await watched._others_have_it() and not watched.sends_away(announce(5).node)
 
 
-async def test_a_node_that_comes_back_stays_until_the_next_outage(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(cut_off, "LOOK_EVERY_S", 0.0)
+@pytest.mark.virtual
+async def test_a_node_that_comes_back_stays_until_the_next_outage() -> None:
     other, end_streams = Mock(has_database=AsyncMock(return_value=True)), Mock()
     away_s, clock = Mock(), Mock(return_value=100.0)
     tracker = cut_off.CutOff(Mock(at=lambda _: other), away_s, lambda: [Address("b", 1)], clock)
@@ -147,7 +145,7 @@ async def test_a_node_that_comes_back_stays_until_the_next_outage(
     async def is_alone_at(seconds: float | None) -> bool:
         away_s.return_value, looks = seconds, away_s.call_count
         while away_s.call_count < looks + 6:
-            await asyncio.sleep(0)
+            await asyncio.sleep(cut_off.LOOK_EVERY_S)
         return tracker.is_alone
 
     async with Tasks() as tasks:

@@ -415,6 +415,7 @@ async def test_a_subscriber_that_does_not_read_is_cut_off(monkeypatch: pytest.Mo
         writer.close()
 
 
+@pytest.mark.virtual
 async def test_a_node_that_was_killed_comes_back_at_another_address_at_once() -> None:
     """Nothing listens at the old one, which says so."""
     async with served() as on:
