@@ -235,6 +235,9 @@ class World(NodeClient):
         self.observer.on_publication(artifact)
         return record
 
+    async def draft(self, name: Name, artifact: ArtifactId) -> Any:
+        """The tracker stores every version."""
+
     async def withdraw(self, name: Name, *, draft: bool = False) -> Publication:
         record = withdrawal_of(self.fleet.resolve(str(name)), self.state.last_version(), now_s())
         self.state.apply([PutPublication(record)])

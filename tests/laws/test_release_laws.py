@@ -389,8 +389,9 @@ class RunInTurn(Run):
         await self.finish(command, lambda: run_activate(request, SETTINGS, command, Deadline()))
         if artifact not in self.world.bad or waves == "100%":
             self.became_active(artifact)
-        if artifact in self.world.bad and waves == "100%" and (earlier := self.earlier()):
-            self.became_active(earlier[0])
+        if artifact in self.world.bad and waves == "100%":
+            self.left.add(artifact)
+            self.became_active(self.active[1])
 
     async def go_back(self) -> object:
         further, command = self.rng.random() < 0.4, Command()

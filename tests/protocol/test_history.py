@@ -9,7 +9,7 @@ from strew.content.digest import ArtifactId
 from strew.discovery.announce.naming import withdrawal_of
 from strew.protocol.history import ACTIVATIONS_MAX, HISTORY, History, history_of, parse_history
 from strew.protocol.publication import Publication, stand_in_for
-from strew.protocol.releases import Release, ReleaseState
+from strew.protocol.releases import Deployment, Release, ReleaseState
 
 
 def artifact(number: int) -> ArtifactId:
@@ -145,8 +145,44 @@ def test_the_result_is_that_of_most_machines(states: list[ReleaseState], result:
         Release(name="app", tag="1", artifact=artifact(number), version=1, state=state)
         for number, state in [*((1, state) for state in states), (2, "done")]
     ]
-    history = History().activating(artifact(1), 0).with_result(reports)
-    assert history.activations[0].result == history.with_result([]).activations[0].result == result
+    history = History().activating(artifact(1), 0)
+    history = history.with_results("app", [Deployment(releases=(report,)) for report in reports])
+    assert history.activations[0].result == result
+    assert history.with_results("app", [None]) == history
+
+
+def ended(*results: tuple[int, ReleaseState]) -> History:
+    """The history after these versions were active in turn, with these states of their hooks."""
+    history = History()
+    for number, state in results:
+        report = Release(name="app", tag="", artifact=artifact(number), version=1, state=state)
+        history = history.activating(artifact(number), 0)
+        history = history.with_results("app", [Deployment(releases=(report,))])
+    return history
+
+
+def test_failed_returns_do_not_condemn_a_version_that_has_succeeded() -> None:
+    outage: list[tuple[int, ReleaseState]] = [
+        (number, "failed") for bad in range(3, 20) for number in (bad, 2)
+    ]
+    assert way_of(ended((1, "done"), (2, "done"), *outage, (20, "done"))) == 2
+
+
+def test_a_failed_rollout_is_undone_whatever_the_result_before_it() -> None:
+    history = ended((1, "done"), (2, "failed"), (3, "failed"))
+    assert history.before_rollout() is history.activations[1] and way_of(history) == 1
+    back = ended((1, "done"), (2, "failed")).marking(artifact(2), rolled_back=True)
+    assert back.activating(artifact(1), 0).before_rollout() is None, "that would go forward"
+
+
+def test_a_late_report_gives_only_a_result_that_was_unknown() -> None:
+    late = tuple(
+        Release(name="app", tag="", artifact=artifact(number), version=1, state="failed")
+        for number in (1, 2, 3)
+    )
+    history = ended((1, "done"), (2, "running"), (3, "running"))
+    history = history.with_results("app", [Deployment(replaced=late)])
+    assert [entry.result for entry in history.activations] == ["succeeded", "failed", "unknown"]
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -29,14 +29,9 @@ if TYPE_CHECKING:
 def history_report(
     name: str, names: NameIndex, nodes: Iterable[NodeReport], stored: Collection[str]
 ) -> HistoryReport:
-    """The history of a NAME, with the result that `nodes` report for its last activation."""
-    history = history_of(names.of_name(name), stored).with_result(
-        release
-        for node in nodes
-        if node.deployment is not None
-        for release in node.deployment.releases
-        if release.name == name
-    )
+    """The history of a NAME, with the results that `nodes` report."""
+    history = history_of(names.of_name(name), stored)
+    history = history.with_results(name, (node.deployment for node in nodes))
     way = history.way_back()
     return HistoryReport(
         history=history,

@@ -289,12 +289,13 @@ class _Waves:
             hint += f", or undo it: strew rollback {name.name}"
         else:
             out.note(f"{name} has failed: rolling back")
-            back = await roll_back(
-                self._process, self._settings, name.name, out, self._limit, failed=progress
-            )
-            if back is None:
+            try:
+                back = await roll_back(
+                    self._process, self._settings, name.name, out, self._limit, failed=progress
+                )
+            except NotFoundError as refusal:
                 await self._rollout.save_result(out)
-                message += f"; not rolled back: no earlier version of {name.name} is known"
+                message += f"; not rolled back: {refusal.message}"
             else:
                 message += f"; rolled back: {back.summary}"
                 facts = facts | {"rollback": back.facts()}

@@ -266,10 +266,12 @@ class Reached(NamedTuple):
 
 @dataclass(slots=True)
 class Deadline:
-    """A command sets `reached` when it begins to wait; it is called when the time is over."""
+    """A command sets `reached` when it begins to wait; it is called when the time is over. It sets
+    `hint` once running it again would not resume it."""
 
     reached: Callable[[], Reached] = Reached
     within_s: float | None = None
+    hint: str = ""
 
 
 @asynccontextmanager
@@ -285,7 +287,7 @@ async def deadline(
     except TimeoutError:
         if not scope.expired():
             raise
-        state, remedy = limit.reached()
+        (state, remedy), hint = limit.reached(), limit.hint or hint
         raise DeadlineExceededError(
             f"{state} after {within_s:g} s", hint=f"{hint}; {remedy}" if remedy else hint
         ) from None

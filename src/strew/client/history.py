@@ -13,7 +13,6 @@ from strew.api.values import HistoryReport, HistoryRequest
 from strew.client.listener import Listener
 from strew.client.naming import until_accepted
 from strew.client.pointers import pointers_in
-from strew.client.wave_progress import releases_of
 from strew.discovery.announce.naming import version_to_sign, withdrawal_of
 from strew.errors import DeniedError, NotFoundError, UnavailableError
 from strew.protocol.history import HISTORY, Activation, History, history_of
@@ -46,7 +45,7 @@ async def read_history(client: NodeClient, name: str) -> tuple[History, str]:
         return History(), problem  # nothing says which versions were only staged
     nodes = await client.nodes(deployments=True)
     history = history_of(record for record in names if record.reference.startswith(f"{name}:"))
-    return history.with_result(r for node in nodes for r in releases_of(node, name)), problem
+    return history.with_results(name, (node.deployment for node in nodes)), problem
 
 
 async def save_history(

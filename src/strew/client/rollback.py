@@ -8,15 +8,17 @@ from strew.api.client import NodeClient
 from strew.client import waiting
 from strew.client.away import away_from, finish
 from strew.client.connection import Deadline, connected
-from strew.client.history import read_history
+from strew.client.history import read_history, version_text
 from strew.client.listener import Listener
+from strew.client.naming import until_accepted
 from strew.client.pointers import kept_by_waves, pointers_in
 from strew.client.rollout import Rollout, warn_of_failures
 from strew.client.wave_progress import WaveProgress, overtaken_error
 from strew.client.waves import keeps_versions
 from strew.content.digest import ArtifactId
+from strew.content.reference import Name
 from strew.discovery.announce.patterns import follower_of, follows, name_of
-from strew.errors import ConfigurationError, NotFoundError, PartialError
+from strew.errors import ConfigurationError, NotFoundError, PartialError, UnavailableError
 from strew.protocol.history import Activation, History
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import rank
@@ -70,20 +72,16 @@ async def run_rollback(
     fails_if_away: bool,
     further: bool = False,
 ) -> int:
-    """Roll back, and give `out` the result. Returns the exit code. Raises NotFoundError if no
-    earlier version is known, or none that is fit."""
+    """Roll back, and give `out` the result. Returns the exit code. Raises as `roll_back`."""
     async with connected(settings) as process:
         back = await roll_back(process, settings, name, out, limit, further=further)
-        if back is None:
-            raise await _no_way_back(process, name)
         out.line(back.summary)
         away = await away_from(process, f"{name}:{CURRENT}", back.awaited)
         facts, reference, failure = back.facts(), back.reference, back.failure()
         return finish(out, facts, away, reference, failure=failure, fails_if_away=fails_if_away)
 
 
-async def _no_way_back(process: NodeClient, name: str) -> NotFoundError:
-    history, problem = await read_history(process, name)
+def _no_way_back(name: str, history: History, problem: str) -> NotFoundError:
     message, hint = f"no earlier version of {name} is known", "choose one: strew activate NAME:TAG"
     if problem:
         message += f": {problem}"
@@ -102,29 +100,39 @@ async def roll_back(
     *,
     further: bool = False,
     failed: WaveProgress | None = None,
-) -> RolledBack | None:
-    """Go back, and wait until each machine has done so or has failed. None if the history has no
-    way back; for `further` see History.earlier. After an activation that has `failed`, the machines
-    that it gave up are not waited for again, and no rollback returns to its version."""
+) -> RolledBack:
+    """Go back, and wait until each machine has done so or has failed; for `further` see
+    History.earlier. An activation that has `failed` is undone, and the machines that it gave up are
+    not waited for again.
+
+    Raises NotFoundError if the history has no way back or that version's files are gone, and
+    ConfigurationError if no machine would follow. Nothing was changed then."""
+    if failed is not None:
+        limit.hint = f"the failed rollout is not undone yet: strew rollback {name}"
     history, problem = await read_history(process, name)
     if further and problem:
-        return None  # the pointers do not say which version a rollback has left
+        # the pointers do not say which version a rollback has left
+        raise _no_way_back(name, history, problem)
     names = await process.names()
     known = pointers_in(names, name)
-    record, way = kept_by_waves(known), history.way_back(further=further)
+    record = kept_by_waves(known)
+    way = history.way_back(further=further) if failed is None else history.before_rollout()
     target = record or way
     if target is None:
-        return None
+        raise _no_way_back(name, history, problem)
     artifact = ArtifactId(target.artifact)
     rollout = Rollout(process, settings, name, artifact)
     limit.reached = rollout.reached
     nodes = {node.id: node for node in await rollout.machines()}
     left = _left(history, way, has_failed=failed is not None)
     if record is None:
+        assert way is not None
+        await _require_files(process, name, way)
         await _check_followers(process, name, history, artifact, names, out)
         record = await rollout.make_current(known, out, left)
     else:
         await rollout.withdraw_waves(known)
+    limit.hint = "the rollback goes on, so do not run the command again; 'strew status' shows it"
     await rollout.save_activation(left, out)
     await rollout.swarm(out)  # only now: the machines that are connected go back at once
     nodes |= {node.id: node for node in await rollout.machines()}
@@ -144,6 +152,21 @@ def _left(history: History, way: Activation | None, *, has_failed: bool) -> Hist
     last = history.activations[-1].artifact if history.activations else ""
     is_back = has_failed or way is None or not way.rolled_back
     return replace(history.marking(last, rolled_back=is_back, failed=has_failed), trial=False)
+
+
+async def _require_files(process: NodeClient, name: str, way: Activation) -> None:
+    """Raises NotFoundError if the process cannot publish a version for lack of its files. Only a
+    tracker's `keep` withdraws the names of what it deletes, so a published version may be gone."""
+    artifact = ArtifactId(way.artifact)
+    try:
+        await until_accepted(lambda: process.draft(Name(name, CURRENT), artifact), None)
+    except (NotFoundError, UnavailableError):
+        await process.names()  # raises if the process itself is unavailable
+        raise NotFoundError(
+            f"{process.address} no longer has the files of {version_text(name, way)}",
+            hint="push it again, name a machine that has it with --at, or choose another version: "
+            "strew activate NAME:TAG",
+        ) from None
 
 
 async def _check_followers(

@@ -23,7 +23,14 @@ from msgspec.structs import replace
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.protocol.name_index import rank
 from strew.protocol.publication import Count, Publication, is_withdrawn
-from strew.protocol.releases import CURRENT, PREVIOUS, Release, is_active_name, is_pointer
+from strew.protocol.releases import (
+    CURRENT,
+    PREVIOUS,
+    Deployment,
+    Release,
+    is_active_name,
+    is_pointer,
+)
 
 HISTORY: Final = "strew.history"
 """The tag of the record."""
@@ -92,19 +99,25 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         """The last activation on all machines."""
         return next((entry for entry in reversed(self.activations) if not entry.partial), None)
 
+    def success_of(self, entry: Activation) -> Activation | None:
+        """The last activation in which the version of `entry` has succeeded on all machines."""
+        found = (e for e in reversed(self.activations) if e.is_of(entry.artifact) and not e.partial)
+        return next((other for other in found if other.result == "succeeded"), None)
+
+    def has_failed(self, entry: Activation) -> bool:
+        """Whether an activation has failed, and its version has never succeeded. A failed return to
+        a good version says more about the machines, or a service that they need."""
+        return entry.result == "failed" and self.success_of(entry) is None
+
     def earlier(self, *, further: bool = False) -> list[Activation]:
         """The other versions that were active on all machines and are fit for it, the last first.
 
         A version that a rollback has left counts only if it was the last of them, so that a second
         rollback undoes the first. With `further` it does not count at all."""
-        last: dict[str, Activation] = {}
-        for entry in reversed(self.activations):
-            if not entry.partial:
-                last.setdefault(_short(entry.artifact), entry)
         return [
             entry
-            for place, entry in enumerate(list(last.values())[1:])
-            if entry.result != "failed" and not entry.removed
+            for place, entry in enumerate(self._replaced())
+            if not (self.has_failed(entry) or entry.removed)
             if not entry.rolled_back or (place == 0 and not further)
         ]
 
@@ -113,6 +126,26 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         if self.activations and self.activations[-1].partial:
             return self.active
         return next(iter(self.earlier(further=further)), None)
+
+    def before_rollout(self) -> Activation | None:
+        """Where the undoing of a failed rollout leads: to what was active before it, whatever its
+        result. If that is gone, or the last activation was itself a rollback, to the way back."""
+        before = next(iter(self._replaced()), None)
+        if before is None or before.removed or before.rolled_back or self.activations[-1].partial:
+            return self.way_back()
+        return before
+
+    def last_good(self) -> Activation | None:
+        """The first of the `earlier` versions that is known to have succeeded."""
+        return next(filter(self.success_of, self.earlier()), None)
+
+    def _replaced(self) -> list[Activation]:
+        """The last activation on all machines of each inactive version, the last first."""
+        last: dict[str, Activation] = {}
+        for entry in reversed(self.activations):
+            if not entry.partial:
+                last.setdefault(_short(entry.artifact), entry)
+        return list(last.values())[1:]
 
     # --- changes ---------------------------------------------------------------------------------
 
@@ -127,8 +160,11 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         if len(entries) <= ACTIVATIONS_MAX:
             return longer
         # a row of failures must not push out the versions that a rollback needs
-        needed = (longer.active, *longer.earlier()[:2], longer.way_back(further=True))
-        del entries[next(n for n, old in enumerate(entries) if all(old is not e for e in needed))]
+        ways = (longer.way_back(further=True), longer.last_good())
+        needed = [entry for entry in (longer.active, *longer.earlier()[:2], *ways) if entry]
+        needed += filter(None, [longer.success_of(entry) for entry in needed])
+        spare = (n for n, old in enumerate(entries[:-1]) if all(old is not e for e in needed))
+        del entries[next(spare, 0)]
         return replace(self, activations=tuple(entries))
 
     def marking(self, artifact: str, *, rolled_back: bool, failed: bool = False) -> History:
@@ -137,22 +173,23 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
             return self
         last = self.activations[-1]
         result = "failed" if failed else last.result
-        return self._ending_with(replace(last, rolled_back=rolled_back, result=result))
-
-    def with_result(self, releases: Iterable[Release]) -> History:
-        """With the result of the last activation, by what machines report of this NAME. Without
-        reports the saved result stays."""
-        if not self.activations:
-            return self
-        last = self.activations[-1]
-        states = [release.state for release in releases if last.is_of(release.artifact)]
-        failed, done = states.count("failed"), states.count("done")
-        if not (failed or done):
-            return self
-        return self._ending_with(replace(last, result="succeeded" if failed < done else "failed"))
-
-    def _ending_with(self, last: Activation) -> History:
+        last = replace(last, rolled_back=rolled_back, result=result)
         return replace(self, activations=(*self.activations[:-1], last))
+
+    def with_results(self, name: str, deployments: Iterable[Deployment | None]) -> History:
+        """With the results that machines report of this NAME: that of the last activation, and
+        those that were not known yet when their version was replaced. Without reports a saved
+        result stays."""
+        reported = [deployment for deployment in deployments if deployment is not None]
+        active = [r for deployment in reported for r in deployment.releases if r.name == name]
+        late = [r for deployment in reported for r in deployment.replaced if r.name == name]
+        entries = list(self.activations)
+        for place in {_short(entry.artifact): n for n, entry in enumerate(entries)}.values():
+            if place == len(entries) - 1:
+                entries[place] = _with_result(entries[place], active)
+            elif entries[place].result == "unknown":
+                entries[place] = _with_result(entries[place], active + late)
+        return replace(self, activations=tuple(entries))
 
     # --- the record ------------------------------------------------------------------------------
 
@@ -170,6 +207,14 @@ class History(msgspec.Struct, frozen=True, kw_only=True):
         )
         flags = _STAGING * self.staging | _TRIAL * self.trial
         return f"h{flags}.{base64.urlsafe_b64encode(raw).decode()}"
+
+
+def _with_result(entry: Activation, releases: Iterable[Release]) -> Activation:
+    states = [release.state for release in releases if entry.is_of(release.artifact)]
+    failed, done = states.count("failed"), states.count("done")
+    if not (failed or done):
+        return entry
+    return replace(entry, result="succeeded" if failed < done else "failed")
 
 
 def parse_history(text: str) -> History | None:
@@ -247,7 +292,7 @@ def _with_previous(history: History, previous: Publication, current: Publication
     way = history.activating(current.artifact, 0).way_back()
     if previous.artifact == current.artifact or (way is not None and way.is_of(previous.artifact)):
         return history
-    if known and (known[-1].removed or known[-1].result == "failed"):
+    if known and (known[-1].removed or history.has_failed(known[-1])):
         return history
     return history.activating(previous.artifact, previous.published_s)
 

@@ -41,6 +41,9 @@ LABELS_MAX = 16
 RELEASES_MAX = 256
 """Maximum number of releases that a node reports; it reports the last activated ones."""
 
+REPLACED_MAX = 16
+"""Maximum number of late results that a node reports (Deployment.replaced)."""
+
 LABEL_PATTERN = r"^[a-z][a-z0-9_-]*=[a-z][a-z0-9_-]*\Z"
 
 WAVE_LABEL = "wave"
@@ -80,12 +83,16 @@ class Deleted(msgspec.Struct, frozen=True, kw_only=True):
 
 class Deployment(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """How a node installs versions, and which are active there. Release 0.1.0 does not report it:
-    it always installs at once."""
+    it always installs at once.
+
+    `replaced` are the last versions whose command ended only after another version had taken their
+    place. The history of their NAME takes the result from there."""
 
     layout: Annotated[str, msgspec.Meta(max_length=32)] = "flat"
     labels: Annotated[tuple[LabelText, ...], msgspec.Meta(max_length=LABELS_MAX)] = ()
     releases: Annotated[tuple[Release, ...], msgspec.Meta(max_length=RELEASES_MAX)] = ()
     deleted: Annotated[tuple[Deleted, ...], msgspec.Meta(max_length=RELEASES_MAX)] = ()
+    replaced: Annotated[tuple[Release, ...], msgspec.Meta(max_length=REPLACED_MAX)] = ()
 
     @property
     def wave(self) -> str:

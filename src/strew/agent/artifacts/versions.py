@@ -4,10 +4,11 @@ All tags of a NAME count together: `app:1.0`, `app:1.1`, and what `app:latest` n
 artifacts that moved tags named earlier are recorded in a file in the data folder, with the versions
 that were in use successfully. Whatever the settings are, these versions are kept:
 
-    the newest
+    the newest, and the one that was pushed last
     each that is active on some machine
-    the one to which `strew rollback` leads, if a version was ever activated
-    the one before that, until the active one has proved itself
+    the one to which `strew rollback` leads, and the last earlier one that has succeeded, if a
+        version was ever activated or `keep` is 2 or more
+    those that undoing the rollout of an activated version needs, until that has proved itself
     the last one whose command succeeded, or that was installed where no command is set
 
 A version that is published or activated again counts as newest.
@@ -31,7 +32,7 @@ from strew.api.turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import name_of
 from strew.protocol.history import history_of
-from strew.protocol.name_index import NameIndex
+from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import ArtifactText, Publication, is_withdrawn, named_s
 from strew.protocol.releases import CURRENT, RELEASES_MAX, Deleted, is_pointer, is_previous
 from strew.settings.settings import Settings
@@ -166,8 +167,12 @@ class Versions:
             for record in records
             if not is_withdrawn(record) and is_pointer(record.reference)
         }
-        if any(r.reference == f"{name}:{CURRENT}" and not is_withdrawn(r) for r in records):
-            kept.update(self._for_rollbacks(name, records))
+        present = [record for record in records if not is_withdrawn(record)]
+        if pushed := [record for record in present if not is_pointer(record.reference)]:
+            kept.add(max(pushed, key=rank).artifact)  # a rollback must not cost a staged version
+        is_activated = any(record.reference == f"{name}:{CURRENT}" for record in present)
+        if is_activated or self._keep > 1:
+            kept.update(self._for_rollbacks(name, records, is_activated=is_activated))
         versions = self._versions_named(name, records)
         kept.update([version.artifact for version in versions if version.is_good][:1])
         newer_s = math.inf
@@ -194,20 +199,28 @@ class Versions:
                 if not counts[artifact]:
                     del counts[artifact]
 
-    def _for_rollbacks(self, name: str, records: Collection[Publication]) -> list[ArtifactId]:
-        """The earlier versions that the history of a NAME needs. If the active version turns out to
-        be bad, the one after the next rollback is needed too; it is not fetched again for that."""
+    def _for_rollbacks(
+        self, name: str, records: Collection[Publication], *, is_activated: bool
+    ) -> list[ArtifactId]:
+        """The earlier versions that the history of a NAME needs. Only the one to which a rollback
+        leads is fetched again. The others are needed if that one, or the active one, turns out to
+        be bad."""
         here = {version.artifact for version in self._by_name.get(name, ())}
         history = history_of(records, here)
-        earlier = [ArtifactId(entry.artifact) for entry in history.earlier()]
-        active = history.active
+        earlier, active = history.earlier(), history.active
         has_proved = (
             active is not None
             and active.artifact in self._good.get(name, ())
             and active.result != "failed"
             and not history.trial
         )
-        return earlier[:1] + [other for other in earlier[1:2] if other in here and not has_proved]
+        spare = [history.last_good()]
+        if is_activated and not has_proved:
+            spare += earlier[1:2]
+            if history.trial or active is None or active.result != "failed":
+                spare.append(history.before_rollout())  # the rollout may still undo itself
+        needed = earlier[:1] + [entry for entry in spare if entry and entry.artifact in here]
+        return [ArtifactId(entry.artifact) for entry in needed]
 
     def _versions_named(self, name: str, records: Collection[Publication]) -> list[Version]:
         """Recorded and present versions of a NAME: each artifact once, the newest first."""

@@ -46,6 +46,7 @@ from strew.protocol.publication import ArtifactText, Publication
 from strew.protocol.releases import (
     HOOK_FAILED,
     RELEASES_MAX,
+    REPLACED_MAX,
     Deleted,
     Deployment,
     DeploymentChanged,
@@ -276,6 +277,8 @@ class Hooks:
                 if now is not None and place not in self._withdrawn and ended.is_over(now.pushed):
                     del self._due[place]
                     self._finish(place, now, ended)
+                elif now is not None and now.artifact != due.artifact:
+                    self._report_replaced(due, ended)
         finally:
             self._running.discard(place)
             self._withdrawn.discard(place)
@@ -336,6 +339,18 @@ class Hooks:
         notes = (*installed.notes, ended.line)
         self._tell(installed.record, "seeding", "; ".join(filter(None, notes)))
 
+    def _report_replaced(self, installed: Installed, ended: Ended) -> None:
+        """Report the result of a command whose version was replaced while it ran."""
+        release = _release(installed, "failed" if ended.problem else "done")
+        others = [
+            other
+            for other in self.deployment.replaced
+            if (other.name, other.artifact) != (release.name, release.artifact)
+        ]
+        last = (*others, release)[-REPLACED_MAX:]
+        self.deployment = msgspec.structs.replace(self.deployment, replaced=last)
+        self._driver.tell(DeploymentChanged(self.deployment))
+
     def _tell(self, record: Publication, state: str, reason: str) -> None:
         count = record.chunk_count
         self._driver.tell(StateChanged(record.artifact, state, reason, count, count))
@@ -350,14 +365,7 @@ class Hooks:
         urgent: bool = False,
     ) -> None:
         """Report what is installed at a place, with the next report if it is not `urgent`."""
-        release = Release(
-            name=installed.name.name,
-            tag=installed.name.tag,
-            artifact=installed.artifact,
-            version=installed.record.version,
-            state=state,
-            line=line[:REASON_CHARS_MAX],
-        )
+        release = _release(installed, state, line)
         if self._releases.get(place) == release:
             return
         self._releases.pop(place, None)
@@ -449,6 +457,17 @@ class Hooks:
         if code < 0:
             return f"was ended by {_signal_name(-code)}"
         return f"exited with code {code}" if code else ""
+
+
+def _release(installed: Installed, state: ReleaseState, line: str = "") -> Release:
+    return Release(
+        name=installed.name.name,
+        tag=installed.name.tag,
+        artifact=installed.artifact,
+        version=installed.record.version,
+        state=state,
+        line=line[:REASON_CHARS_MAX],
+    )
 
 
 def _for_record(ended: Ended, record: Publication) -> Ended:
