@@ -472,7 +472,7 @@ def test_a_rollout_has_a_row_for_each_wave(tmp_path: Path, chromium: Browser) ->
             rows.first.wait_for()
             last, before = (" ".join(text.split()) for text in rows.all_inner_texts())
             assert last.startswith("2 ✕ failed active, some waves only")
-            assert before.startswith("1 ✓ done active, rollback leads here")
+            assert before.startswith("1 ✓ succeeded active, rollback leads here")
             look.picture("releases")
 
 

@@ -38,6 +38,7 @@ export function Version({ version }) {
 const STATES = {
   seeding: ["✓", "has it", "good"],
   done: ["✓", "done", "good"],
+  succeeded: ["✓", "succeeded", "good"],
   fetching: ["↓", "fetching", "going"],
   running: ["↓", "under way", "going"],
   uploading: ["↑", "uploading", "going"],

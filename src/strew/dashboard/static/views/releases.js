@@ -91,7 +91,7 @@ function Activations({ name, report }) {
     keyOf=${(entry) => entry.place}
     columns=${[
       ["Version", (entry) => (entry.removed ? version(entry) : html`<a href=${link("transfer", entry.artifact)}>${version(entry)}</a>`), "named"],
-      ["Result", (entry) => (entry.result === "unknown" ? "unknown" : html`<${State} state=${entry.result === "failed" ? "failed" : "done"} />`)],
+      ["Result", (entry) => (entry.result === "unknown" ? "unknown" : html`<${State} state=${entry.result} />`)],
       ["Note", (entry) => remarks(entry).join(", "), "text"],
       ["Activated", (entry) => format.ago(entry.activated_s), "number"],
     ]}
