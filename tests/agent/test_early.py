@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from unittest import mock
 
 import msgspec
@@ -43,7 +43,9 @@ from strew.store.reuse import borrowing
 from strew.store.system.posix import no_room_error
 from tests.agent.gossiping_fleet import content, member, serving, until, write
 from tests.agent.test_fetches import KEY, settings_in
-from tests.virtual.world import World
+
+if TYPE_CHECKING:  # test_on_threads imports this module in a Python without greenlet
+    from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
 

@@ -112,7 +112,7 @@ class Scheduler:
                 pass
             except BaseException as error:
                 if process.is_alive:
-                    self._interrupt_first(error)
+                    self.interrupt_first(error)
 
         thread = Thread(process, greenlet(guarded, self._hub))
         self._ready.append(thread)
@@ -170,7 +170,7 @@ class Scheduler:
                 thread.is_waiting = True
                 thread.process.stopped_threads.append(thread)
             if not timers:
-                self._interrupt_first(Deadlock("all threads wait, and no timer is set"))
+                self.interrupt_first(Deadlock("all threads wait, and no timer is set"))
                 continue
             when_s, _, call, arguments = heapq.heappop(timers)
             if call is not None:
@@ -178,7 +178,9 @@ class Scheduler:
                     self.now = when_s
                 call(*arguments)
 
-    def _interrupt_first(self, error: BaseException) -> None:
+    def interrupt_first(self, error: BaseException) -> None:
+        """Have the first thread raise an error when it has its next turn."""
+
         def fail() -> None:
             raise error
 

@@ -226,6 +226,26 @@ def import_strew() -> None:
 
 
 @contextlib.contextmanager
+def _alarms_reach_first_thread(scheduler: Scheduler) -> Iterator[None]:
+    """pytest-timeout raises in whatever runs at that moment, and a task would keep the error."""
+    before = signal.getsignal(signal.SIGALRM)
+
+    def handle(*arguments: Any) -> None:
+        try:
+            before(*arguments)
+        except BaseException as error:
+            scheduler.interrupt_first(error)
+            raise
+
+    if callable(before):
+        signal.signal(signal.SIGALRM, handle)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGALRM, before)
+
+
+@contextlib.contextmanager
 def virtual_world(seed: int, folder: Path, epoch_s: float) -> Iterator[World]:
     """A world whose machines have their files below `folder`, and whose clocks begin at `epoch_s`.
     At the end all its processes are killed."""
@@ -235,7 +255,7 @@ def virtual_world(seed: int, folder: Path, epoch_s: float) -> Iterator[World]:
     gc.disable()
     world = current = World(seed, folder, epoch_s)
     scheduler = world.scheduler
-    with pytest.MonkeyPatch.context() as patch:
+    with _alarms_reach_first_thread(scheduler), pytest.MonkeyPatch.context() as patch:
         for replacements in (
             lambda: clocks.replacements(scheduler),
             lambda: chance.replacements(scheduler),
