@@ -285,7 +285,7 @@ def test_a_released_node_installs_what_is_active(fleet: Fleet, tmp_path: Path) -
     fleet.knows("old", "new")
     path = write(tmp_path / "1.0", "1.0")
     code, error = wait_for(fleet, "push", str(path), "app:1.0", "--stage")
-    assert code == 9 and f"127.0.0.1:{old.port} (an older strew)" in error["message"], error
+    assert code == 9 and f"127.0.0.1:{old.port} (an older strew" in error["message"], error
     assert error["hint"].startswith("upgrade")
     for tag in ("1.0", "1.1"):
         path = write(tmp_path / tag, tag)

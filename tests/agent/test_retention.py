@@ -218,9 +218,10 @@ async def test_a_node_keeps_so_many_versions_too(tmp_path: Path) -> None:
             one = publish(origin, version(tmp_path, number), "app:now")
             await until(lambda one=one: placed(node, one) == into / "app")
             await until(lambda one=one: stored(node)[one.artifact].kept)  # it is recorded
-        await until(lambda: os.listdir(into) == ["app-1", "app"] or len(os.listdir(into)) == 2)
-        await until(lambda: len(stored(node)) == 2)
-        assert sorted(copy.kind for copy in stored(node).values()) == ["held", "installed"]
+        # nobody has saved a history here, so a rollback would lead to app:4
+        await until(lambda: sorted(os.listdir(into)) == ["app", "app-1", "app-4"])
+        await until(lambda: len(stored(node)) == 3)
+        assert sorted(copy.kind for copy in stored(node).values()) == ["held", *["installed"] * 2]
 
 
 async def test_the_transfers_of_replaced_versions_are_forgotten_after_a_while(

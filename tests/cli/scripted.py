@@ -54,13 +54,14 @@ class Machine:
     def id(self) -> PeerId:
         return PeerId(f"{self.number:032x}")
 
-    def report(self, **fields: Any) -> NodeReport:
+    def report(self, now_s: float = NEVER, **fields: Any) -> NodeReport:
         return NodeReport(
             id=self.id,
             host=f"10.0.0.{self.number}",
             port=7301,
             zone="",
-            **dict.fromkeys(("holdings", "complete", "fetching", "up_s", "heard_s", "lease_s"), 0),
+            **dict.fromkeys(("holdings", "complete", "up_s", "heard_s", "lease_s"), 0),
+            fetching=int(now_s < self.done_s and self.stuck.get("state", "fetching") == "fetching"),
             follows=("app:*",),
             machine=MachineFacts(name=f"n{self.number}"),
             **fields,
@@ -176,7 +177,8 @@ class Tracker(NodeClient):
         return Deployment(layout=machine.layout, labels=labels, releases=(release,))
 
     async def nodes(self, *, deployments: bool = False) -> list[NodeReport]:
-        return [machine.report(deployment=self._deployment(machine)) for machine in self._living()]
+        living = self._living()
+        return [one.report(self.now_s, deployment=self._deployment(one)) for one in living]
 
     async def set_priority(self, artifact: ArtifactId, name: object, request: object) -> None:
         pass
@@ -239,6 +241,9 @@ class Tracker(NodeClient):
 
     async def publish(self, name: Name, artifact: ArtifactId, upload_s: float = 0.0) -> Publication:
         return self.give(str(name), artifact)
+
+    async def draft(self, name: Name, artifact: ArtifactId) -> Any:
+        self._living()
 
     async def withdraw(self, name: Name, *, draft: bool = False) -> Publication:
         return self.records.pop(str(name))

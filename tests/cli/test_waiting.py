@@ -176,6 +176,16 @@ def test_a_rollback_names_a_version_without_a_tag_by_its_id() -> None:
     assert f"failed to activate {NEW}" in done.err and "app:current" not in done.out + done.err
 
 
+@pytest.mark.parametrize("moves_s", [10.0, 200.0])
+def test_a_rollback_gives_up_a_download_that_receives_nothing(moves_s: float) -> None:
+    stuck = {"why": "6 of its missing chunks are on no running machine"}
+    tracker = with_releases({}, {"done_s": NEVER, "stuck": stuck})
+    tracker.changes.append((moves_s, lambda: stuck.update(have_chunks=5)))
+    done = tracker.run("rollback", "app")
+    assert done.code == 8 and "6 of its missing chunks" in done.err
+    assert tracker.now_s == pytest.approx(moves_s + waiting.STALLED_S, abs=1.0)
+
+
 def test_a_frozen_machine_is_named_soon_and_waited_for_once() -> None:
     tracker = with_releases({}, {"activates_s": NEVER})
     done = tracker.run("activate", "app:2", "--rollback-on-failure")

@@ -117,6 +117,7 @@ class _Waves:
                 facts |= {"waves": reports, "complete": False}
                 raise await self._stop(wave, progress, len(readiness.nodes), facts)
         await self._rollout.save_result(out)
+        self._rollout.warn_of_unknown(out)
         self._note_left_behind(present, waves)
         known = {node.id for node in readiness.nodes}
         away = await away_from(self._process, f"{name.name}:{CURRENT}", known)

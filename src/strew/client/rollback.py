@@ -142,6 +142,7 @@ async def roll_back(
         record, nodes.values(), withdrawn=last, given_up=given_up, out=out
     )
     warn_of_failures(progress, out)
+    rollout.warn_of_unknown(out)
     named = sorted((other for other in names if other.artifact == artifact), key=rank)
     return RolledBack((version_in(name, named) or record).reference, artifact, progress, set(nodes))
 

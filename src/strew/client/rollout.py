@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from strew.api.client import NodeClient
-from strew.api.values import NodeReport, SwarmReport
+from strew.api.values import NodeReport, SwarmNode, SwarmReport
 from strew.client import waiting
 from strew.client.addresses import label_of
 from strew.client.connection import Reached
@@ -41,6 +41,10 @@ POLL_S: Final = 0.25
 POLL_S_PER_NODE: Final = 0.002
 """Interval between two reports of the machines: 500 bytes for each."""
 
+UNKNOWN_LAYOUT: Final = "an older strew, or it cannot be asked"
+"""Why a machine's layout is unknown. One that only gossip knows is asked directly, which NAT
+prevents."""
+
 
 class Rollout:
     """Publishes the names that activate one version of a NAME, and waits for the machines."""
@@ -57,6 +61,7 @@ class Rollout:
         """What was published here by tag, and at which tracker."""
         self._progress: WaveProgress | None = None
         """That of the last wait."""
+        self._unknown: list[NodeReport] = []
 
     # --- names -----------------------------------------------------------------------------------
 
@@ -160,12 +165,19 @@ class Rollout:
     # --- machines --------------------------------------------------------------------------------
 
     async def machines(self) -> list[NodeReport]:
-        """All machines that activate versions of this NAME."""
-        return [
-            node
-            for node in await waiting.retrying(lambda: self.client.nodes(deployments=True))
-            if node.deployment is not None and follows(node.follows, f"{self._name}:{CURRENT}")
-        ]
+        """All machines that activate versions of this NAME, and report it."""
+        nodes = await waiting.retrying(lambda: self.client.nodes(deployments=True))
+        nodes = [node for node in nodes if follows(node.follows, f"{self._name}:{CURRENT}")]
+        self._unknown = [node for node in nodes if node.deployment is None]
+        return [node for node in nodes if node.deployment is not None]
+
+    def warn_of_unknown(self, out: Listener) -> None:
+        """Name the followers that `machines` has left out the last time."""
+        if self._unknown:
+            out.warn(
+                f"not waited for: {waiting.listed(self._unknown)} ({UNKNOWN_LAYOUT}; "
+                "check there what is active)"
+            )
 
     async def swarm(self, out: Listener) -> SwarmReport:
         """Which machines have the version. A tracker that has just started knows only some of
@@ -202,7 +214,8 @@ class Rollout:
         )
         self._progress = progress
         async for reports in waiting.poll(self._reports, _pauses, retried=waiting.FAILOVER):
-            progress.update(reports, now())
+            is_slow = now() - began_s >= waiting.QUIET_S and any(node.fetching for node in reports)
+            progress.update(reports, await self._downloads() if is_slow else (), now())
             if progress.given_up and progress.is_over and await self._is_returning():
                 progress.restart_timeouts(now())
             elif progress.is_over:
@@ -229,6 +242,11 @@ class Rollout:
 
     async def _swarm(self) -> SwarmReport:
         return await self.client.swarm(self._artifact)
+
+    async def _downloads(self) -> Collection[SwarmNode]:
+        with contextlib.suppress(*waiting.FAILOVER):  # the next report has them
+            return (await self._swarm()).nodes
+        return ()
 
     async def _reports(self) -> list[NodeReport]:
         reports = await self.client.nodes(deployments=True)
@@ -299,10 +317,10 @@ async def require_staging(client: NodeClient, name: Name) -> None:
     ]
     if not at_once:
         return
-    labels = [label_of(node) + ("" if node.deployment else " (an older strew)") for node in at_once]
+    labels = [label_of(n) + ("" if n.deployment else f" ({UNKNOWN_LAYOUT})") for n in at_once]
     remedy = "start them with --layout releases"
     if not all(node.deployment for node in at_once):
-        remedy = f"upgrade the older ones and {remedy}"
+        remedy = f"upgrade the older ones and {remedy}, name a tracker of the others with --at"
     raise ConfigurationError(
         f"these machines would install {name} at once: {first_few(labels, waiting.NAMED_MAX)}",
         hint=f"{remedy}, or push without --stage",

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from strew.api.values import NodeReport
+from strew.api.values import NodeReport, SwarmNode
 from strew.client import waiting
 from strew.client.addresses import address_of
 from strew.client.waiting import MachineFailure
@@ -37,13 +37,19 @@ WAIT_FOR_ALL: Final = Tolerance(ALL)
 @dataclass(slots=True)
 class Machine:
     """A machine that is to activate the version. `listed_s` is the time of the last report with it,
-    `progress_s` when it was last seen downloading, or first waited for."""
+    `fetching_s` when it was last seen downloading, and `progress_s` when it last had further chunks
+    of the version. All three begin when it is first waited for."""
 
     node: NodeReport
     listed_s: float
+    fetching_s: float
     progress_s: float
+    have_chunks: int = 0
     release: Release | None = None
     problem: str = ""
+
+    def set_times(self, time_s: float) -> None:
+        self.listed_s = self.fetching_s = self.progress_s = time_s
 
     @property
     def is_done(self) -> bool:
@@ -73,43 +79,49 @@ class WaveProgress:
         self._tolerance = tolerance
         self._tag = tag
         self._withdrawn = withdrawn
-        self._machines = {node.id: Machine(node, now, now) for node in nodes}
+        self._machines = {node.id: Machine(node, now, now, now) for node in nodes}
         for peer in self._machines.keys() & given_up:
-            self._machines[peer].listed_s = self._machines[peer].progress_s = -math.inf
+            self._machines[peer].set_times(-math.inf)
         self.overtaken = False
         """Whether another version was activated meanwhile."""
 
-    def update(self, reports: Iterable[NodeReport], now: float) -> None:
-        """Apply the newest reports of all machines."""
+    def update(self, reports: Iterable[NodeReport], swarm: Iterable[SwarmNode], now: float) -> None:
+        """Apply the newest reports of all machines, and of their downloads of the version."""
+        downloads = {node.id: node for node in swarm}
         listed = {node.id: node for node in reports if node.deployment is not None}
         for peer, node in listed.items():
             if peer not in self._machines and keeps_versions(node) and is_in_wave(node, self._tag):
                 release = self._activated(node)
                 if release is not None and release.state != "running":
-                    self._machines[peer] = Machine(node, now, now)
+                    self._machines[peer] = Machine(node, now, now, now)
         for peer, machine in self._machines.items():
             machine.problem = ""
             if peer in listed:
-                self._update_machine(machine, listed[peer], now)
+                self._update_machine(machine, listed[peer], downloads.get(peer), now)
             elif now - machine.listed_s > waiting.RESTART_S:
                 machine.problem = "it does not answer; it activates the version when it is back"
 
     def restart_timeouts(self, now: float) -> None:
         """Give all machines their time again: the tracker has just started, and may miss some."""
         for machine in self._machines.values():
-            machine.listed_s = machine.progress_s = now
+            machine.set_times(now)
 
-    def _update_machine(self, machine: Machine, node: NodeReport, now: float) -> None:
+    def _update_machine(
+        self, machine: Machine, node: NodeReport, download: SwarmNode | None, now: float
+    ) -> None:
         machine.listed_s, machine.release = now, self._activated(node)
         if node.fetching:
-            machine.progress_s = now
+            machine.fetching_s = now
+        if download is not None and download.have_chunks != machine.have_chunks:
+            machine.have_chunks, machine.progress_s = download.have_chunks, now
         if machine.release is None:
             last = max(self._record.version, self._withdrawn)
             is_newer = any(release.version > last for release in releases_of(node, self._name))
             self.overtaken |= is_newer and keeps_versions(node)
-            if now - machine.progress_s > waiting.START_S:
-                why = f": {node.trouble}" if node.trouble else ""
-                machine.problem = f"it has not activated the version{why}"
+            is_stalled = node.fetching and now - machine.progress_s > waiting.STALLED_S
+            if is_stalled or now - machine.fetching_s > waiting.START_S:
+                why = node.trouble or (download.why if download is not None else "")
+                machine.problem = "it has not activated the version" + (f": {why}" if why else "")
         elif machine.release.state == "failed":
             machine.problem = machine.release.line or "its hook failed"
 
