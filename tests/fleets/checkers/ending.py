@@ -43,7 +43,8 @@ class Ending:
             for name in NAMES:
                 if problem := self._difference(host.name, name, listed):
                     return problem
-            if not self._installed.is_intact(host.name, but_for_what_stays=True):
+            names = [name for name in NAMES if any(v.startswith(f"{name}:") for v in listed)]
+            if not self._installed.is_intact(host.name, names, but_for_what_stays=True):
                 return f"a deleted file has not returned on {host.name}"
         return ""
 
@@ -62,12 +63,23 @@ class Ending:
                     wanted += [artifact] if wanted else [artifact, None]
         contents = [fleet.records.contents.get(artifact) for artifact in wanted] or [None]
         is_touched = fleet.records.has_happened((*DESTROYING, "add"), [machine])
+        if not tags and self._has_lost_its_tag(view.active, name):
+            return ""
         if view.active not in contents and (wanted or not (is_touched or tags)):
             return f"{machine} has {view.active} of {name}, and not {contents}"
         published = {fleet.records.contents.get(artifact) for artifact in tags.values()}
         if not is_touched and not tags and view.present - published:
             return f"{machine} has files of {name} that were removed"
         return ""
+
+    def _has_lost_its_tag(self, content: Content | None, name: str) -> bool:
+        """With the layout flat, `rm` does not reach what its tag named earlier (releases.md)."""
+        pushes = self._fleet.records.of("push", name=name)
+        return self._fleet.shape.layout == "flat" and any(
+            push.arguments["content"] is content and later.version == push.version
+            for place, push in enumerate(pushes)
+            for later in pushes[place + 1 :]
+        )
 
     def push_again(self) -> None:
         fleet = self._fleet

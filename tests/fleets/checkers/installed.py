@@ -10,7 +10,7 @@ import contextlib
 import math
 import posix
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -64,8 +64,10 @@ class Installed:
             root = (root / "current").resolve() / (name if "" in content.entries else "")
         return root, content if self.is_intact(machine) else None
 
-    def is_intact(self, machine: str, *, but_for_what_stays: bool = False) -> bool:
-        found = [(machine, n, files) for n in NAMES for files in self._places(machine, n).values()]
+    def is_intact(
+        self, machine: str, names: Iterable[str] = NAMES, *, but_for_what_stays: bool = False
+    ) -> bool:
+        found = [(machine, n, files) for n in names for files in self._places(machine, n).values()]
         tampered = [self._tampered[key] for key in found if key in self._tampered]
         return all(stays and but_for_what_stays for _, stays in tampered)
 

@@ -49,7 +49,7 @@ class Reports:
             other.overlaps(command, SPREADS_S * (len(shape.origins) > 1)) for other in others
         )
         contents = self._possible(command)
-        is_blind = shape.has_nat and not shape.trackers  # it cannot ask the machines behind NAT
+        is_blind = shape.has_nat and shape.trackers != 1  # only their own tracker can ask them
         if command.code == CONFIGURATION and is_blind:
             return True
         match command.kind:
@@ -116,7 +116,11 @@ class Reports:
             views = [
                 self._installed.during(node, command.name, 0, command.ended_s) for node in nodes
             ]
-            count = sum(any(content in view.present for view in own) for own in views)
+            has_had = [any(content in view.present for view in own) for own in views]
+            if self._rivals(command, "push"):  # an origin has it, and may install only the next
+                origins = self._fleet.shape.origins
+                has_had = [has or node in origins for has, node in zip(has_had, nodes, strict=True)]
+            count = sum(has_had)
             # a node that has lost its data returns as another one
             count += sum(fault.kind == "lose_data" for fault in self._records.disturbances)
             if count < (command.last.get("nodes_done") or 0):
