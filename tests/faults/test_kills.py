@@ -65,7 +65,15 @@ REMOVES = "unlinkat"
 """What an old tree is removed by, in the order of its folder, which differs from life to life: at
 which of its files a life ends is chance."""
 
-WHOLE = ("node.id", "names.json", "tokens.json", "admin.token", "incarnation", "joined")
+WHOLE = (
+    "node.id",
+    "names.json",
+    "tokens.json",
+    "admin.token",
+    "incarnation",
+    "joined",
+    "addresses",
+)
 """Files of a data folder that are written as a whole, by several threads."""
 
 

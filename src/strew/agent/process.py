@@ -485,6 +485,7 @@ class Process:
             self.follower,
             self._links.priorities,
             self.repairs,
+            self.retention,
         )
         catalogue = tracker.state.manifest if tracker is not None else None
         handlers |= {

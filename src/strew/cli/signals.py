@@ -19,7 +19,8 @@ def stop_signal() -> Iterator[asyncio.Future[signal.Signals]]:
     received: asyncio.Future[signal.Signals] = loop.create_future()
 
     def end(number: signal.Signals) -> None:
-        received.set_result(number)
+        if not received.done():  # two signals may arrive in one iteration of the loop
+            received.set_result(number)
         release()
 
     def release() -> None:

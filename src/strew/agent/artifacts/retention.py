@@ -158,10 +158,14 @@ class Retention:
     async def pushed(self, artifact: ArtifactId) -> None:
         """An artifact was pushed to this process, which is its origin now. It is held until it has
         a name. Raises DiskError if it cannot be pinned."""
+        self.hold_for_name(artifact)
+        await in_thread(self._store.pin, artifact)
+
+    def hold_for_name(self, artifact: ArtifactId) -> None:
+        """Hold a complete artifact that a push is about to name, for UNNAMED_S at most."""
         push = _Push(self._artifacts.hold(artifact, HoldKind.PUSH), self._driver.now())
         self._end_push(artifact)
         self._pushes[artifact] = push
-        await in_thread(self._store.pin, artifact)
 
     def _end_push(self, artifact: ArtifactId) -> None:
         if artifact in self._pushes:

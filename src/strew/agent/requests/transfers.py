@@ -7,6 +7,7 @@ from collections.abc import Collection
 
 from strew.agent.artifacts.priorities import Priorities
 from strew.agent.artifacts.repairs import Repairs
+from strew.agent.artifacts.retention import Retention
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
@@ -46,6 +47,7 @@ class TransferRequests:
         follower: Follower | None,
         priorities: Priorities,
         repairs: Repairs,
+        retention: Retention,
     ) -> None:
         self._driver = driver
         self._swarms = swarms
@@ -56,6 +58,7 @@ class TransferRequests:
         self._follower = follower
         self._priorities = priorities
         self._repairs = repairs
+        self._retention = retention
 
     async def fetch(self, request: FetchRequest) -> Report:
         gossip = self._driver.node.gossip if self._driver.node is not None else None
@@ -88,6 +91,7 @@ class TransferRequests:
         verifying = self._repairs.verify(manifest) if manifest is not None else None
         if verifying is None:
             return VerificationReport("incomplete")
+        self._retention.hold_for_name(artifact)  # its only other name may be removed meanwhile
         await asyncio.wait({verifying}, timeout=VERIFY_WAIT_S)
         if not verifying.done():
             return VerificationReport("verifying")
