@@ -237,6 +237,8 @@ class Fleet:
             program = _as_program(work)
             process = world.start(host.machine, f"python {kind}", program, (), env, world.folder)
         else:
+            if "deadline_s" in arguments and kind in ("push", "get", "activate", "rollback"):
+                work = [*work, f"--deadline={arguments['deadline_s']}s"]
             process = world.start_strew(host.machine, [*work, "--json"], env, world.folder)
         process.command = command
         self._watch(host, process, command.events)

@@ -19,6 +19,8 @@ from tests.fleets.plans import LAPTOP
 from tests.fleets.records import Command, Disturbance, HookRun
 from tests.fleets.source import Source
 
+SHARES_S = 15.0
+
 
 class Operations:
     def __init__(self, fleet: Fleet, installed: Installed) -> None:
@@ -39,8 +41,7 @@ class Operations:
     def push(self, **given: Any) -> Command:
         version, content, fleet = given["version"], given["content"], self._fleet
         name = version.partition(":")[0]
-        source = fleet.hosts[LAPTOP].machine.folder / f"build{next(self._numbers)}" / name
-        content.write(source)
+        given["source"], source = self._source_of(content, name, given.get("source", "path"))
         self._installed.expect(name, content)
         how = {"wait": "waits", "stage": "stages", "background": "background", "expect": "expects"}
         how = {flag: given[word] for flag, word in how.items() if given.get(word)}
@@ -49,12 +50,24 @@ class Operations:
             return dataclasses.asdict(strew.push(source, version, **how))
 
         flags = [f"--{flag}" + f"={value}" * (value is not True) for flag, value in how.items()]
-        words = ["push", str(source), version, *flags]
+        words = ["push", source, version, *flags]
         command = fleet.command("push", given, by_python if given.get("by_python") else words)
         for event in command.events:
             if event["type"] in ("published", "result"):
                 fleet.records.contents[event["artifact"]] = content
         return command
+
+    def _source_of(self, content: Content, name: str, wanted: str) -> tuple[str, str]:
+        """How a push gets its content, and its argument for that. A path is always possible."""
+        path, records = f"build{next(self._numbers)}/{name}", self._fleet.records
+        is_own = any(push.arguments["content"] is content for push in records.of("push", name=name))
+        ids = [artifact for artifact, known in records.contents.items() if known is content]
+        if wanted == "id" and ids and is_own:
+            return wanted, ids[-1]
+        if wanted == "address" and self.source is not None and "" in content.entries:
+            return wanted, self.source.offer(path, content)
+        content.write(target := self._fleet.hosts[LAPTOP].machine.folder / path)
+        return "path", str(target)
 
     def activate(self, **given: Any) -> None:
         words = ["activate", given["version"], "--waves", given["waves"]]
@@ -90,7 +103,7 @@ class Operations:
         folder = host.machine.folder / f"downloads-{way}"
         folder.mkdir(exist_ok=True)
         target, found = folder / name, []
-        if target.is_dir():
+        if target.is_dir() and way != "delete":
             self._write_own(host.name, target / f"{OF_USERS}{next(self._numbers)}")
 
         def by_python() -> dict[str, Any]:
@@ -103,6 +116,9 @@ class Operations:
 
         words = ["get", version, "-o", f"{folder}/", "--replace"]
         words += ["--rate-down", f"{rate}B"] * bool(rate) + ["--include=*.bin"] * (way == "include")
+        words += [f"--{way}"] * (way in ("delete", "dry-run"))
+        for origin in fleet.shape.origins if way == "from" else ():
+            words += ["--from", fleet.hosts[origin].address]
         env = {}
         if way == "token" and fleet.shape.trackers:  # only the tracker that made a token knows it
             given = given | {"at": ["tracker1"]}
@@ -134,7 +150,53 @@ class Operations:
         fleet.command("wait_for", given, work, machine=given["machine"])
 
     def look(self, **given: Any) -> None:
-        self._fleet.command("look", given, given["words"])
+        host = self._fleet.hosts[given["machine"]]
+        env = {"STREW_DATA": str(host.data)} if host.role else {}
+        for line in given["lines"]:
+            self._fleet.command("look", given, line.split(), machine=host.name, env=env)
+
+    def monitor(self, machine: str, version: str) -> None:
+        """Prometheus and a dashboard ask a service."""
+        fleet, paths = self._fleet, ["/metrics", "/healthz", "/readyz"]
+        api = ["node", "nodes?deployments=1", "nodes?away=1", "releases", "artifacts", "transfers"]
+        api += [f"histories/{version.partition(':')[0]}"]
+        for artifact in list(fleet.records.contents)[-2:]:
+            api += [f"swarms/{artifact}{part}" for part in ("", "/board", "/report")]
+        headers = {"Authorization": f"Bearer {fleet.key.viewer_token()}"}
+
+        def ask(path: str) -> int:
+            connection = http.client.HTTPConnection(fleet.hosts[machine].address, timeout=30)
+            try:
+                connection.request("GET", path, headers=headers)
+                (answer := connection.getresponse()).read()
+            except (OSError, http.client.HTTPException):
+                return 0
+            return answer.status
+
+        def work() -> dict[str, Any]:
+            return {"statuses": {path: ask(path) for path in paths + [f"/api/v1/{p}" for p in api]}}
+
+        fleet.command("monitor", {}, work, machine=machine)
+
+    def share(self, content: Content, machines: list[str]) -> None:
+        """The laptop shares something, and others download it with the ticket alone."""
+        fleet, number, laptop = self._fleet, next(self._numbers), self._fleet.hosts[LAPTOP]
+        content.write(source := laptop.machine.folder / f"shared{number}")
+        words = ["share", str(source), f"--listen={laptop.machine.host}:{8000 + number}"]
+        alone = dict.fromkeys(("STREW_AT", *laptop.env.keys() - {"HOME", "TMPDIR"}), "")
+        given = {"signal": "SIGINT", "signal_after_s": SHARES_S, "number": number}
+
+        def receive(machine: str) -> None:
+            target = fleet.hosts[machine].machine.folder / source.name
+            words = ["get", sharing.last["ticket"], "-o", str(target), f"--deadline={SHARES_S}s"]
+            got = fleet.command("receive", {"content": content}, words, machine=machine, env=alone)
+            got.found = fleet.reader.files(str(target))
+
+        with ThreadPoolExecutor() as pool:
+            pool.submit(fleet.command, "share", given, words, env=alone)
+            time.sleep(1.0)
+            [sharing] = [c for c in fleet.records.of("share") if c.arguments["number"] == number]
+            list(pool.map(receive, machines if "ticket" in sharing.last else ()))
 
     def collect(self, **given: Any) -> None:
         host = self._fleet.hosts[given["machine"]]

@@ -104,6 +104,8 @@ def draw_shape(rng: random.Random) -> Shape:
 
     common = sometimes(0.3, "pack", "always", "always", "never")
     common |= sometimes(0.15, "payload-threads", 1) | sometimes(0.15, "keep-free", "1MB")
+    common |= sometimes(0.15, "store-limit", "1M")
+    common |= sometimes(0.4 * shape.has_mirrors, "mirror-keep", "1500KB")
     common |= sometimes(0.4 * bool(far_nodes), "site-rate", "300KB")
     of_trackers = sometimes(0.4, "keep", 1, 2, 3) | sometimes(0.1, "keep-for", "20s")
     limited = rng.choice((0.0, 0.3, 1.0))
@@ -146,6 +148,8 @@ class _Author:
         if self._maybe(0.08):
             typed["signal"] = self._rng.choice(("SIGKILL", "SIGINT"))
             typed["signal_after_s"] = self._rng.choice((0.01, 0.03, 0.1, 0.5, 2))
+        elif self._maybe(0.08):
+            typed["deadline_s"] = self._rng.choice((0.1, 0.5, 2))
         return typed
 
     def push(self) -> dict[str, Any]:
@@ -162,6 +166,7 @@ class _Author:
             "stages": self._shape.layout == "releases" and self._maybe(0.4),
             "background": self._maybe(0.1),
             "by_python": self._maybe(0.3),
+            "source": rng.choice(("path", "path", "id", "address")),
             **self._typed(),
         }
 
@@ -178,7 +183,8 @@ class _Author:
         return {"version": self._version(), "by_python": self._maybe(0.3), **self._typed()}
 
     def get(self) -> dict[str, Any]:
-        ways = ["key", "key", "python", "open", "include"] + ["token"] * (not self._shape.is_strict)
+        ways = ["key", "key", "python", "open", "include", "delete", "dry-run", "from"]
+        ways += ["token"] * (not self._shape.is_strict)
         return {
             "version": self._version(),
             "machine": self._rng.choice((LAPTOP, LAPTOP, self._node())),
@@ -193,8 +199,20 @@ class _Author:
 
     def look(self) -> dict[str, Any]:
         version = self._version()
-        words = self._rng.choice((["status"], ["status", version], ["show", version], ["ls"]))
-        return {"words": words, **self._typed()}
+        lines = (
+            *("ls", "status", "status --trackerless", f"status {version}", "doctor"),
+            *(f"show {version}", f"show {version} --report", f"verify {version}"),
+            *(f"show {version.partition(':')[0]} --history", f"forget {self._node()}"),
+        )
+        machine = self._rng.choice((LAPTOP, self._node()))
+        return {"lines": self._rng.sample(lines, 3), "machine": machine, **self._typed()}
+
+    def monitor(self) -> dict[str, Any]:
+        return {"machine": self._server(), "version": self._version()}
+
+    def share(self) -> dict[str, Any]:
+        machines = self._rng.sample(self._shape.node_names, 2)
+        return {"content": draw_content(self._rng, [], 0.0), "machines": machines}
 
     def collect(self) -> dict[str, Any]:
         return {"machine": self._server()}
@@ -263,7 +281,8 @@ def draw_plan(seed: int) -> Plan:
     shape = draw_shape(rng)
     author = _Author(rng, shape)
     usual = ["get", "get", "remove", "touch", "reload", "look", "collect", "wait_for"]
-    operations = ["push", "push", "push", *rng.sample(usual, 3)]
+    usual += ["monitor", "share"] * (not shape.is_strict)
+    operations = ["push", "push", "push", *rng.sample(usual, 4)]
     if shape.layout == "releases":
         operations += rng.sample(["activate", "activate", "rollback", "rollback", "use"], 3)
     else:

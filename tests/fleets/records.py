@@ -43,6 +43,11 @@ class Command:
     def name(self) -> str:
         return self.arguments.get("name") or self.version.partition(":")[0]
 
+    @property
+    def may_be_cut(self) -> bool:
+        """Whether a signal or a deadline may end it early."""
+        return "signal" in self.arguments or "deadline_s" in self.arguments
+
     def overlaps(self, other: "Command", slack_s: float = 0.0) -> bool:
         return self.began_s <= other.ended_s + slack_s and other.began_s <= self.ended_s + slack_s
 

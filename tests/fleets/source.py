@@ -1,10 +1,11 @@
-"""A web server outside the fleet, with one file that changes."""
+"""A web server outside the fleet, with one file that changes, and with what users push from it."""
 
 import math
 from collections.abc import Sequence
 
 from aiohttp import web
 
+from tests.fleets.contents import Content
 from tests.fleets.fleet import SOURCE_HOST, Fleet
 
 
@@ -24,7 +25,13 @@ class Source:
 
         application = web.Application()
         application.router.add_get("/data.bin", send)
+        application.router.add_static("/builds", self._file.parent)
         web.run_app(application, host="0.0.0.0", port=80, print=None, access_log=None)
+
+    def offer(self, path: str, content: Content) -> str:
+        """Serve a single file, and return its address."""
+        content.write(self._file.parent / path)
+        return f"http://{SOURCE_HOST}/builds/{path}"
 
     def change(self) -> None:
         """Replace the file. Only those above 1 MiB spread while they are read."""

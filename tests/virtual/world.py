@@ -29,6 +29,7 @@ import aiohttp.web_app
 import pytest
 
 import strew
+from strew.agent.fleet import gossiping
 from strew.cli.main import main
 from strew.store.system.cores import available_cores
 from tests.virtual import chance, clocks, loops, sockets, threads
@@ -161,6 +162,8 @@ class World:
 
         return {
             (gc, "isenabled"): lambda: True,  # else a command would freeze all, and enable it
+            (gossiping, "LOCAL_ADDRESSES"): Path(os.devnull),  # those of the real machine
+            (gossiping, "LOCAL_IPV6_ADDRESSES"): Path(os.devnull),
             (os, "getpid"): lambda: own().pid,
             (os, "chdir"): chdir,
             (os, "kill"): send,

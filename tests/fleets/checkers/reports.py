@@ -40,7 +40,7 @@ class Reports:
     def _has_reason(self, command: Command) -> bool:
         """A fault, a signal, a failing hook, another command, or a version that is not there."""
         records, shape = self._records, self._fleet.shape
-        if "signal" in command.arguments or not records.is_calm(command.began_s, command.ended_s):
+        if command.may_be_cut or not records.is_calm(command.began_s, command.ended_s):
             return True
         if command.kind != "push" and records.has_happened(DESTROYING, shape.origins):
             return True
@@ -54,7 +54,7 @@ class Reports:
             return True
         match command.kind:
             case "push" if command.code == NOT_FOUND:
-                return bool(self._rivals(command, "remove"))
+                return command.arguments["source"] == "id" or bool(self._rivals(command, "remove"))
             case "push":
                 is_bad = command.arguments["content"].is_bad
                 return command.code == PARTIAL and (is_bad or is_raced)
@@ -73,6 +73,8 @@ class Reports:
             case "get":  # only `rm` ends a download that has begun
                 is_missing = command.code == NOT_FOUND and None in contents
                 return is_missing or bool(self._rivals(command, "remove"))
+            case "receive":
+                return False
         return None in contents
 
     def _is_everywhere(self, command: Command, contents: set[Content | None]) -> bool:
@@ -149,6 +151,10 @@ class Reports:
         others = [c for c in self._rivals(command, "get") if c.arguments["way"] == way]
         if any(other.arguments["machine"] == command.arguments["machine"] for other in others):
             return  # they have one target
+        if way == "dry-run":
+            if found:
+                self._fleet.violated("read", f"{command} has written {sorted(found)}")
+            return
         for content in self._possible(command) - {None}:
             if way == "open":
                 is_right = {digest for _, digest in found} <= {
@@ -161,6 +167,17 @@ class Reports:
             if is_right:
                 return
         self._fleet.violated("read", f"{command} gave {sorted(found)}")
+
+    def _receive(self, command: Command) -> None:
+        if command.found != command.arguments["content"].files:
+            self._fleet.violated("read", f"{command} gave {sorted(command.found)}")
+
+    def _monitor(self, command: Command) -> None:
+        """What a dashboard and Prometheus ask for is there, or does not exist."""
+        is_calm = self._records.is_calm(command.began_s, command.ended_s)
+        for path, status in command.last["statuses"].items():
+            if status not in (200, 404) and (is_calm or status == 500):
+                self._fleet.violated("no-cause", f"{command} got {status} for {path}")
 
     def _wait_for(self, command: Command) -> None:
         files = frozenset(map(tuple, command.last["files"]))

@@ -37,7 +37,7 @@ class Rollbacks:
         slack_s = SPREADS_S * (len(self._fleet.shape.origins) > 1)
         return (
             self._records.is_calm(0.0, commands[-1].ended_s)
-            and not any("signal" in c.arguments for c in commands)
+            and not any(c.may_be_cut for c in commands)
             and all(c.arguments.get("waits") for c in commands if c.kind == "push")
             and not any(a.overlaps(b, slack_s) for a in commands for b in commands if a is not b)
         )
