@@ -60,21 +60,25 @@ class OriginCopies:
             if facts is not None and 2 * received_bytes > facts.size_bytes:
                 self._takers[artifact] = takers | {peer}
 
-    def most(self) -> float:
-        """The most copies that one origin sent of one artifact within the window."""
+    def forget_old(self) -> None:
+        """Drop what is before the window, and the artifacts that are gone."""
         begin_s = self._clock() - WINDOW_S
-        most = 0.0
         for artifact in [artifact for artifact in self._takers if self._facts(artifact) is None]:
             del self._takers[artifact]
         for (peer, artifact), samples in list(self._sent.items()):
             while len(samples) > 1 and samples[1][0] <= begin_s:
                 samples.popleft()
-            facts = self._facts(artifact)
-            if facts is None:
+            if self._facts(artifact) is None:
                 del self._sent[peer, artifact]
-                continue
+
+    def most(self) -> float:
+        """The most copies that one origin sent of one artifact within the window."""
+        self.forget_old()
+        most = 0.0
+        for (_, artifact), samples in self._sent.items():
+            facts = self._facts(artifact)
             sent_bytes = samples[-1][1] - samples[0][1]
             has_takers = len(self._takers.get(artifact, ())) >= TAKERS_MIN
-            if sent_bytes >= SENT_BYTES_MIN and has_takers:
+            if facts is not None and sent_bytes >= SENT_BYTES_MIN and has_takers:
                 most = max(most, sent_bytes / facts.size_bytes)
         return most

@@ -300,7 +300,7 @@ class Followers:
     def away_count(self, references: Sequence[str] | None = None) -> int:
         """How many machines that follow one of these names are away; without names, any."""
         self._forget_old()
-        if references is None:
+        if references is None or not self._away:
             return len(self._away)
         names = tuple(references)
         if names not in self._counts:

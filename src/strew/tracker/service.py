@@ -341,6 +341,7 @@ class Tracker:
             await asyncio.sleep(GOSSIP_EVERY_S)
 
     async def _prune(self, now: float) -> None:
+        self._copies.forget_old()  # also if nobody reads the metrics
         try:
             for artifact in await in_thread(self.state.prune, now - UNNAMED_KEPT_S):
                 _log.info("removed a manifest without a name", artifact=artifact)

@@ -98,6 +98,8 @@ class VersionPlaces:
         """What is or was installed in each folder. None until the store was asked."""
         self._begun: dict[tuple[ArtifactId, Path], Path] = {}
         """The folder of an artifact, by it and the folder of all its versions."""
+        self._swept_count = 0
+        """So many folders were left when those of deleted versions were last forgotten."""
         self._under_way: Collection[str] = ()
         """Artifacts that are being fetched by name. Other incomplete ones have no folder."""
 
@@ -126,6 +128,8 @@ class VersionPlaces:
                     if folder is not None:
                         self._take(folder, stored.artifact)
         self._under_way = {*under_way, *(publication.artifact for publication in publications)}
+        if len(self._folders) > 2 * self._swept_count:
+            self._swept_count = sum(bool(self._occupant_of(known)) for known in [*self._folders])
         return [
             Followed(self._folder_for(publication, root), publication, is_release=True)
             for publication in publications
