@@ -21,7 +21,7 @@ from strew.client import waiting
 from strew.client.waiting import MachineFailure
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
-from strew.telemetry.stragglers import DOCTOR, parted
+from strew.telemetry.stragglers import DOCTOR, FAILED, parted
 
 SILENT = frozenset(("stalled", "cut-off", "ended"))
 """Causes of machines that do not report any more."""
@@ -210,4 +210,5 @@ def _failure(expected: ExpectedNode, now: float) -> MachineFailure[SwarmNode]:
         return MachineFailure(node, "it follows the name, but has not started the download", DOCTOR)
     if node.state == "fetching":
         return MachineFailure(node, f"still downloading, has {node.have_chunks} chunks", "")
-    return MachineFailure(node, f"its download is {node.state}", "see its log")
+    why = FAILED if node.state == "failed" else f"its download is {node.state}"
+    return MachineFailure(node, why, "see its log")

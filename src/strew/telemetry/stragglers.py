@@ -70,7 +70,7 @@ STILL_S: Final = 20.0
 MIB: Final = 1 << 20
 
 VERIFYING: Final = "verifying the data on its disk"
-FAILED: Final = "its download failed"
+FAILED: Final = "its download or its hook failed"
 """Stands for the reason of a failure until that is known."""
 
 INSTALLING: Final = "installing the files"
