@@ -7,6 +7,8 @@
 #   make test-free-threaded  the tests of what threads share, in a Python without its lock
 #   make test-compiled  the tests of the compiled modules, and the simulations, in compiled form
 #   make test-guards  the long tests that guard users' files or SECURITY.md (Debian, root)
+#   make test-seeds   200 seeded fleets with faults, and a week of one, on a virtual clock
+#   make soak         10,000 further seeds: about seven hours of processor time
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
 #   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root, micromamba)
 #   make fuzz         every reader of bytes from outside under a fuzzer, FUZZ_SECONDS=60 each
@@ -57,6 +59,9 @@ SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/tes
 	tests/laws/test_scenario_laws.py tests/laws/test_site_laws.py tests/laws/test_trackerless_laws.py
 # What make compiles besides compiled-modules.txt.
 SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
+SEEDS ?= 1-200
+SOAK_SEEDS ?= 201-10200
+FLEETS = $(BIN)/python -m tests.fleets --jobs $$(getconf _NPROCESSORS_ONLN)
 FUZZ_SECONDS ?= 60
 FUZZ_ARGS ?=
 PACKAGES_ARGS ?=
@@ -113,7 +118,7 @@ SUDO := $(shell [ "$$(id -u)" -eq 0 ] || echo sudo)
 
 .PHONY: help demo lab lab-tools checks quick test test-minimum test-tools test-faults fuzz bench \
 	test-cluster test-free-threaded packages package-tools fleet-tools compiled fmt clean \
-	test-compiled test-bytecode compiler-tools test-guards
+	test-compiled test-bytecode compiler-tools test-guards test-seeds soak
 
 help:
 	@sed -n 's/^#   make/make/p' Makefile
@@ -257,6 +262,14 @@ build/slurm/.stamp: $(VENV)/.tools-stamp | test-tools
 # tests/guards.py says which tests these are.
 test-guards: $(VENV)/.dev-stamp test-tools build/slurm/.stamp
 	$(PYTEST) -n $(WORKERS) --dist worksteal -m 'long and guards' $(TEST_ARGS)
+
+# The week has a seed of its own, as one seed cannot run twice at a time.
+test-seeds: $(VENV)/.tools-stamp
+	$(FLEETS) --seeds 0 --week suspended & week=$$!; \
+		$(FLEETS) --seeds $(SEEDS); status=$$?; wait $$week && exit $$status
+
+soak: $(VENV)/.tools-stamp
+	$(FLEETS) --seeds $(SOAK_SEEDS)
 
 # Of each promise it prints what was measured beside it, last of all.
 test-faults: $(VENV)/.dev-stamp test-tools fleet-tools lab-tools build/slurm/.stamp

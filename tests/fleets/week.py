@@ -9,7 +9,8 @@ from tests.fleets.plans import LAPTOP, Plan, Shape
 from tests.fleets.running import Run
 
 DAY_S = 24 * 3600.0
-PUSHES = 6
+PUSHES = 24
+"""Each day. A tracker remembers the last 64 transfers, which are there from the third day on."""
 
 SETTLES_S = 700.0
 """The records of transfers, and packed chunks, stay for ten minutes."""
@@ -22,7 +23,7 @@ def week_plan(seed: int) -> Plan:
 
 def live_a_week(run: Run, *, is_suspended_at_night: bool) -> None:
     """A suspended fleet costs no processor time, and its clocks go on."""
-    fleet, operations, level = run.fleet, run.operations, Level(run.fleet)
+    fleet, operations, level = run.fleet, run.operations, Level(run.fleet, PUSHES)
     rng, data = fleet.world.generator("week"), b""
     for day in range(7):
         for number in range(PUSHES):

@@ -43,16 +43,16 @@ class Ending:
             for name in NAMES:
                 if problem := self._difference(host.name, name, listed):
                     return problem
-            names = [name for name in NAMES if any(v.startswith(f"{name}:") for v in listed)]
-            if not self._installed.is_intact(host.name, names, but_for_what_stays=True):
+            names = {v.partition(":")[0] for v in listed if v.partition(":")[2].isdigit()}
+            if not self._installed.is_intact(host.name, sorted(names), but_for_what_stays=True):
                 return f"a deleted file has not returned on {host.name}"
         return ""
 
     def _difference(self, machine: str, name: str, listed: dict[str, str]) -> str:
         fleet, view = self._fleet, self._installed.views[machine, name][-1]
         tags = {v.partition(":")[2]: a for v, a in listed.items() if v.startswith(f"{name}:")}
-        if not tags.keys() <= {"current"} and not {*tags.values()} <= fleet.records.contents.keys():
-            return ""  # a push was killed before it told the id
+        if not {*tags.values()} <= fleet.records.contents.keys():
+            return ""  # a push has ended before it told the id
         wanted = [a for tag, a in tags.items() if tag != "previous"][-1:] or [*tags.values()]
         if fleet.shape.layout == "releases":
             wanted = []

@@ -107,6 +107,12 @@ class Installed:
         known = [key[-1] for key in (*self._published, *self._tampered) if key[-2] == name]
         return any(files < version for version in known)
 
+    def _is_set_aside(self, machine: str) -> bool:
+        """A node without its index takes a changed version for a user's, and moves it away."""
+        has_happened = self._fleet.records.has_happened
+        kinds = ("add", "edit", "delete", "rot")
+        return has_happened(("lose_data",), [machine]) and has_happened(kinds, [machine])
+
     def _look(self, machine: str, name: str) -> None:
         fleet, contents = self._fleet, {}
         for path, files in self._places(machine, name).items():
@@ -123,7 +129,7 @@ class Installed:
         if self._has_releases:
             with contextlib.suppress(FileNotFoundError):
                 active = f"{root}/{posix.readlink(f'{root}/current')}"
-                if active not in contents:
+                if active not in contents and not self._is_set_aside(machine):
                     fleet.violated("gap", f"{root}/current leads to {active}, which is not there")
         view = View(fleet.now, contents.get(active), frozenset(contents.values()))
         before = self.views[machine, name][-1]
@@ -131,5 +137,6 @@ class Installed:
             self.views[machine, name].append(view)
             others = sorted(content.about for content in view.present - {view.active})
             fleet.log(f"{machine} has {name}: {view.active}, and {others}")
-            if before.active and not view.active and not fleet.records.of("remove", name=name):
+            may_be_gone = fleet.records.of("remove", name=name) or self._is_set_aside(machine)
+            if before.active and not view.active and not may_be_gone:
                 fleet.violated("gap", f"{machine} has no version of {name} any more")

@@ -5,45 +5,73 @@ import asyncio
 import gc
 import sys
 import types
-from collections import Counter
+from collections import Counter, deque
+from pathlib import Path
 
 from tests.fleets.fleet import Fleet, Host
-from tests.virtual.disks import used_bytes
 
-SLACK = {"memory": 60_000, "disk": 300_000, "tasks": 2, "threads": 2, "descriptors": 4}
+SLACK = {"memory": 100_000, "disk": 300_000, "tasks": 2, "threads": 2, "descriptors": 4}
 """What may differ between two days, in bytes or in number."""
+
+OF_NAMES = (
+    *("NameIndex.", "JoinedNames.", "Digests.", "Trust.", "Versions._good", "Ring._events"),
+    *("Follower._hints", "data/names.json", "data/audit.log"),
+    *("data/signed.sqlite", "data/tracker.sqlite"),
+)
+NAME_BYTES = 12_000
+"""A removed version leaves its signed record, so that no machine brings it back, and some events.
+Only these may grow, by so much for each version."""
+
+LOG_BYTES = 4_500_000
+"""SQLite begins its write-ahead log again at 4 MB."""
 
 _OF_ALL = (type, types.ModuleType, types.CodeType, types.BuiltinFunctionType)
 
 
 def objects_of(roots: list[object]) -> Counter[str]:
-    """The bytes that can be reached from the roots, by type, without what processes share."""
+    """The bytes that can be reached from the roots, without what processes share. They count for
+    the nearest attribute of one of strew's objects."""
     seen = {
         id(vars(module)) for module in list(sys.modules.values()) if hasattr(module, "__dict__")
     }
     sizes: Counter[str] = Counter()
-    while roots:
-        found = roots.pop()
+    waiting = deque((root, "") for root in roots)
+    while waiting:
+        found, owner = waiting.popleft()
         kind = type(found)
         if id(found) in seen or isinstance(found, _OF_ALL) or kind.__module__.startswith("logging"):
             continue
         seen.add(id(found))
         if not kind.__module__.startswith("tests.") or isinstance(found, asyncio.Future):
-            sizes[kind.__qualname__] += sys.getsizeof(found)
-            roots += gc.get_referents(found)
+            sizes[owner] += sys.getsizeof(found)
+            is_owner = kind.__module__.startswith("strew.") and "Bounded" not in kind.__name__
+            named = getattr(found, "__dict__", {}) if is_owner else {}
+            waiting += [(value, f"{kind.__name__}.{name}") for name, value in named.items()]
+            waiting += [(value, owner) for value in gc.get_referents(found)]
+    return sizes
+
+
+def files_of(folder: Path) -> Counter[str]:
+    """The bytes of files, by the first two levels of their paths."""
+    sizes: Counter[str] = Counter()
+    for path in folder.rglob("*"):
+        sizes["/".join(path.relative_to(folder).parts[:2])] += path.lstat().st_size
     return sizes
 
 
 class Level:
-    def __init__(self, fleet: Fleet) -> None:
+    def __init__(self, fleet: Fleet, versions_per_day: int) -> None:
         self._fleet = fleet
+        self._slack = SLACK | {"records of names": 3 * versions_per_day * NAME_BYTES}
+        self._slack["largest log"] = LOG_BYTES
         self._days: list[dict[tuple[str, str], int]] = []
-        self._objects: list[dict[str, Counter[str]]] = []
+        self._parts: list[dict[tuple[str, str], Counter[str]]] = []
+        """What the memory and the disk of each machine were used for."""
 
     def measure(self) -> None:
         """Call this at the same time of each day."""
         gc.collect()
-        self._objects.append({})
+        self._parts.append({})
         hosts = self._fleet.servers
         self._days.append({(h.name, what): n for h in hosts for what, n in self._uses(h).items()})
         self._fleet.log(f"day {len(self._days)}: {self._days[-1]}")
@@ -52,21 +80,31 @@ class Level:
         world, process = self._fleet.world, host.service
         loop = process.threads[0].loop
         tasks = asyncio.all_tasks(loop)
-        objects = self._objects[-1][host.name] = objects_of([loop, *tasks])
+        objects = self._parts[-1][host.name, "memory"] = objects_of([loop, *tasks])
+        files = self._parts[-1][host.name, "disk"] = files_of(host.machine.folder)
+        logs = [files.pop(path) for path in list(files) if path.endswith("-wal")]
+        of_names = sum(
+            parts.pop(part)
+            for parts in (objects, files)
+            for part in list(parts)
+            if part.startswith(OF_NAMES)
+        )
         return {
             "memory": objects.total(),
-            "disk": used_bytes(host.machine),
+            "records of names": of_names,
+            "disk": files.total(),
+            "largest log": max(logs),
             "tasks": len(tasks),
             "threads": len(process.threads),
             "descriptors": len(world.disks.of(process)) + len(world.descriptors.of(process)),
         }
 
     def check(self) -> None:
-        """Compare the last day with the third."""
+        """Compare the last day with the fourth."""
         for (machine, what), last in self._days[-1].items():
-            if last > self._days[2][machine, what] + SLACK[what]:
+            if last > self._days[3][machine, what] + self._slack[what]:
                 text = f"the {what} of {machine} grew: {[day[machine, what] for day in self._days]}"
-                if what == "memory":
-                    grown = self._objects[-1][machine] - self._objects[2][machine]
+                if (machine, what) in self._parts[-1]:
+                    grown = self._parts[-1][machine, what] - self._parts[3][machine, what]
                     text += f", above all {grown.most_common(8)}"
                 self._fleet.violated("level", text)

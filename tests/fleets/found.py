@@ -1,0 +1,68 @@
+"""Histories in which seeds have found a fault. They are written out, because the plan of a seed
+changes whenever a kind of step is added."""
+
+import random
+import sys
+from typing import Any
+
+from tests.fleets.contents import Content
+from tests.fleets.plans import Plan, Shape, Step
+from tests.fleets.running import run_plan
+
+_rng = random.Random(0)
+FILE = Content("file", {"": _rng.randbytes(700_000)})
+SMALL = Content("small file", {"": _rng.randbytes(300)})
+FOLDER = Content("folder", {path: _rng.randbytes(10_000) for path in ("a.bin", "b.bin", "c/d.bin")})
+
+
+def push(tag: int, content: Content, after_s: float = 0.0, overlaps: bool = False, **more: Any):
+    given = {"version": f"app:{tag}", "content": content, "waits": True, "by_python": True}
+    return Step("push", given | more, after_s, overlaps)
+
+
+def remove(tag: int, after_s: float = 0.0) -> Step:
+    return Step("remove", {"version": f"app:{tag}", "by_python": True}, after_s)
+
+
+def plans(shape: Shape, *steps: Step, seeds: int = 1) -> list[Plan]:
+    """The seeds choose the times of hooks and of the network."""
+    return [Plan(seed, shape, dict(enumerate(steps))) for seed in range(seeds)]
+
+
+def _racing(shape: Shape, first: list[Step], last: Step, *after_s: float) -> list[Plan]:
+    later = [Step(last.kind, last.arguments, one_s) for one_s in after_s]
+    return [plan for step in later for plan in plans(shape, *first, step)]
+
+
+_RESTART = Step("restart", {"machine": "node1", "for_s": 1.0}, overlaps=True)
+_KEEP_ONE = {name: {"keep": 1} for name in ("tracker1", "node1", "node2")}
+
+FOUND: dict[str, list[Plan]] = {
+    "a removed folder goes in one step": plans(Shape(), push(1, FOLDER), remove(1)),
+    "keep leaves a version until the next replaces it": plans(
+        Shape(trackers=0, disk_call_s=0.005, link_bytes_per_s=2e6, settings=_KEEP_ONE),
+        *(push(1, SMALL), push(2, FILE), push(3, FOLDER)),
+        seeds=3,
+    ),
+    "an overtaken push does not succeed": _racing(
+        Shape(layout="releases", link_bytes_per_s=5e5),
+        [push(1, FILE, overlaps=True)],
+        push(2, SMALL),
+        *(1.6, 2.0, 2.4),
+    ),
+    "a machine is not done before its hook has ended": plans(
+        Shape(has_hooks=True, disk_call_s=0.005),
+        *(push(1, FOLDER, overlaps=True), push(2, SMALL, 0.5)),
+        seeds=8,
+    ),
+    "a push of the same files survives the removal of their only name": _racing(
+        Shape(), [push(1, FILE), push(2, FILE, overlaps=True)], remove(1), 0.0, 0.002, 0.005, 0.008
+    ),
+    "two stop signals at once": plans(Shape(disk_call_s=0.005), _RESTART, _RESTART),
+}
+
+if __name__ == "__main__":
+    for name in sys.argv[1:] or FOUND:
+        for plan in FOUND[name]:
+            if (outcome := run_plan(plan)).promise:
+                sys.exit("\n".join([*outcome.log, str(plan), f"{name}: {outcome.violation}"]))

@@ -1,0 +1,58 @@
+"""Seeds replay, a failure says how to repeat it, and what seeds have found stays mended. The seeds
+themselves run in `make test-seeds`."""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.fleets.found import FOUND
+
+ROOT = Path(__file__).parents[2]
+
+PLANTED = """
+import runpy
+from strew.client import waiting
+
+def poll(*arguments, **keywords):
+    raise ZeroDivisionError
+
+waiting.poll = poll
+runpy.run_module("tests.fleets", run_name="__main__", alter_sys=True)
+"""
+"""Runs seeds with a fault in each command that waits."""
+
+
+def python(*words: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    """The runs need a process of their own: they fork, and their order depends on hashes."""
+    env = os.environ | {"PYTHONHASHSEED": "0", "PYTHONPATH": f"{ROOT / 'src'}:{ROOT}"} | variables
+    return subprocess.run(
+        [sys.executable, *words], cwd=ROOT, env=env, capture_output=True, text=True, check=False
+    )
+
+
+def test_a_seed_replays_in_another_process_and_after_other_seeds() -> None:
+    first = python("-m", "tests.fleets", "--digests", "--seeds=1,3")
+    again = python("-m", "tests.fleets", "--digests", "--seeds=3,1", PYTHONHASHSEED="5")
+    digests = [dict(re.findall(r"seed (\d): digest (.*)", run.stdout)) for run in (first, again)]
+    assert digests[0] == digests[1], first.stderr + again.stderr
+    assert len(set(digests[0].values())) == 2
+
+
+def test_a_failure_prints_its_seed_its_shortest_history_and_a_command_that_repeats_it() -> None:
+    failed = python("-c", PLANTED, "--seeds=1")
+    assert failed.returncode == 1 and "seed 1 breaks a promise" in failed.stdout, failed.stderr
+    assert len(re.findall(r"^ +\d+ \+", failed.stdout, re.MULTILINE)) <= 1
+    [command] = re.findall("repeat it: python -m tests.fleets (.*)", failed.stdout)
+    again = python("-c", PLANTED, *shlex.split(command))
+    assert failed.stdout.partition("\nrepeat it")[0] in again.stdout
+
+
+@pytest.mark.parametrize("name", FOUND)
+def test_what_seeds_have_found_stays_mended(name: str) -> None:
+    done = python("-m", "tests.fleets.found", name)
+    assert done.returncode == 0, done.stdout + done.stderr
