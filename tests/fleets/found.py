@@ -13,6 +13,7 @@ _rng = random.Random(0)
 FILE = Content("file", {"": _rng.randbytes(700_000)})
 SMALL = Content("small file", {"": _rng.randbytes(300)})
 FOLDER = Content("folder", {path: _rng.randbytes(10_000) for path in ("a.bin", "b.bin", "c/d.bin")})
+BAD = Content("bad file", {"": _rng.randbytes(300)}, is_bad=True)
 
 
 def push(tag: int, content: Content, after_s: float = 0.0, overlaps: bool = False, **more: Any):
@@ -35,14 +36,14 @@ def _racing(shape: Shape, first: list[Step], last: Step, *after_s: float) -> lis
 
 
 _RESTART = Step("restart", {"machine": "node1", "for_s": 1.0}, overlaps=True)
-_KEEP_ONE = {name: {"keep": 1} for name in ("tracker1", "node1", "node2")}
+_KEEP_ONE = {name: {"keep": 1} for name in ("node1", "node2")}
 
 FOUND: dict[str, list[Plan]] = {
     "a removed folder goes in one step": plans(Shape(), push(1, FOLDER), remove(1)),
     "keep leaves a version until the next replaces it": plans(
-        Shape(trackers=0, disk_call_s=0.005, link_bytes_per_s=2e6, settings=_KEEP_ONE),
-        *(push(1, SMALL), push(2, FILE), push(3, FOLDER)),
-        seeds=3,
+        Shape(has_hooks=True, disk_call_s=0.005, settings=_KEEP_ONE),
+        *(push(1, BAD, waits=False), push(2, SMALL, 4.0)),
+        seeds=2,
     ),
     "an overtaken push does not succeed": _racing(
         Shape(layout="releases", link_bytes_per_s=5e5),
