@@ -104,6 +104,15 @@ def test_a_rollback_that_would_reach_no_machine_is_refused(tmp_path: Path) -> No
         assert len(fleet.api.json("names")) == 1
 
 
+def test_a_rollback_is_refused_if_nobody_follows_the_name(tmp_path: Path) -> None:
+    with Fleet(tmp_path) as fleet:
+        for text in "12":
+            path = str(write(tmp_path / "input", text))
+            assert wait_for(fleet, "push", path, f"app:{text}")[0] == 0
+        code, error = wait_for(fleet, "rollback", "app")
+        assert code == 9 and "no machine follows app:current" in error["message"], error
+
+
 def test_members_without_a_tracker_share_the_history(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         one = fleet.member("one", follow="app:*")

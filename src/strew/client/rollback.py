@@ -186,6 +186,12 @@ async def _check_followers(
     is_follower = follower_of(record.reference for record in left)
     nodes = [node for node in await process.nodes(deployments=True) if is_follower(node.follows)]
     unreached = [node for node in nodes if not follows(node.follows, current)]
+    was_activated = any(record.reference == current for record in names)
+    if not (nodes or was_activated or await away_from(process, current)):
+        raise ConfigurationError(
+            f"no machine follows {current}, so a rollback would change nothing",
+            hint=f"start nodes with --follow '{name}:*', or push the earlier version again",
+        )
     if unreached:
         message = f"these machines do not follow {current}: {waiting.listed(unreached)}"
         hint = f"have them follow '{name}:*', or: strew push {artifact} {left[0].reference}"
