@@ -55,6 +55,27 @@ async def test_nobody_is_missed_for_longer_than_nodes_need(tmp_path: Path) -> No
     )  # nobody yet
 
 
+@pytest.mark.parametrize("restarts", [2, 3])
+@pytest.mark.parametrize("back", [(), (1,), (1, 3)], ids=["nobody", "one", "one and a new one"])
+async def test_restarts_in_quick_succession_forget_nobody(
+    tmp_path: Path, restarts: int, back: tuple[int, ...]
+) -> None:
+    """Only the machines in `back` announce between the restarts, and after the last one."""
+    clock = Clock()
+    followers = Followers(tmp_path, clock, steady=clock)
+    for number in (1, 2):
+        followers.on_announce(record(number, **APP))
+    for _ in range(restarts):
+        clock.now += COMES_BACK_S / 3
+        await followers.keep(last=True)
+        followers = Followers(tmp_path, clock, steady=clock)
+        for number in back:
+            followers.on_announce(record(number, **APP))
+        assert followers.returning_s(["app:1"]) == COMES_BACK_S
+    clock.now += COMES_BACK_S
+    assert set(away_names(followers)) == {record(n).peer.id for n in (1, 2) if n not in back}
+
+
 async def test_the_file_has_what_changed_last(tmp_path: Path) -> None:
     clock = Clock()
     before = Followers(tmp_path, clock, steady=clock)

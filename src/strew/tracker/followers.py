@@ -348,7 +348,11 @@ class Followers:
         if self._changes == self._saved_changes or not (last or is_due):
             return
         self._saved_changes, self._kept_s = self._changes, now
-        saved: Saved = {**self._away, **self._returning, **self._here}
+        returning = {  # saved as being here, so that the next process waits for them too
+            peer: msgspec.structs.replace(follower, heard_s=0.0)
+            for peer, follower in self._returning.items()
+        }
+        saved: Saved = {**self._away, **returning, **self._here}
         for peer in self._replaced:
             saved.pop(peer, None)
         await in_thread(self._file.save, saved)
