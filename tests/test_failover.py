@@ -1,5 +1,6 @@
 """Commands at several trackers (`--at A,B`), of which one dies at a chosen request or is dead."""
 
+import asyncio
 import random
 import signal
 from collections.abc import Callable, Iterator
@@ -22,11 +23,12 @@ pytestmark = pytest.mark.virtual
 
 class Moment(NamedTuple):
     """The tracker dies at the first request like this: before it hears of it, or with the answer on
-    the way."""
+    the way. It lives for `lives_s` after it has acted, in which others may hear of that."""
 
     method: str
     path: str
     is_answered: bool
+    lives_s: float = 0.0
 
 
 PUSHES = {
@@ -35,6 +37,20 @@ PUSHES = {
     "between manifest and name": Moment("PUT", "/manifest", True),
     "before the answer to the name": Moment("PUT", "/api/v1/names/", True),
     "while the command waits": Moment("GET", "/api/v1/swarms/", True),
+}
+
+ACTIVATIONS = {
+    "before the activation": Moment("PUT", "/api/v1/names/app/current", False),
+    "before the answer to the activation": Moment("PUT", "/api/v1/names/app/current", True),
+    "while the command waits": Moment("GET", "/api/v1/swarms/", True),
+}
+
+REMOVALS = {
+    "at the look-up": Moment("GET", "/api/v1/names/app/1", True),
+    "before the withdrawal": Moment("DELETE", "/api/v1/names/app/1", False),
+    "before the other has heard of it": Moment("DELETE", "/api/v1/names/app/1", True),
+    "after the other has heard of it": Moment("DELETE", "/api/v1/names/app/1", True, 1.5),
+    "at the look for other names": Moment("GET", "/api/v1/artifacts/", False),
 }
 
 
@@ -51,6 +67,7 @@ def dies(moment: Moment, tracker: Process) -> Iterator[None]:
             tracker.kill()
         answer: bytes = await exchange(self, method, path, *more, **named)
         if is_now and moment.is_answered:
+            await asyncio.sleep(moment.lives_s)
             tracker.kill()
             return await exchange(self, method, path, *more, **named)
         return answer
@@ -93,6 +110,38 @@ def test_a_push_survives_its_tracker(
             one.start()
             until(partial(have_one_record, name, one, two), moment, WITHIN_S)
             assert not two.node()["gossip"]["conflicts"], moment
+
+
+@pytest.mark.parametrize("moment", ACTIVATIONS)
+def test_a_push_waits_for_its_activation_at_the_next_tracker(
+    moment: str, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    with Members(tmp_path) as fleet:
+        one, two = start(fleet, "gossip", request)
+        node = fleet.member("node", "--layout", "releases", by=[one.at, two.at], follow="app:*")
+        until(lambda: node.port in two.nodes(), "the other tracker to know the node", WITHIN_S)
+        file = make_file(tmp_path / "1/app", 100_000)
+        with dies(ACTIVATIONS[moment], one):
+            pushed = fleet.call("push", str(file), "app:1", "--wait", "--at", f"{one.at},{two.at}")
+        assert pushed.code == 0, pushed.out + pushed.err
+        assert pushed.final["activation"]["active"] == 1
+        assert same_bytes(file, node.into / "app/current/app")
+
+
+@pytest.mark.parametrize("moment", REMOVALS)
+def test_a_removal_survives_its_tracker(
+    moment: str, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    with Members(tmp_path) as fleet:
+        one, two = start(fleet, "gossip", request)
+        artifact = fleet.publish(make_file(tmp_path / "1/app", 1000), "app:1", one)
+        until(lambda: two.api.transfer(artifact).get("stage") == "done", "a copy", WITHIN_S)
+        with dies(REMOVALS[moment], one):
+            removed = fleet.call("rm", "app:1", "--at", f"{one.at},{two.at}")
+        assert removed.code == 0, removed.out + removed.err
+        assert removed.final["names"] == [{"reference": "app:1", "artifact": artifact}]
+        one.start()
+        until(lambda: not (one.names("app:1") or two.names("app:1")), "the name to go", WITHIN_S)
 
 
 def have_one_record(reference: str, *trackers: Process) -> bool:

@@ -258,6 +258,49 @@ async def test_a_push_that_is_given_up_leaves_nothing_and_can_be_continued_until
             assert sent_bytes == SIZE_BYTES - upload.manifest.offset(upload.half)
 
 
+async def test_each_interruption_of_a_push_leaves_the_whole_time_to_continue_it(
+    tmp_path: Path, virtual: World
+) -> None:
+    path = version(tmp_path, 1)
+    async with serving(tmp_path / "origin") as origin:
+        for _ in range(3):
+            async with uploading(origin, path, "app:1") as upload:
+                await until(lambda: have(origin, upload.manifest) == upload.half)
+                await asyncio.sleep(retention.CHECK_EVERY_S)
+            virtual.here.skip(life.IDLE_S)
+            await until(lambda: not origin.artifacts.running)
+            await origin.retention.check()
+            virtual.here.skip(0.9 * retention.UNFINISHED_S)
+            await origin.retention.check()
+            assert origin.store.artifacts()
+        async with uploading(origin, path, "app:1") as upload:
+            await upload.send_rest()
+            sent_bytes = upload.publisher.swarms.traffic(upload.manifest.id)["sent_bytes"]
+            assert sent_bytes == SIZE_BYTES - upload.manifest.offset(upload.half)
+
+
+async def test_early_downloads_go_by_the_names_that_are_followed_since_a_reload(
+    tmp_path: Path,
+) -> None:
+    into = tmp_path / "node/into"
+    async with (
+        serving(tmp_path / "origin") as origin,
+        follower(tmp_path / "node", origin) as node,
+        uploading(origin, version(tmp_path, 1), "app:1") as running,
+        uploading(origin, version(tmp_path, 2), "app:2") as unfollowed,
+        uploading(origin, version(tmp_path, 3), "tool:1") as followed,
+    ):
+        await running.give_notice()
+        await until(lambda: have(node, running.manifest) == running.half)
+        node.apply(msgspec.structs.replace(node.settings, follow=("tool:*",)))
+        await until(lambda: not (node.artifacts.running or hidden(into)), within_s=5.0)
+        await asyncio.sleep(5.0)  # the origin learns what the node follows now
+        await unfollowed.give_notice()
+        await followed.give_notice()
+        await until(lambda: have(node, followed.manifest) == followed.half)
+        assert list(node.artifacts.running) == [followed.manifest.id]
+
+
 @pytest.mark.parametrize("stays", [True, False])
 async def test_a_node_beside_the_publisher_downloads_there_and_leaves_it_the_uplink(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stays: bool

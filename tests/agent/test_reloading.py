@@ -1,5 +1,6 @@
 """A running process takes new settings over."""
 
+import asyncio
 import os
 import time
 from pathlib import Path
@@ -14,7 +15,7 @@ from strew.errors import ConfigurationError
 from strew.security.trust.policy import Anchor
 from strew.settings.command import parse_command
 from strew.settings.timetable import parse_rate_or_timetable
-from tests.agent.gossiping_fleet import KEY, content, member, publish, until, write
+from tests.agent.gossiping_fleet import KEY, content, matching, member, publish, until, write
 from tests.agent.test_fetches import settings_in
 from tests.security.trust.makers import ALICE
 
@@ -24,6 +25,9 @@ SLOW = 20_000
 """Bytes/s at which a file of LARGE bytes takes longer than any test waits."""
 
 LARGE = 4 << 20
+
+SETTLED_S = 10.0
+"""After so long, nothing that an earlier event has caused is still to come."""
 
 
 def change(process: Process, **settings: Any) -> None:
@@ -127,6 +131,38 @@ async def test_keep_goes_from_all_versions_to_some_and_back(tmp_path: Path) -> N
         await until(lambda: installed() == ["2", "3"])
         change(node, keep=None)
         await until(lambda: installed() == ["1", "2", "3"])
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "kept"),
+    [
+        ({"keep": 3}, {"keep": 2}, "34"),
+        ({"keep": 2}, {"keep": 3}, "234"),
+        ({"keep": 2, "keep_for_s": 86_400.0}, {"keep_for_s": None}, "34"),
+    ],
+    ids=["keep is lowered", "keep is raised", "keep-for is removed"],
+)
+async def test_a_changed_limit_applies_to_versions_without_a_further_push(
+    tmp_path: Path, before: dict[str, Any], after: dict[str, Any], kept: str
+) -> None:
+    into = tmp_path / "files"
+    into.mkdir()
+
+    def installed() -> str:
+        return "".join(sorted(path.parent.name for path in matching(into, "app/releases/*/app")))
+
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into, layout="releases", **before) as node,
+    ):
+        for tag in "1234":
+            publish(origin, write(tmp_path / tag / "app", tag.encode()), f"app:{tag}")
+            await until(lambda tag=tag: tag in installed())
+        await asyncio.sleep(SETTLED_S)
+        assert installed() != kept
+        change(node, **after)
+        await asyncio.sleep(SETTLED_S)
+        assert installed() == kept
 
 
 async def test_trust_labels_and_commands_change(tmp_path: Path) -> None:

@@ -38,8 +38,8 @@ SIZE_BYTES = 1000
 
 @dataclass
 class Machine:
-    """Times count from the start of the command. `stuck` has the fields of its SwarmNode until it
-    is done."""
+    """Times count from the start of the first command. `stuck` has the fields of its SwarmNode
+    until it is done."""
 
     number: int
     done_s: float = 0.0
@@ -126,7 +126,9 @@ class Tracker(NodeClient):
         return self._clock.now_s
 
     def run(self, *words: str) -> Done:
-        """Run push, activate or rollback against this tracker."""
+        """Run push, activate or rollback against this tracker. Time goes on from run to run."""
+        now_s, self._clock = self.now_s, SkippingSelector()  # a loop closes its selector
+        self._clock.now_s = now_s
 
         @asynccontextmanager
         async def connected(*_: object) -> AsyncIterator[NodeClient]:

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from strew.client import waiting
 from tests.cli.scripted import NEVER, NEW, OLD, OTHER, Machine, Tracker
@@ -161,6 +162,25 @@ def test_a_pause_is_whole_whatever_the_trackers_clock_says(monkeypatch: pytest.M
     tracker = with_releases({"wave": "canary", "activates_s": 20.0}, {})
     done = tracker.run("activate", "app:2", "--waves", "canary,100%", "--pause", "5m")
     assert done.code == 0 and tracker.now_s == pytest.approx(320.0, abs=5.0)
+
+
+@pytest.mark.parametrize(
+    ("canary_s", "interruptions"),
+    [(0.0, 1), (0.0, 2), (100.0, 1), (160.0, 2)],
+    ids=["in the pause", "twice in the pause", "before the pause", "twice before the pause"],
+)
+def test_an_interrupted_rollout_pauses_as_long_as_any_other(
+    canary_s: float, interruptions: int
+) -> None:
+    tracker = with_releases({"wave": "canary", "activates_s": canary_s}, {})
+    words = (*CANARY_FIRST, "--pause", "5m")
+    for _ in range(interruptions):
+        assert "the rollout is unfinished" in tracker.run(*words, "--deadline", "1m").err
+        # records are dated by the system's clock, which has not moved in that minute
+        wave = tracker.records["app:current.canary"]
+        tracker.records[wave.reference] = replace(wave, published_s=wave.published_s - 60.0)
+    assert tracker.run(*words).code == 0
+    assert tracker.now_s == pytest.approx(canary_s + 300.0, abs=20.0)
 
 
 def test_a_deadline_between_waves_names_the_wave() -> None:

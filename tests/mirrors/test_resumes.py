@@ -51,3 +51,21 @@ def test_what_is_refused_after_a_response_that_ended_well(
     for passed_s in (0.0, BETWEEN_RANGES_S - 1, BETWEEN_RANGES_S, REMEMBERED_S - 1, REMEMBERED_S):
         now_s = began_s + passed_s
         assert (resumes.conflict("client file", "new", first) is sent) == (passed_s < refused_s)
+
+
+@pytest.mark.parametrize("restarts", [1, 2])
+@pytest.mark.parametrize("end", [5000, -1], ids=["known length", "unknown length"])
+async def test_a_response_that_a_kill_has_cut_is_not_continued_by_another_version(
+    tmp_path: Path, end: int, restarts: int
+) -> None:
+    """The file was saved when the response began, so it does not say how far the client got."""
+    resumes = Resumes(tmp_path)
+    sent = resumes.begin("client file", "old", Verdict(), ByteRange(0, end))
+    for _ in range(restarts):
+        await resumes.save()
+        sent.end_bytes = SENT_BYTES
+        resumes = Resumes(tmp_path)
+        resumes.load()
+        assert resumes.conflict("client file", "new", SENT_BYTES) is not None
+        assert resumes.conflict("client file", "new", 0) is None
+        assert resumes.conflict("client file", "old", SENT_BYTES) is None
