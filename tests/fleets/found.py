@@ -1,5 +1,5 @@
-"""Histories in which seeds have found a fault. They are written out, because the plan of a seed
-changes whenever a kind of step is added."""
+"""Histories in which seeds have found a fault, or that they seldom reach. They are written out,
+because the plan of a seed changes whenever a kind of step is added."""
 
 import random
 import sys
@@ -58,6 +58,11 @@ FOUND: dict[str, list[Plan]] = {
     ),
     "a push of the same files survives the removal of their only name": _racing(
         Shape(), [push(1, FILE), push(2, FILE, overlaps=True)], remove(1), 0.0, 0.002, 0.005, 0.008
+    ),
+    "a second tracker completes a copy that its death has interrupted": plans(
+        Shape(trackers=2, settings={"tracker2": {"rate-down": "200KB"}}),
+        push(1, FILE, waits=False, at=["tracker1"]),
+        Step("kill", {"machine": "tracker2", "for_s": 1.0, "disk_calls": 0}, 2.5),
     ),
     "two stop signals at once": plans(Shape(disk_call_s=0.005), _RESTART, _RESTART),
 }

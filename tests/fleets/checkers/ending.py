@@ -39,6 +39,12 @@ class Ending:
                 return f"{version} is {content}"
         if fleet.records.has_happened(DESTROYING, fleet.shape.origins):
             return ""  # the only copy may be gone
+        for tracker in fleet.shape.tracker_names:  # "each tracker keeps a copy of every version"
+            held = {digest for _, digest in fleet.reader.files(f"{fleet.hosts[tracker].data}/held")}
+            for version, artifact in listed.items():
+                content = fleet.records.contents.get(artifact)
+                if content is not None and not {digest for _, digest in content.files} <= held:
+                    return f"{tracker} has no copy of {version}"
         for host in fleet.nodes:
             for name in NAMES:
                 if problem := self._difference(host.name, name, listed):
