@@ -1,8 +1,11 @@
 """What the store keeps and lets go."""
 
+import contextlib
 import os
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -227,3 +230,29 @@ def test_a_download_looks_at_no_files_while_the_limit_is_kept(
     assert looked_at == []
     monkeypatch.undo()
     assert len(store.gc(limit_bytes=2999, dry_run=False)) == 1
+
+
+@pytest.mark.parametrize("is_kept", [False, True])
+@pytest.mark.parametrize("write", [write_file, write_tree])
+def test_a_deletion_spares_the_version_that_takes_the_place_meanwhile(
+    store: DiskStore, origin: MemoryStore, into: Path, tmp_path: Path, write: Any, is_kept: bool
+) -> None:
+    """The installation wins the lock for which the deletion waits."""
+    (tmp_path / "next").mkdir()
+    first = origin.ingest(write(tmp_path / "app"))
+    second = origin.ingest(write_file(tmp_path / "next/app", seed=9))
+    fetch(store, origin, first, into / "app")
+    store.set_kept(first.id, is_kept)
+    catalogue, lock = store._catalogue, store._catalogue.placing
+
+    @contextlib.contextmanager
+    def after_installation() -> Iterator[None]:
+        catalogue.placing = lock
+        fetch(store, origin, second, into / "app")
+        with lock:
+            yield
+
+    catalogue.placing = after_installation()
+    store.uninstall(first.id)
+    assert (into / "app").read_bytes() == (tmp_path / "next/app").read_bytes()
+    assert [stored.artifact for stored in store.artifacts()] == [second.id]

@@ -579,8 +579,15 @@ class DiskStore:
                         contextlib.suppress(FileNotFoundError),
                         folder_of(row.root) as (folder_fd, name),
                     ):
-                        changes = Changes(Mark.read(folder_fd, name, name), catalogue.copy_at(row))
-                        left = user_files.delete_installed(folder_fd, name, changes)
+                        # the next version may have taken the place while the lock was awaited
+                        root, present = row.root, catalogue.index.get(artifact)
+                        if present is None:
+                            return left
+                        row = present
+                        if row.is_installed and row.root == root:
+                            mark = Mark.read(folder_fd, name, name)
+                            changes = Changes(mark, catalogue.copy_at(row))
+                            left = user_files.delete_installed(folder_fd, name, changes)
                 catalogue.forget(row)
             return left
 
