@@ -43,13 +43,26 @@ async def answer_commands(
     loop = asyncio.get_running_loop()
     while True:
         try:
-            connection, _ = await loop.sock_accept(listener)
+            connection = await _accept(listener)
         except OSError:
             await asyncio.sleep(ACCEPT_RETRY_S)
             continue
         with connection, contextlib.suppress(OSError):  # the command has ended, or is too slow
             if user_at(connection) in (0, os.geteuid()):
                 await loop.sock_sendall(connection, await answer(connection))
+
+
+async def _accept(listener: socket.socket) -> socket.socket:
+    """The next connection. `loop.sock_accept` logs a traceback if it is cancelled just then."""
+    loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(listener, is_readable.set)
+    try:
+        await is_readable.wait()
+    finally:
+        loop.remove_reader(listener)
+    connection, _ = listener.accept()
+    connection.setblocking(False)
+    return connection
 
 
 def user_at(connection: socket.socket) -> int:
