@@ -11,6 +11,7 @@ from tests.fleets.running import run_plan
 
 _rng = random.Random(0)
 FILE = Content("file", {"": _rng.randbytes(700_000)})
+EMPTY = Content("empty", {"": b""})
 SMALL = Content("small file", {"": _rng.randbytes(300)})
 FOLDER = Content("folder", {path: _rng.randbytes(10_000) for path in ("a.bin", "b.bin", "c/d.bin")})
 BAD = Content("bad file", {"": _rng.randbytes(300)}, is_bad=True)
@@ -50,6 +51,11 @@ FOUND: dict[str, list[Plan]] = {
         [push(1, FILE, overlaps=True)],
         push(2, SMALL),
         *(1.6, 2.0, 2.4),
+    ),
+    "a push that machines skip before its first report does not succeed": plans(
+        Shape(trackers=0, nodes=3, far_nodes=2, has_nat=True),
+        push(1, SMALL),
+        *(push(2, EMPTY, overlaps=True), push(3, FILE)),
     ),
     "a machine is not done before its hook has ended": plans(
         Shape(has_hooks=True, disk_call_s=0.005),

@@ -223,7 +223,7 @@ class Operations:
                 own = root / f"{OF_USERS}{next(self._numbers)}"
                 self._write_own(machine, own if how == "add" else path)
         if given["repairs"]:
-            words = ["verify", str(root), "--repair"]
+            words = ["verify", str(root), "--repair", "--deadline=5m"]
             command = fleet.command("repair", given, words, machine=machine)
             command.found = fleet.reader.files(str(root))
 

@@ -195,7 +195,7 @@ class FleetWait:
             async for report in waiting.poll(lambda: self._update(client), pauses, wake=seems_over):
                 progress.update(str(name), _progress_of(nodes, report))
                 is_over = nodes.is_over(self._updated_s)
-                if is_over and report.newer and (nodes.replaced or not nodes.total):
+                if is_over and report.newer and await self._was_skipped(client, report):
                     self._replaced = f"was replaced: nodes install {report.newer[-1]} instead"
                 elif not (is_over and 0 < nodes.total <= nodes.done and not nodes.replaced):
                     self._replaced = await waiting.retrying(
@@ -204,6 +204,16 @@ class FleetWait:
                 if is_over or self._replaced:
                     break
             return report
+
+    async def _was_skipped(self, client: NodeClient, report: SwarmReport) -> bool:
+        """Whether a machine installs a later version instead. It may have decided that before the
+        first report, which then left it out."""
+        nodes, name = self._nodes, str(self._name)
+        if nodes.replaced or not nodes.total:
+            return True
+        known = {node.id for node in (*report.nodes, *(one.node for one in nodes.nodes))}
+        machines = await waiting.retrying(client.nodes)
+        return any(node.id not in known and follows(node.follows, name) for node in machines)
 
     async def _update(self, client: NodeClient) -> SwarmReport:
         """Ask for a report, and apply it as of the time of the request."""
