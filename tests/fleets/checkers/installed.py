@@ -108,10 +108,11 @@ class Installed:
         return any(files < version for version in known)
 
     def _is_set_aside(self, machine: str) -> bool:
-        """A node without its index takes a changed version for a user's, and moves it away."""
+        """A place is empty for a moment when a user's file is moved aside (files.md). A node
+        without its index takes any changed version for that."""
         has_happened = self._fleet.records.has_happened
-        kinds = ("add", "edit", "delete", "rot")
-        return has_happened(("lose_data",), [machine]) and has_happened(kinds, [machine])
+        kinds = ("add", "delete", "rot") * has_happened(("lose_data",), [machine])
+        return has_happened(("edit", *kinds), [machine])
 
     def _look(self, machine: str, name: str) -> None:
         fleet, contents = self._fleet, {}
