@@ -111,8 +111,8 @@ class Installed:
         """A place is empty for a moment when a user's file is moved aside (files.md). A node
         without its index takes any changed version for that."""
         has_happened = self._fleet.records.has_happened
-        kinds = ("add", "delete", "rot") * has_happened(("lose_data",), [machine])
-        return has_happened(("edit", *kinds), [machine])
+        kinds = ("add", "rot") * has_happened(("lose_data",), [machine])
+        return has_happened(("edit", "delete", *kinds), [machine])
 
     def _look(self, machine: str, name: str) -> None:
         fleet, contents = self._fleet, {}

@@ -50,7 +50,8 @@ class Limits:
         excess_bytes = max(0.0, excess_bytes - MARGIN * limit * (now - then_s)) + count_bytes
         self._excess[name, whose] = excess_bytes, now
         shape = self._fleet.shape
-        ahead_bytes = NETWORK_BYTES * shape.nodes * (shape.is_strict and name == "rate-down")
+        reads_ahead = shape.is_strict and name == "rate-down"
+        ahead_bytes = NETWORK_BYTES * len(self._fleet.servers) * reads_ahead
         if excess_bytes > BURST_BYTES + ahead_bytes and self._fleet.records.is_calm(now, now):
             self._excess[name, whose] = 0.0, now
             about = (

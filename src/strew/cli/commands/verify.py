@@ -185,6 +185,12 @@ async def _subject_at(
                     f"{name!r}",
                     hint="give the expected artifact with --as",
                 )
+            in_release = path.absolute().parent.resolve().parent.name == "releases"
+            if in_release and len({record.artifact for record in named}) > 1:
+                raise NotFoundError(  # the newest would replace the files of another version
+                    f"no local store knows which version {str(path)!r} is",
+                    hint="give the expected artifact with --as",
+                )
             newest = max(named, key=_version)
             out.note(
                 f"comparing with {newest.reference}" + (", the newest" if len(named) > 1 else "")
