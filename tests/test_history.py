@@ -113,6 +113,19 @@ def test_a_rollback_is_refused_if_nobody_follows_the_name(tmp_path: Path) -> Non
         assert code == 9 and "no machine follows app:current" in error["message"], error
 
 
+def test_a_repair_does_not_guess_the_version_in_a_release_folder(tmp_path: Path) -> None:
+    (folder := tmp_path / "srv/app/releases/1").mkdir(parents=True)
+    path = write(folder, "edited")
+    with Fleet(tmp_path) as fleet:
+        for text in "12":
+            source = str(write(tmp_path / "input", text))
+            assert wait_for(fleet, "push", source, f"app:{text}")[0] == 0
+        code, error = wait_for(fleet, "verify", str(path), "--repair")
+        assert (code, path.read_text()) == (3, "edited") and "--as" in error["hint"]
+        assert wait_for(fleet, "verify", str(path), "--repair", "--as", "app:1")[0] == 0
+        assert path.read_text() == "1"
+
+
 def test_members_without_a_tracker_share_the_history(tmp_path: Path) -> None:
     with Members(tmp_path) as fleet:
         one = fleet.member("one", follow="app:*")

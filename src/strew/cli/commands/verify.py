@@ -185,8 +185,7 @@ async def _subject_at(
                     f"{name!r}",
                     hint="give the expected artifact with --as",
                 )
-            in_release = path.absolute().parent.resolve().parent.name == "releases"
-            if in_release and len({record.artifact for record in named}) > 1:
+            if _is_in_release(path) and len({record.artifact for record in named}) > 1:
                 raise NotFoundError(  # the newest would replace the files of another version
                     f"no local store knows which version {str(path)!r} is",
                     hint="give the expected artifact with --as",
@@ -237,6 +236,11 @@ def _signers(found: Configuration, subject: _Subject) -> tuple[ShownSignature, .
 
 def _name_of(path: Path) -> str:
     return path.absolute().name
+
+
+def _is_in_release(path: Path) -> bool:
+    """Whether it is in a folder releases/TAG, also by way of the link `current`."""
+    return path.absolute().parent.resolve().parent.name == "releases"
 
 
 def _version(publication: Publication) -> int:
