@@ -82,7 +82,10 @@ class Process(Machine):
     def shows(self, path: Path) -> bool:
         """Whether a published file is in place, every byte of it."""
         copy = self.into / path.name
-        return copy.exists() and same_bytes(path, copy)
+        try:
+            return same_bytes(path, copy)
+        except FileNotFoundError:  # also if it is deleted just now
+            return False
 
     def names(self, reference: str) -> str:
         """What it says a reference names; nothing while it does not know."""
