@@ -8,7 +8,7 @@
 #   make test-compiled  the tests of the compiled modules, and the simulations, in compiled form
 #   make test-guards  the long tests that guard users' files or SECURITY.md (Debian, root)
 #   make test-seeds   200 seeded fleets with faults, and a week of one, on a virtual clock
-#   make soak         10,000 further seeds: about seven hours of processor time
+#   make soak         10,000 further seeds: about two seconds of processor time each
 #   make test-faults  what breaks real processes, sockets or disks, the long tests too
 #   make test-cluster the Helm chart in a real Kubernetes cluster (Debian, root, micromamba)
 #   make fuzz         every reader of bytes from outside under a fuzzer, FUZZ_SECONDS=60 each

@@ -184,10 +184,12 @@ async def _check_followers(
     left = [r for r in names if active is not None and active.is_of(r.artifact)]
     left = [record for record in left if name_of(record.reference) == name]
     is_follower = follower_of(record.reference for record in left)
-    nodes = [node for node in await process.nodes(deployments=True) if is_follower(node.follows)]
+    running = await process.nodes(deployments=True)
+    nodes = [node for node in running if is_follower(node.follows)]
     unreached = [node for node in nodes if not follows(node.follows, current)]
     was_activated = any(record.reference == current for record in names)
-    if not (nodes or was_activated or await away_from(process, current)):
+    is_followed = bool(nodes) or any(follows(node.follows, current) for node in running)
+    if not (is_followed or was_activated or await away_from(process, current)):
         raise ConfigurationError(
             f"no machine follows {current}, so a rollback would change nothing",
             hint=f"start nodes with --follow '{name}:*', or push the earlier version again",

@@ -41,7 +41,7 @@ POLL_S: Final = 0.25
 POLL_S_PER_NODE: Final = 0.002
 """Interval between two reports of the machines: 500 bytes for each."""
 
-UNKNOWN_LAYOUT: Final = "an older strew, or it cannot be asked"
+UNKNOWN_LAYOUT: Final = "an older strew, or the machine cannot be asked"
 """Why a machine's layout is unknown. One that only gossip knows is asked directly, which NAT
 prevents."""
 
@@ -62,6 +62,7 @@ class Rollout:
         self._progress: WaveProgress | None = None
         """That of the last wait."""
         self._unknown: list[NodeReport] = []
+        """The followers whose layout was unknown at the last call of `machines`."""
 
     # --- names -----------------------------------------------------------------------------------
 

@@ -51,7 +51,7 @@ class Limits:
         self._excess[name, whose] = excess_bytes, now
         shape = self._fleet.shape
         reads_ahead = shape.is_strict and name == "rate-down"
-        ahead_bytes = NETWORK_BYTES * len(self._fleet.servers) * reads_ahead
+        ahead_bytes = NETWORK_BYTES * shape.nodes * reads_ahead
         if excess_bytes > BURST_BYTES + ahead_bytes and self._fleet.records.is_calm(now, now):
             self._excess[name, whose] = 0.0, now
             about = (
