@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import random
 import time
 from pathlib import Path
 from typing import Any
@@ -17,7 +18,10 @@ from strew.settings.command import parse_command
 from strew.settings.timetable import parse_rate_or_timetable
 from tests.agent.gossiping_fleet import KEY, content, matching, member, publish, until, write
 from tests.agent.test_fetches import settings_in
+from tests.machines import Fleet
+from tests.members import make_file
 from tests.security.trust.makers import ALICE
+from tests.test_where_the_time_went import report_at
 
 pytestmark = pytest.mark.virtual
 
@@ -113,6 +117,24 @@ async def test_a_new_limit_holds_for_a_connection_that_is_in_use(tmp_path: Path)
         assert node.buckets.down.waited_s and time.monotonic() - began_s > 0.9 * len(data) / rate
 
 
+def test_a_reloaded_site_rate_holds_for_the_site_and_is_in_the_report(tmp_path: Path) -> None:
+    """The lowest value in the site counts, whichever machine has it."""
+    size_bytes, file = 1_000_000, tmp_path / "settings.toml"
+    file.write_text("# no settings\n")
+    with Fleet(tmp_path, "--zone", "fra/dc") as fleet:
+        changed = fleet.node("changed", "--zone", "lis/office", "--config", str(file))
+        fleet.node("other", "--zone", "lis/office", "--site-rate", "200kB")
+        fleet.knows("changed", "other")
+        for tag, (setting, rate) in enumerate([("50kB", 50_000), ("unlimited", 200_000)]):
+            file.write_text(f'site-rate = "{setting}"\n')
+            assert fleet.run("config", "reload", "--data", str(changed.data)).code == 0
+            manifest = fleet.push(make_file(tmp_path / "app", size_bytes, tag), f"app:{tag}")
+            report = report_at(fleet.api, manifest.id)
+            assert 0.8 < report["seconds_last"] * rate / size_bytes < 2.0
+            assert (report["link_site"], report["link_from"]) == ("lis/office", "rate")
+            assert report["link_bytes_per_s"] == pytest.approx(rate, rel=0.01)
+
+
 async def test_keep_goes_from_all_versions_to_some_and_back(tmp_path: Path) -> None:
     into = tmp_path / "files"
     into.mkdir()
@@ -177,13 +199,60 @@ async def test_trust_labels_and_commands_change(tmp_path: Path) -> None:
         change(node, trust=(Anchor(origin.trusting.trust.own[0]),))
         await until(lambda: releases_of(node) == [("1", "done")])
 
-        change(node, run=(parse_command(f"touch {mark}; false"),), label=("wave=canary",))
+        change(node, run=(parse_command(f"touch {mark}; false"),))
         await until(lambda: releases_of(node) == [("1", "failed")])
         assert mark.exists() and node.node is not None
+
+        change(node, label=("wave=canary",))
         assert node.node.snapshot(node.now())["deployment"].wave == "canary"
 
         change(node, run=())
         assert releases_of(node) == [("1", "done")]
+
+
+async def test_a_machine_with_a_new_label_activates_the_version_of_its_wave(tmp_path: Path) -> None:
+    into = tmp_path / "files"
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into, layout="releases") as node,
+    ):
+        for tag, pointer in (("1", "current"), ("2", "current.canary")):
+            path = write(tmp_path / tag / "app", tag.encode())
+            publish(origin, path, f"app:{tag}")
+            publish(origin, path, f"app:{pointer}")
+        await asyncio.sleep(SETTLED_S)
+        assert content(into / "app/current/app") == b"1"
+        change(node, label=("wave=canary",))
+        await until(lambda: content(into / "app/current/app") == b"2", SETTLED_S)
+
+
+async def test_a_download_is_cancelled_when_its_key_is_no_longer_trusted(tmp_path: Path) -> None:
+    into = tmp_path / "files"
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into, rate_down_bytes_per_s=SLOW) as node,
+    ):
+        change(node, trust=(Anchor(origin.trusting.trust.own[0]),))
+        path = write(tmp_path / "app", random.Random(1).randbytes(LARGE))
+        artifact = publish(origin, path, "app:1").artifact
+        await until(lambda: artifact in node.artifacts.running)
+        change(node, trust=(Anchor(ALICE.public),))
+        await until(lambda: artifact not in node.artifacts.running, SETTLED_S)
+        assert not (into / "app").exists()
+
+
+@pytest.mark.real
+async def test_a_hook_is_ended_after_a_timeout_that_was_changed_alone(tmp_path: Path) -> None:
+    """The hook is another program, so this needs the real clock."""
+    into, run = tmp_path / "files", (parse_command("sleep 5"),)
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=into, run=run) as node,
+    ):
+        change(node, run_timeout_s=0.05)
+        publish(origin, write(tmp_path / "app", b"one"), "app:1")
+        await until(lambda: releases_of(node) in ([("1", "done")], [("1", "failed")]))
+        assert releases_of(node) == [("1", "failed")]
 
 
 def test_profile_strict_keeps_its_last_trusted_key(tmp_path: Path) -> None:

@@ -53,6 +53,9 @@ def test_a_reload_says_what_it_has_applied_and_what_not(role: str, tmp_path: Pat
         process.process.send_signal(signal.SIGHUP)
         until(lambda: "changed=rate-up,keep" in process.errors, "a line of the new log level")
         assert reload("# no settings\n")[1]["applied"] == ["rate-up"]
+
+        assert reload('log-format = "json"\n')[1]["applied"] == ["log-format"]
+        until(lambda: '"changed": "log-format"' in process.errors, "a line of the new log format")
     finally:
         assert process.stop() == 0
 
