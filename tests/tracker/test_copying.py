@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.records import PutPublication
@@ -11,11 +12,14 @@ from strew.fleet import FleetKey
 from strew.security.access.tokens import Grant
 from strew.security.audit import AuditLog
 from strew.security.key_files import publisher_key
+from strew.security.trust.policy import Anchor
+from strew.security.trust_file import TRUST_FILE, TrustFile
 from strew.security.vault import Vault
 from strew.tracker.copying import copy_state, opened
 from strew.tracker.recording_files import RecordingFiles
 from strew.tracker.sqlite import SqliteState
 from tests.discovery.announce.makers import artifact_id, facts, publication
+from tests.security.trust.makers import ALICE, BOB
 from tests.telemetry.fleets import recorded_fleet
 
 
@@ -30,16 +34,22 @@ def filled(folder: Path) -> str:
     state.close()
     (folder / "fleet.key").write_text(FleetKey(bytes(32)).text + "\n")
     publisher_key(folder)
-    log = AuditLog(folder)
+    TrustFile(folder).change(
+        lambda policy: policy.trusting(Anchor(ALICE.public)).revoking(BOB.public.id)
+    )
+    log = AuditLog(folder, bytes_max=1)  # the second line rotates the file
     log.write("publish", "10.0.0.1", reference="app:v1")
+    log.write("withdraw", "10.0.0.1", reference="old:v1")
     log.close()
-    RecordingFiles(folder).keep(recorded_fleet().snapshot().recording())
+    first = recorded_fleet().snapshot().recording()
+    for recording in (first, replace(first, published_unix_s=first.published_unix_s + 60.0)):
+        RecordingFiles(folder).keep(recording)
     return Vault(folder).make("publish")[1]
 
 
 def copied(source: str, target: str) -> None:
     with opened(source, is_source=True) as origin, opened(target, is_source=False) as into:
-        assert copy_state(origin, into) == (2, 1, 1, 1)
+        assert copy_state(origin, into) == (2, 1, 2, 2)
 
 
 def test_all_that_another_tracker_needs_comes_along(database_url: str, tmp_path: Path) -> None:
@@ -52,12 +62,16 @@ def test_all_that_another_tracker_needs_comes_along(database_url: str, tmp_path:
     assert after.manifest(artifact_id("app")) == b"app"
     before.close()
     after.close()
-    for name in ("fleet.key", "publisher.key", "audit.log"):
-        assert (tmp_path / "to" / name).read_bytes() == (tmp_path / "from" / name).read_bytes()
+    sources = {name: [name] for name in ("fleet.key", "publisher.key", TRUST_FILE)}
+    sources["audit.log"] = ["audit.log.1", "audit.log"]
+    for name, parts in sources.items():
+        expected = b"".join((tmp_path / "from" / part).read_bytes() for part in parts)
+        assert (tmp_path / "to" / name).read_bytes() == expected
         assert (tmp_path / "to" / name).stat().st_mode & 0o077 == 0
     assert isinstance(Vault(tmp_path / "to").check(token), Grant)
-    summaries = [RecordingFiles(tmp_path / folder).summaries() for folder in ("from", "to")]
-    assert summaries[0] == summaries[1] != ()
+    old, new = (RecordingFiles(tmp_path / folder) for folder in ("from", "to"))
+    assert new.summaries() == old.summaries() != ()
+    assert all(new.read(summary) == old.read(summary) for summary in old.summaries())
 
 
 def test_a_target_with_names_is_refused(database_url: str, tmp_path: Path) -> None:
