@@ -125,10 +125,12 @@ def test_a_failed_command_runs_again_when_its_name_is_pushed_again(
         machine.start()
     fleet.knows("flat", "releases")
     assert lines(log) == ["1"] * 2
+    assert [machine.api.metric("strew_commands_failed") for machine in machines] == [1, 1]
     for _ in range(2):
         code, result = wait_for(fleet, *words)
         assert code == 0, result
         assert lines(log) == ["1"] * 4
+        assert [machine.api.metric("strew_commands_failed") for machine in machines] == [0, 0]
 
 
 # --- versions side by side -----------------------------------------------------------------------

@@ -161,6 +161,14 @@ class Unmounted(DiskStore):
         return self.problem
 
 
+def transfer_gauges(node: Process) -> dict[str, float]:
+    """What the alerts about stalled and paused transfers read."""
+    values = {
+        each.name: each.value for family in node.readings.collect() for each in family.samples
+    }
+    return {state: values[f"strew_transfers_{state}"] for state in ("active", "paused")}
+
+
 async def test_a_missing_disk_is_waited_for(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -172,8 +180,10 @@ async def test_a_missing_disk_is_waited_for(
         artifact = publish(origin, write(tmp_path / "1/app", NEW), "app:1").artifact
         await until(lambda: state_told(node, artifact, origin) == "paused")
         assert not into.exists(), "it would fill the disk below"
+        assert transfer_gauges(node) == {"active": 1, "paused": 1}
         monkeypatch.setattr(Unmounted, "problem", "")
         await until(lambda: content(into / "app") == NEW)
+        await until(lambda: transfer_gauges(node) == {"active": 0, "paused": 0})
 
 
 async def test_what_was_taken_back_goes_or_gives_way_to_the_newest_that_is_left(

@@ -30,6 +30,9 @@ HEALTHY_MIN = 30
 
 OVER_MIN = 20
 
+CLEARS_MIN = 16
+"""After the cause has ended; just longer than any window."""
+
 ONSETS: dict[str, dict[str, tuple[float, float, float, float]]] = {
     "StrewProcessDown": {"up": (1, 0, 0, 0)},
     "StrewMachinesAway": {"strew_tracker_nodes_away": (0, 0, 1, 0)},
@@ -76,8 +79,8 @@ def test_each_alert_has_the_severity_of_the_manual_and_points_to_its_section() -
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="prometheus is not installed")
-def test_each_alert_fires_when_the_manual_says(tmp_path: Path) -> None:
-    """Two scrapes before that time it does not, two after it does."""
+def test_each_alert_fires_when_the_manual_says_and_clears_after_its_cause(tmp_path: Path) -> None:
+    """Two scrapes before that time it does not fire, two after it does."""
     tests = [promtool_case(alert, int(minutes)) for alert, _, minutes in DOCUMENTED]
     (tmp_path / "alerts.yml").write_text(RULES)
     rules = {"rule_files": ["alerts.yml"], "evaluation_interval": f"{SCRAPE_S}s", "tests": tests}
@@ -93,8 +96,12 @@ def promtool_case(alert: str, minutes: int) -> dict[str, Any]:
     for name, (healthy, healthy_step, broken, broken_step) in ONSETS[alert].items():
         labels = name.replace("}", ",") if "{" in name else name + "{"
         values = f"{healthy:g}+{healthy_step:g}x{before} {broken:g}+{broken_step:g}x{after}"
+        is_counter = name.partition("{")[0].endswith(("_total", "_sum", "_count"))
+        repaired = broken + broken_step * after + healthy_step if is_counter else healthy
+        values += f" {repaired:.0f}+{healthy_step:g}x{before}"
         series.append({"series": f'{labels}job="strew",instance="one"}}', "values": values})
     at_s = (HEALTHY_MIN + minutes) * 60
+    cleared_s = (HEALTHY_MIN + OVER_MIN + CLEARS_MIN) * 60
     firing = f'count(ALERTS{{alertstate="firing",alertname="{alert}"}})'
     return {
         "name": alert,
@@ -107,6 +114,7 @@ def promtool_case(alert: str, minutes: int) -> dict[str, Any]:
                 "eval_time": f"{at_s + 2 * SCRAPE_S}s",
                 "exp_samples": [{"labels": "{}", "value": 1}],
             },
+            {"expr": firing, "eval_time": f"{cleared_s}s", "exp_samples": []},
         ],
     }
 

@@ -3,9 +3,11 @@
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from strew.content.digest import ArtifactId
 from strew.protocol.messages import PeerId
-from strew.tracker.copies import WINDOW_S, OriginCopies
+from strew.tracker.copies import OriginCopies
 
 SIZE_BYTES = 100_000_000
 ARTIFACT = ArtifactId("blake3:" + "1" * 64)
@@ -34,14 +36,19 @@ class Fleet:
         self.announce(0, origin=True, sent_bytes=int(copies * SIZE_BYTES))
 
 
-def test_followers_that_all_take_it_from_the_origin_count() -> None:
+@pytest.mark.parametrize("later_copies", [0, 1])
+def test_what_followers_all_take_from_the_origin_counts_for_15_minutes(later_copies: int) -> None:
     fleet = Fleet()
     fleet.sends(5)
     for number in range(1, 6):
         fleet.announce(number, follows=("app:*",), received_origin_bytes=SIZE_BYTES)
     assert fleet.copies.most() == 5.0
-    fleet.now += 2 * WINDOW_S
-    fleet.announce(0, origin=True, sent_bytes=5 * SIZE_BYTES + 1)
+    fleet.now += 14 * 60
+    fleet.announce(0, origin=True, sent_bytes=(5 + later_copies) * SIZE_BYTES)
+    assert fleet.copies.most() == 5 + later_copies
+    fleet.now += 2 * 60
+    assert fleet.copies.most() == later_copies
+    fleet.now += 14 * 60
     assert fleet.copies.most() == 0.0
 
 
