@@ -148,6 +148,20 @@ async def test_late_ones_change_nothing_and_a_new_publication_begins_anew() -> N
     assert on.recordings.is_running(ID)
 
 
+async def test_the_recording_of_an_artifact_is_that_of_its_last_transfer(tmp_path: Path) -> None:
+    """That holds while the transfer runs, when it is saved, and after a restart."""
+    on = Recorded(View(node(1)), tmp_path)
+    for count, begun_s in enumerate((0.0, 200.0, 400.0), 1):
+        on.view.published = PUBLISHED + begun_s
+        on.hear(1, DONE, begun_s + 10.0)
+        running = await on.recordings.recording(ID)
+        await on.save_finished(begun_s + 12.0)
+        assert len(on.recordings.summaries()) == count
+        saved = await on.recordings.recording(ID)
+        assert running.published_unix_s == saved.published_unix_s == on.view.published
+        assert await Recorded(on.view, tmp_path).recordings.recording(ID) == saved
+
+
 async def test_what_the_process_before_recorded_is_not_recorded_again(tmp_path: Path) -> None:
     on = Recorded(View(node(1)), tmp_path)
     on.hear(1, DONE, 10.0)
