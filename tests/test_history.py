@@ -104,6 +104,21 @@ def test_a_rollback_that_would_reach_no_machine_is_refused(tmp_path: Path) -> No
         assert len(fleet.api.json("names")) == 1
 
 
+def test_a_rollback_reaches_a_machine_that_follows_only_the_tag_current(tmp_path: Path) -> None:
+    """The name was only ever pushed, so the machine has had no version before."""
+    with Members(tmp_path) as fleet:
+        serve = fleet.tracker("serve")
+        fleet.env["STREW_AT"] = serve.at
+        machine = fleet.member("one", by=[serve.at], follow="app:current")
+        until(lambda: machine.port in serve.nodes(), "the node to join")
+        for text in "12":
+            path = str(write(tmp_path / "input", text))
+            assert wait_for(fleet, "push", path, f"app:{text}")[0] == 0
+        assert not (machine.into / "app.txt").exists()
+        assert roll_back(fleet) == "app:1"
+        assert (machine.into / "app.txt").read_text() == "1"
+
+
 def test_a_rollback_is_refused_if_nobody_follows_the_name(tmp_path: Path) -> None:
     with Fleet(tmp_path) as fleet:
         for text in "12":

@@ -99,6 +99,26 @@ def test_a_rollback_to_a_version_that_no_machine_has_changes_nothing(tmp_path: P
         assert (one.api.json("names"), history(fleet)) == before
 
 
+@pytest.mark.virtual
+@pytest.mark.parametrize("earlier", ["app.txt", "old.txt"])
+def test_a_rollback_names_the_machines_that_keep_the_newer_file(fleet: Fleet, earlier: str) -> None:
+    """With the layout flat, a version replaces only a file of the same name."""
+    flat, releases = fleet.node("flat"), fleet.node("releases", *SIDE_BY_SIDE)
+    fleet.knows("flat", "releases")
+    path = write(fleet.folder / "input", "1", earlier)
+    assert wait_for(fleet, "push", str(path), "app:1", "--wait")[0] == push(fleet, "2", "2") == 0
+    done = run(fleet, "rollback", "app")
+    assert done.code == 0 and (releases.into / "app/current" / earlier).read_text() == "1"
+    warnings = [line for line in done.err.splitlines() if "does not replace" in line]
+    if earlier == "app.txt":
+        assert (flat.into / "app.txt").read_text() == "1" and not warnings
+    else:
+        assert (flat.into / "app.txt").read_text() == "2"
+        [warning] = warnings
+        assert "'old.txt' does not replace 'app.txt' on machines with the layout flat" in warning
+        assert f":{flat.port}" in warning and f":{releases.port}" not in warning
+
+
 def test_a_deadline_during_a_rollback_does_not_advise_to_repeat_the_command(fleet: Fleet) -> None:
     machine = fleet.node("one", *SIDE_BY_SIDE, *SLOW)
     fleet.knows("one")
