@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from strew.client import waiting
+from strew.protocol.releases import number_of
 from tests.cli.scripted import NEVER, NEW, OLD, OTHER, Machine, Tracker
 
 PUSH = ("push", NEW, "app:2")
@@ -242,6 +243,48 @@ def test_no_flag_skips_a_wave(canary: dict[str, Any], flags: tuple[str, ...]) ->
     tracker = with_releases({"wave": "canary", **canary}, {})
     assert tracker.run(*CANARY_FIRST, *flags).code == 8
     assert tracker.records["app:current"].artifact == OLD
+
+
+@pytest.mark.parametrize("waves", ["1,2,3,100%", "canary,50%,75%,100%", "1,canary,3,100%"])
+@pytest.mark.parametrize("failing", [1, 2], ids=["second wave", "third wave"])
+def test_a_machine_of_an_earlier_wave_is_no_success_of_a_later_one(
+    waves: str, failing: int
+) -> None:
+    """Each wave adds one machine, and --max-failed would allow that one to fail."""
+    tracker = with_releases({}, {}, {}, {})
+    in_turn = sorted(tracker.machines, key=lambda machine: number_of(machine.id))
+    for machine, wave in zip(in_turn, waves.split(","), strict=True):
+        machine.wave = wave if wave == "canary" else ""
+    in_turn[failing].command_error = "no such unit"
+    done = tracker.run("activate", "app:2", "--waves", waves, "--max-failed", "1", "--json")
+    assert (done.code, len(done.final["waves"])) == (8, failing + 1)
+    assert tracker.records["app:current"].artifact == OLD
+
+
+DEAD = {"activates_s": NEVER, "vanishes_s": 1.0}
+FAILING = {"command_error": "no such unit"}
+
+
+@pytest.mark.parametrize(
+    ("troubled", "max_failed", "code"),
+    [
+        pytest.param([DEAD, DEAD], 0, 0, id="two dead"),
+        pytest.param([DEAD, DEAD, DEAD], 0, 8, id="more dead than the quorum spares"),
+        pytest.param([FAILING], 0, 8, id="a failed hook"),
+        pytest.param([FAILING], 1, 0, id="an allowed failure"),
+        pytest.param([FAILING, FAILING], 1, 8, id="more failures than allowed"),
+        pytest.param([DEAD, FAILING], 0, 8, id="a dead machine and a failed hook"),
+        pytest.param([DEAD, DEAD, FAILING], 1, 0, id="both allowances used up"),
+    ],
+)
+def test_a_quorum_excuses_dead_machines_but_no_failed_hooks(
+    troubled: list[dict[str, Any]], max_failed: int, code: int
+) -> None:
+    """The quorum spares two of six machines. The last machine shows whether the rollout goes on."""
+    canaries = [*troubled, *[{}] * (5 - len(troubled))]
+    tracker = with_releases(*({"wave": "canary", **script} for script in canaries), {})
+    assert tracker.run(*CANARY_FIRST, "--quorum", "4", "--max-failed", str(max_failed)).code == code
+    assert tracker.records["app:current"].artifact == (OLD if code else NEW)
 
 
 @pytest.mark.parametrize(
