@@ -6,7 +6,7 @@ import asyncio
 import json
 import secrets
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,6 +18,7 @@ from prometheus_client import CollectorRegistry
 
 from strew.api import gate
 from strew.api.client import NodeClient
+from strew.api.connection import FeedEvent
 from strew.api.gate import Gate, Guard, RequestMetrics
 from strew.api.tokens import JOINS_PER_MINUTE, TokenHandlers
 from strew.content.reference import Address
@@ -32,7 +33,8 @@ from strew.security.access.joining import (
 )
 from strew.security.access.tokens import id_of, verifier_of
 from strew.security.audit import AUDIT_FILE, AuditLog
-from strew.security.vault import TOKENS_FILE, Vault
+from strew.security.vault import ADMIN_FILE, TOKENS_FILE, Vault
+from tests.machines import Fleet
 from tests.tracker.served import KEY, listening
 
 ANCHORS = ("ed25519:" + "A" * 43,)
@@ -197,14 +199,40 @@ async def test_what_was_made_can_be_left(tmp_path: Path) -> None:
         assert {token.id: token.state for token in await issuer.admin.tokens()}[made.id] == "live"
 
 
-async def test_the_route_that_revokes_ends_the_streams(tmp_path: Path) -> None:
-    async with issuing(tmp_path) as issuer:
-        reader = await issuer.admin.make("read")
-        with pytest.MonkeyPatch.context() as patched:
-            ended: list[str] = []
-            patched.setattr(gate.Gate, "end_streams", lambda _, token_id: ended.append(token_id))
-            await issuer.admin.revoke(reader.id)
-        assert ended == [reader.id]
+@pytest.mark.virtual
+@pytest.mark.parametrize("alone", [False, True])
+def test_the_event_streams_of_all_revoked_tokens_end_and_no_others(
+    tmp_path: Path, alone: bool
+) -> None:
+    """An admin token has made a second one, and that has made a third token."""
+
+    async def listen(events: AsyncIterator[FeedEvent]) -> None:
+        with suppress(UnavailableError):
+            async for _ in events:
+                pass
+
+    async def ended_streams(address: Address, own: str) -> list[bool]:
+        async with aiohttp.ClientSession() as session:
+            admin = NodeClient(session, address, None, own)
+            first = await admin.make("admin")
+            second = await NodeClient(session, address, None, first.token).make("admin")
+            third = await NodeClient(session, address, None, second.token).make("read")
+            listeners = []
+            for made in (first, second, third, await admin.make("read")):
+                events = NodeClient(session, address, None, made.token).events()
+                await anext(events)
+                listeners.append(asyncio.create_task(listen(events)))
+            await admin.revoke(first.id, alone=alone)
+            ended, still_open = await asyncio.wait(listeners, timeout=1.0)
+            for listener in still_open:
+                listener.cancel()
+            await asyncio.gather(*listeners, return_exceptions=True)
+            return [listener in ended for listener in listeners]
+
+    with Fleet(tmp_path) as fleet:
+        own = (tmp_path / "home/.local/share/strew/serve" / ADMIN_FILE).read_text().strip()
+        address = Address("127.0.0.1", int(fleet.at.rpartition(":")[2]))
+        assert asyncio.run(ended_streams(address, own)) == [True, not alone, not alone, False]
 
 
 async def test_what_is_answered_does_not_say_which_tokens_there_are(tmp_path: Path) -> None:
