@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from strew.errors import NotFoundError
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     SLICE_BYTES_MAX,
@@ -24,7 +25,7 @@ from strew.protocol.codec import (
 from strew.transfer.limits import Buckets
 from strew.transfer.secured import SecuredTransport
 from strew.transfer.secured_sending import SecuredChunkSender
-from strew.transfer.sending import ChunkSender
+from strew.transfer.sending import UNREADABLE_PAUSE_S, ChunkSender
 from strew.transfer.turns import Outgoing, Piece
 from tests.security.certificates.issued import Issuer
 from tests.transfer.ends import StoredChunk, header, loop_turns, socket_pair, until
@@ -230,15 +231,26 @@ async def test_a_waiting_chunk_can_be_cancelled_and_a_running_one_not(line: Line
     assert sorted(line.reports) == [(0, True), (1, False), (2, True)]
 
 
-async def test_a_chunk_that_cannot_be_read_is_reported_and_the_next_one_sent(line: Line) -> None:
-    def gone() -> StoredChunk:
-        raise FileNotFoundError("somebody deleted it")
+@pytest.mark.parametrize(
+    ("error", "pause_s"),
+    [(NotFoundError("it is lost"), 0.0), (OSError(errno.EMFILE, "no"), UNREADABLE_PAUSE_S)],
+)
+async def test_a_chunk_that_cannot_be_read_is_reported_and_the_next_one_sent(
+    line: Line, error: Exception, pause_s: float
+) -> None:
+    """The swarm sends a chunk that it still has again at once."""
 
-    line.sender.put(chunk(1, 100, gone))
+    def failing() -> StoredChunk:
+        raise error
+
+    now = asyncio.get_running_loop().time
+    began_s = now()
+    line.sender.put(chunk(1, 100, failing))
     line.put(2, StoredChunk(b"next"))
     [(head, data)] = await line.slices(1)
     assert (head.chunk, data) == (2, b"next")
     await until(lambda: sorted(line.reports) == [(1, False), (2, True)])
+    assert now() - began_s >= pause_s
 
 
 @pytest.mark.parametrize("left", [0, 1000, 130 << 10, SLICE_BYTES_MAX, SLICE_BYTES_MAX + 7])

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from strew.store.system.linux import memfd_create
 from strew.store.system.posix import libc
 from tests.virtual.machines import Machine
 from tests.virtual.scheduler import Killed, Scheduler
@@ -32,6 +33,10 @@ EXT4_MAGIC = 0xEF53
 _OF_PROCESS = re.compile(r"/proc/(\d+)/(.+)")
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
 _CHANGES_ROWS = ("INSERT", "UPDATE", "DELETE", "REPLACE")
+
+with open(memfd_create("probe"), "rb") as _probe:
+    _IN_MEMORY = posix.stat(_probe.fileno()).st_dev
+    """The device of anonymous files in memory, which no fault of a disk touches."""
 
 
 @dataclass(slots=True)
@@ -173,7 +178,7 @@ class Disks:
 
     def _writing(self, fd: int, length_bytes: int, end_bytes: int | None, waits: bool) -> None:
         status = posix.stat(fd)
-        if stat.S_ISREG(status.st_mode):
+        if stat.S_ISREG(status.st_mode) and status.st_dev != _IN_MEMORY:
             is_inside = end_bytes is not None and end_bytes <= status.st_size
             is_allocated = is_inside and 512 * status.st_blocks >= status.st_size
             self._step(0 if is_allocated else length_bytes, waits=waits)

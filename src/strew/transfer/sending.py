@@ -15,6 +15,8 @@ import socket
 from collections.abc import Callable, Container
 from typing import NamedTuple
 
+from strew.errors import NotFoundError
+from strew.logs import Logger
 from strew.protocol.codec import (
     INTERLEAVED_MAX,
     SLICE_BYTES_MAX,
@@ -27,12 +29,18 @@ from strew.transfer.limits import PACED_QUANTUM_BYTES_MIN, Buckets, ByteRate
 from strew.transfer.linux import TCP_NOTSENT_LOWAT
 from strew.transfer.turns import Outgoing, SendQueue, Slicing
 
+_log = Logger(__name__)
+
 TURN_BYTES_MAX = SLICE_BYTES_MAX
 """Maximum number of bytes sent in one iteration of the event loop."""
 
 UNSENT_BYTES_MAX = 16 << 10
 """TCP_NOTSENT_LOWAT at the end of a chunk. The kernel reports the socket as writable again when
 less than half of this is unsent."""
+
+UNREADABLE_PAUSE_S = 0.5
+"""A chunk that cannot be opened, as when the process has no descriptor left, is reported after this
+time."""
 
 _UNSENT_BYTES_ANY = (1 << 31) - 1
 
@@ -89,6 +97,7 @@ class ChunkSender:
         self._pending = b""
         """A header, or the rest of a chunk that was broken off, still to be sent."""
         self._broken = False
+        self._last_failure = ""
         self._leaving: ChunkHeader | None = None
         """The chunk that was handed to the kernel and is not reported yet."""
         self._writing = False
@@ -256,7 +265,8 @@ class ChunkSender:
         is_full = len(self._begun) >= (1 if slicing is None else INTERLEAVED_MAX)
         while self._queue:
             outgoing = self._queue.first(self._begun if is_full else None)
-            if outgoing.done_bytes < outgoing.opened_bytes or self._open(outgoing):
+            error = None if outgoing.done_bytes < outgoing.opened_bytes else self._open(outgoing)
+            if error is None:
                 self._begin_slice(outgoing)
                 return True
             if outgoing.done_bytes:
@@ -264,18 +274,29 @@ class ChunkSender:
                 self._break_off(outgoing.header)
                 return True
             self._queue.remove(outgoing)
-            self._loop.call_soon(self._sent, outgoing.header, False)
+            self._give_up(outgoing.header, error)
         if slicing is not None:
             slicing.pause()
         return False
 
-    def _open(self, outgoing: Outgoing) -> bool:
+    def _open(self, outgoing: Outgoing) -> Exception | None:
+        """Open the next piece of a chunk. Returns why that is not possible, whatever the reason."""
         try:
             outgoing.open_next()
-        except Exception:  # whatever the reason: this chunk cannot be sent
-            return False
+        except Exception as error:
+            return error
         self._begun[outgoing.header.swarm] = outgoing
-        return True
+        return None
+
+    def _give_up(self, header: ChunkHeader, error: Exception) -> None:
+        """The swarm forgets a chunk that the store has lost, but sends any other again at once."""
+        if isinstance(error, NotFoundError):
+            self._loop.call_soon(self._sent, header, False)
+            return
+        if str(error) != self._last_failure:
+            self._last_failure = str(error)
+            _log.warning("cannot read a chunk for sending", reason=self._last_failure)
+        self._loop.call_later(UNREADABLE_PAUSE_S, self._sent, header, False)
 
     def _begin_slice(self, outgoing: Outgoing) -> None:
         header, done_bytes = outgoing.header, outgoing.done_bytes
