@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import PEERS_MAX, Peer
 from strew.node.dialling import NAMED_MAX, Dialler
 from strew.node.participation import Participation
-from strew.protocol.messages import NeighbourJoined, Opened, PeerId
+from strew.node.peers import OpenLink
+from strew.protocol.messages import Dial, NeighbourJoined, Opened, PeerId
 from strew.swarm.planner import MEMBERS_MAX
 from strew.swarm.slots import UploadSlots
 from strew.swarm.swarm import Swarm
@@ -40,3 +43,14 @@ def test_a_node_with_more_neighbours_than_it_looks_for_stops_looking() -> None:
     dialler.looking.add(KEY)
     assert dialler.choose(KEY, Participation(swarm, opened, 0.0), {}, 0.0) == ([], [])
     assert not dialler.looking
+
+
+@pytest.mark.parametrize("dialled", [True, False])
+def test_an_address_is_not_dialled_again_for_an_id_that_it_no_longer_has(dialled: bool) -> None:
+    """A link that came in may be from another machine behind the same NAT."""
+    lost, present, address = PeerId("1" * 32), PeerId("2" * 32), ("10.0.0.1", 7301)
+    dialler = Dialler(PeerId("f" * 32), 40)
+    dialler.expect(KEY)
+    dialler.named(KEY, None, [Peer(lost, *address)], "gossip", 0.0)
+    chosen = dialler.choose(KEY, None, {present: OpenLink(*address, dialled, 0.0)}, 1.0)
+    assert chosen == (([], [present]) if dialled else ([Dial(*address)], []))

@@ -159,12 +159,10 @@ class Dialler:
         dials: list[Dial] = []
         found: list[PeerId] = []
         due = self.book.due(key, now)
-        links = linked.items() if any(not peer.id for peer in due) else ()
-        peer_by_address = {(link.host, link.port): peer for peer, link in links}
+        _identify(due, linked)
         for peer in due:
             peer.due_s = now + RECHECK_S
             address = (peer.host, peer.port)
-            peer.id = peer.id or peer_by_address.get(address, peer.id)
             if peer.id in linked:
                 found.append(peer.id)
                 continue
@@ -200,6 +198,19 @@ class Dialler:
         if part.swarm.have.complete and not part.origin:
             return 0
         return self._neighbours - len(part.swarm.neighbours)
+
+
+def _identify(peers: Sequence[KnownPeer], linked: Mapping[PeerId, OpenLink]) -> None:
+    """Give each peer the id of the node that is linked at its address. A link that this node has
+    dialled counts for more than the id that a source has named, which may be that of a lost data
+    folder: another dial would only replace that link. Others may share their address by NAT."""
+    unlinked = [peer for peer in peers if peer.id not in linked]
+    links = linked.items() if unlinked else ()
+    by_address = {(link.host, link.port): other for other, link in links}
+    for peer in unlinked:
+        other = by_address.get((peer.host, peer.port))
+        if other is not None and (not peer.id or linked[other].dialled):
+            peer.id = other
 
 
 def _is_needed(peer: KnownPeer, part: Participation | None) -> bool:
