@@ -114,6 +114,7 @@ class _Waves:
             out.event("wave", **facts, **reports[-1])
             warn_of_failures(progress, out)
             if progress.has_failed:
+                self._rollout.warn_of_unknown(out)
                 facts |= {"waves": reports, "complete": False}
                 raise await self._stop(wave, progress, len(readiness.nodes), facts)
         await self._rollout.save_result(out)

@@ -283,6 +283,7 @@ class PushActivation(msgspec.Struct, frozen=True):
         """Wait until each machine that has downloaded the version has activated it, or failed."""
         nodes = {node.id: node for node in (*self.nodes, *await self.rollout.machines())}
         awaited = [node for node in nodes.values() if node.id in holders and keeps_versions(node)]
+        self.rollout.warn_of_unknown(out)
         return await self.rollout.wait(self.record, awaited, out=out)
 
 
