@@ -87,7 +87,8 @@ def test_sighup_at_the_start_ends_no_service_but_still_its_children(
 @pytest.mark.long
 def test_a_node_ends_with_its_terminal(tmp_path: Path) -> None:
     terminal, own_end = pty.openpty()
-    words = ["setsid", "--ctty", sys.executable, "-m", "strew", "node", "--listen", "127.0.0.1:0"]
+    words = ["env", "--default-signal=HUP", "setsid", "--ctty"]  # the tests may run under nohup
+    words += [sys.executable, "-m", "strew", "node", "--listen", "127.0.0.1:0"]
     streams = dict.fromkeys(("stdin", "stdout", "stderr"), own_end)
     with subprocess.Popen(words, env=environment(tmp_path), cwd=tmp_path, **streams) as process:
         try:
