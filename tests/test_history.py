@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from tests.agent.test_ways import rot
 from tests.cli.processes import call, until
 from tests.machines import Fleet
 from tests.members import Members
@@ -104,6 +105,19 @@ def test_a_rollback_that_would_reach_no_machine_is_refused(tmp_path: Path) -> No
         assert len(fleet.api.json("names")) == 1
 
 
+def test_a_push_of_an_id_warns_if_only_nodes_have_the_files(tmp_path: Path) -> None:
+    with Fleet(tmp_path) as fleet:
+        fleet.node("one")
+        fleet.knows("one")
+        assert push(fleet, "1", "x" * 1000) == 0
+        artifact = fleet.result("show", "app:1")["artifact"]
+        assert "warning" not in fleet.run("push", artifact, "app:2").err
+        [copy] = tmp_path.glob("home/**/held/**/app.txt")
+        rot(copy)
+        done = fleet.run("push", artifact, "app:3")
+        assert done.code == 0 and "has no intact copy" in done.err
+
+
 def test_a_rollback_reaches_a_machine_that_follows_only_the_tag_current(tmp_path: Path) -> None:
     """The name was only ever pushed, so the machine has had no version before."""
     with Members(tmp_path) as fleet:
@@ -166,6 +180,8 @@ def test_released_nodes_and_commands_take_part(tmp_path: Path) -> None:
         fleet.knows("one", "two")
         for text in "123":
             assert push(fleet, text, text) == 0
+        again = fleet.run("push", str(fleet.folder / "input/app.txt"), "app:3", "--wait")
+        assert again.code == 0 and "not waited for" in again.err, again.err
         assert fleet.start("rollback", "app", wrapped=last).event("result")["reference"] == "app:2"
         assert [version for version, _ in history(fleet)] == ["app:2", "app:3", "app:2", "app:1"]
         assert roll_back(fleet) == "app:3" and active(old) == "3"

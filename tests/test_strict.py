@@ -147,6 +147,15 @@ def test_push_get_and_status_work_as_ever(fleet: Strict) -> None:
         assert "Traceback" not in running.errors
 
 
+def test_a_command_with_the_certificate_of_a_node_warns(fleet: Strict) -> None:
+    path = make_file(fleet.folder / "warned.bin", 1000)
+    env = fleet.env | variables(fleet.issuer.files("spare"))
+    for words in (("push", str(path), "warned:1"), ("get", "warned:1", "--output", "warned")):
+        done = fleet.call(*words, env=env)
+        assert done.code == 0 and done.err.count("is that of a node") == 1, done.err
+    assert "warning" not in fleet.call("get", "warned:1", "-o", "again", env=fleet.env).err
+
+
 def test_a_limited_certificate_gets_only_its_names(fleet: Strict) -> None:
     for seed, name in enumerate(("app", "lib")):
         path = make_file(fleet.folder / f"{name}-9.bin", 100_000, seed=seed)

@@ -224,6 +224,9 @@ class Tracker(NodeClient):
     async def artifact(self, artifact: ArtifactId) -> Any:
         return mock.Mock(ArtifactReport, artifact=artifact)
 
+    async def verify(self, *_: Any) -> Any:
+        return mock.Mock(state="intact")
+
     async def manifest(self, *_: Any) -> bytes:
         return b""
 

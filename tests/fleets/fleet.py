@@ -231,7 +231,8 @@ class Fleet:
         if not host.machine.is_on:
             command.code, command.ended_s = -signal.SIGKILL, self.now
             return command
-        env = host.env | {"STREW_AT": self.addresses(arguments.get("at"))} | (env or {})
+        of_user = {name: text for name, text in self.hosts[LAPTOP].env.items() if "_TLS_" in name}
+        env = host.env | of_user | {"STREW_AT": self.addresses(arguments.get("at"))} | (env or {})
         env = {name: value for name, value in env.items() if value}
         if callable(work):
             program = _as_program(work)

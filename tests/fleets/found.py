@@ -70,6 +70,17 @@ FOUND: dict[str, list[Plan]] = {
         push(1, FILE, waits=False, at=["tracker1"]),
         Step("kill", {"machine": "tracker2", "for_s": 1.0, "disk_calls": 0}, 2.5),
     ),
+    "a push of an id survives the removal of its only name": _racing(
+        Shape(),
+        [push(1, FILE), push(2, FILE, overlaps=True, source="id")],
+        remove(1),
+        *(0.002, 0.004, 0.006),
+    ),
+    "a push that is withdrawn before its origin has installed it does not succeed": plans(
+        Shape(trackers=0, layout="releases"),
+        Step("full_disk", {"machine": "node1", "for_s": 9.0, "free_bytes": 1_000_000}, 0.0, True),
+        *(push(1, FILE, overlaps=True, stages=True), remove(1, 2.0)),
+    ),
     "two stop signals at once": plans(Shape(disk_call_s=0.005), _RESTART, _RESTART),
 }
 

@@ -259,7 +259,10 @@ class World(NodeClient):
         return NodeSnapshot(id="0" * 32)
 
     async def artifact(self, artifact: ArtifactId) -> Any:
-        return SimpleNamespace(artifact=artifact, held=True)
+        return SimpleNamespace(artifact=artifact, held=True, size_bytes=0)
+
+    async def verify(self, *_: Any) -> Any:
+        return SimpleNamespace(state="intact")
 
     async def manifest(self, *_: Any) -> bytes:
         return b""

@@ -32,8 +32,10 @@ from strew.tasks import in_thread
 from strew.transfer.paths import small_socket
 
 if TYPE_CHECKING:
+    from strew.agent.process import Process
     from strew.agent.trust.trusting import Trusting
     from strew.api.connection import ClientTls
+    from strew.client.listener import Listener
 
 
 class Found(NamedTuple):
@@ -226,6 +228,16 @@ def listen_towards(*addresses: Address) -> Address:
     if all(map(is_loopback, addresses)):
         return Address("::1" if addresses[0].host == "::1" else "127.0.0.1", 0)
     return Address("::" if any(":" in address.host for address in addresses) else "0.0.0.0", 0)
+
+
+def warn_of_node_certificate(agent: Process, out: Listener) -> None:
+    """A peer keeps one link for each id, and a node's certificate is valid for only one."""
+    if agent.security is not None and agent.security.certified.is_node:
+        out.warn(
+            f"the certificate {str(agent.settings.tls_cert)!r} is that of a node: while that node "
+            "runs, it and this command break each other's transfers (give commands a certificate "
+            "of their own: strew key issue NAME --ca DIR --user)"
+        )
 
 
 @contextmanager

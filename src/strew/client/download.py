@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from strew.client.connection import connected, listen_towards
+from strew.client.connection import connected, listen_towards, warn_of_node_certificate
 from strew.client.datafolders import is_local
 from strew.client.download_folder import download_folder, place_for, turn_at
 from strew.client.downloads import installed_path, is_downloaded, remember_download
@@ -158,6 +158,7 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
                 yield outcome
                 return
             async with await _node_for(job, store) as agent:
+                warn_of_node_certificate(agent, out)
                 with closing(out.progress()) as progress:
                     wish, manifest = _fetch(agent, job, job.manifest), job.manifest
                     if manifest.is_provisional:

@@ -91,10 +91,13 @@ class ExpectedNodes:
             if not expected.done
         }
         for node in report.nodes:
+            known = self._nodes.get(node.id)
+            if known is not None and known.node.origin and not report.references:
+                continue  # without the name it reports what it has stored, installed or not
             if node.id in self._old_ids or (node.origin and not node.follows):
                 self._nodes.pop(node.id, None)
-            elif node.id in self._nodes:
-                self._update_node(self._nodes[node.id], node, now)
+            elif known is not None:
+                self._update_node(known, node, now)
             elif node.follows and (
                 accepts_new or node.id in self.away or self._replaces(node, lacking_at)
             ):

@@ -26,7 +26,7 @@ from strew.client.remote_sources import Import, digest_in, file_name_in, is_addr
 from strew.client.rollout import require_staging
 from strew.client.temp_folder import BLOCK_BYTES, size_of_input, spool, temporary_folder
 from strew.client.text import counted, one_line, savings
-from strew.client.upload import LocalInput, check, ingested, upload
+from strew.client.upload import LocalInput, check, ingested, is_intact_at, upload
 from strew.client.waves import WaveRule
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.image import Image, parse_image
@@ -125,7 +125,7 @@ async def run_push(
         if request.stage:
             await require_staging(tracker, name)
         if isinstance(source, str) and _is_id(source):
-            hand_over = partial(_stored, _artifact(source))
+            hand_over = partial(_stored, _artifact(source), out)
         elif isinstance(source, str) and is_address(source):
             hand_over = partial(_imported, source, request, signatory, out)
         else:
@@ -198,10 +198,17 @@ async def _finish(
     return await wait.run(facts, fails_if_away=request.fail_if_away, to_count=to_count)
 
 
-async def _stored(artifact: ArtifactId, tracker: NodeClient, _notice: UploadNotice) -> HandedOver:
-    """An artifact that the tracker has already."""
-    known = (await tracker.artifact(artifact)).artifact
-    return HandedOver(known, await tracker.manifest(known), 0)
+async def _stored(
+    artifact: ArtifactId, out: Listener, tracker: NodeClient, notice: UploadNotice
+) -> HandedOver:
+    """An artifact that the tracker knows already. Other machines may have it in its place."""
+    known = await tracker.artifact(artifact)
+    if not await is_intact_at(tracker, known.artifact, known.size_bytes, notice.name, out):
+        out.warn(
+            f"origin {tracker.address} has no intact copy of {known.artifact}: {notice.name} "
+            "depends on the copies of other machines (push the files to give the origin a copy)"
+        )
+    return HandedOver(known.artifact, await tracker.manifest(known.artifact), 0)
 
 
 async def _imported(

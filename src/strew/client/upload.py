@@ -18,12 +18,13 @@ import msgspec
 from strew.api.client import NodeClient
 from strew.api.values import CheckReport, CheckRequest, ProbeRequest, TransferReport
 from strew.client import waiting
-from strew.client.connection import listen_towards
+from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.fleetkey import fleet_key
 from strew.client.last_push import LastPush
 from strew.client.listener import Listener, TransferListener, TransferState, run_with_progress
 from strew.client.loading import without_collection
 from strew.client.notice import UploadNotice
+from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.paths import display_name
 from strew.content.reference import Address, Name
@@ -153,8 +154,12 @@ async def upload(
     manifest = source.manifest
     known = (await client.node()).swarms.get(manifest.id, {})
     if known.get("complete") and known.get("state") != "fetching":
-        is_intact = await _is_intact(client, manifest, notice.name, out)
-        if is_intact and known.get("origin"):
+        if not await is_intact_at(client, manifest.id, manifest.size_bytes, notice.name, out):
+            out.warn(
+                f"the copy of {manifest.name} at origin {client.address} is damaged: uploading the "
+                "damaged chunks again; check the disk there"
+            )
+        elif known.get("origin"):
             return Uploaded()
     await notice.before_sending(manifest.id)
     with without_collection():
@@ -173,6 +178,7 @@ async def upload(
             announces=False,
             trusting=trust_nobody(),
         ) as agent:
+            warn_of_node_certificate(agent, out)
             # if the origin is elsewhere, nodes of this machine download from this process
             agent.port.exempts_own_machine = await _is_elsewhere(client.address, agent)
             if source.last is not None:
@@ -192,21 +198,18 @@ async def upload(
         progress.close()
 
 
-async def _is_intact(client: NodeClient, manifest: Manifest, name: Name, out: Listener) -> bool:
-    """Have the origin verify its complete copy. It would notice damage only when it sends a chunk,
-    and by then the files of this push may be gone."""
+async def is_intact_at(
+    client: NodeClient, artifact: ArtifactId, size_bytes: int, name: Name, out: Listener
+) -> bool:
+    """Have the origin verify its copy, and hold it until it has the name. It would notice damage
+    only when it sends a chunk, and by then the files of this push may be gone."""
     try:
         with contextlib.closing(out.progress()) as progress:
-            while (state := (await client.verify(manifest.id, name)).state) == "verifying":
-                row = TransferState(0, manifest.size_bytes, note=VERIFYING, stage="uploading")
-                progress.update(manifest.name, row)
+            while (state := (await client.verify(artifact, name)).state) == "verifying":
+                row = TransferState(0, size_bytes, note=VERIFYING, stage="uploading")
+                progress.update(str(name), row)
     except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
         return True
-    if state == "incomplete":
-        out.warn(
-            f"the copy of {manifest.name} at origin {client.address} is damaged: uploading the "
-            "damaged chunks again; check the disk there"
-        )
     return state == "intact"
 
 

@@ -9,6 +9,7 @@ from tests.fleets.checkers.reports import DESTROYING
 from tests.fleets.contents import Content
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
+from tests.virtual.processes import Process
 
 CONVERGES_S = 400.0
 """A node retries a failed transfer every five minutes at the latest."""
@@ -17,6 +18,13 @@ CONVERGES_S = 400.0
 class Ending:
     def __init__(self, fleet: Fleet, installed: Installed, operations: Operations) -> None:
         self._fleet, self._installed, self._operations = fleet, installed, operations
+        self._without_copy: set[str] = set()
+        """Versions of which `push ID` has warned that only other machines have them."""
+        fleet.on_line.append(self._on_line)
+
+    def _on_line(self, process: Process, line: str) -> None:
+        if "has no intact copy" in line:
+            self._without_copy.add(process.command.version)
 
     def converge(self) -> None:
         fleet, pause_s = self._fleet, 1.0
@@ -43,7 +51,9 @@ class Ending:
             held = {digest for _, digest in fleet.reader.files(f"{fleet.hosts[tracker].data}/held")}
             for version, artifact in listed.items():
                 content = fleet.records.contents.get(artifact)
-                if content is not None and not {digest for _, digest in content.files} <= held:
+                if content is None or (not others and version in self._without_copy):
+                    continue
+                if not {digest for _, digest in content.files} <= held:
                     return f"{tracker} has no copy of {version}"
         for host in fleet.nodes:
             for name in NAMES:
