@@ -1,6 +1,7 @@
 """Waits until this machine has what a name means, and holds it (strew.client.held_versions)."""
 
 import asyncio
+import math
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
@@ -28,7 +29,7 @@ from strew.client.get import Get, getting
 from strew.client.held_versions import HeldVersion
 from strew.client.listener import Listener, TransferListener, TransferState
 from strew.client.this_machine import OnDisk, place_at, snapshots
-from strew.client.waiting import START_S
+from strew.client.waiting import START_S, retrying
 from strew.content.manifest import Manifest
 from strew.content.reference import Reference
 from strew.discovery.announce.patterns import follows, name_of
@@ -60,14 +61,14 @@ async def published(
     find: Callable[[], Awaitable[tuple[Reference, Found]]], is_wanted: Callable[[Found], bool]
 ) -> tuple[Reference, Found]:
     """Call `find` until it gives a version that is wanted."""
-    tries = 0
-    while True:
-        with suppress(NotFoundError):
-            reference, found = await find()
-            if is_wanted(found):
-                return reference, found
-        tries += 1
-        await asyncio.sleep(NAME_PAUSES.pause_s(tries))
+
+    async def wanted() -> tuple[Reference, Found]:
+        reference, found = await find()
+        if not is_wanted(found):
+            raise NotFoundError(f"{found.shown} is not the version that is waited for")
+        return reference, found
+
+    return await retrying(wanted, (NotFoundError,), math.inf, pauses=NAME_PAUSES)
 
 
 async def arrival(

@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
@@ -15,6 +17,7 @@ from strew.api.client import NodeClient
 from strew.api.values import UPLOAD_MAX_S
 from strew.client.fleetkey import fleet_key
 from strew.client.listener import Listener
+from strew.client.waiting import NO_ANSWER, retrying
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Name, parse_name
@@ -24,9 +27,11 @@ from strew.errors import (
     DatabaseAwayError,
     IntegrityError,
     NotFoundError,
+    StrewError,
     UnavailableError,
     UsageError,
 )
+from strew.limits.backoff import Backoff
 from strew.protocol.publication import Publication
 from strew.settings.settings import Settings
 from strew.tasks import in_detached_thread
@@ -38,9 +43,9 @@ PUBLISH_WITHIN_S = 20.0
 """Time for the origin to announce the artifact to the tracker: at once, or 5 s after the last
 one."""
 
-PUBLISH_RETRY_S = 0.1
+PUBLISH_PAUSES = Backoff(0.1, 0.1)
 
-DATABASE_RETRY_S = 1.0
+DATABASE_PAUSES = Backoff(1.0, 1.0)
 
 _T = TypeVar("_T")
 
@@ -83,15 +88,12 @@ async def publish(
     present: Publication | None = None
     with contextlib.suppress(NotFoundError):
         present = await client.resolve(name)
-    is_kept = False
+    # even if the name exists: a tracker that lost its state knows names from nodes, not manifests
+    await until_accepted(partial(client.put_manifest, artifact, raw), out)
 
     async def attempt() -> PublishedName:
-        nonlocal is_kept
         requested_s = asyncio.get_running_loop().time()
         upload_s = min(requested_s - begun_s, UPLOAD_MAX_S) if begun_s is not None else 0.0
-        if not is_kept:  # even if the name exists: a tracker that lost its state knows names
-            await client.put_manifest(artifact, raw)  # from nodes, not manifests
-            is_kept = True
         if signatory is None:
             record = await client.publish(name, artifact, upload_s)
         else:
@@ -104,23 +106,20 @@ async def publish(
 async def until_accepted(attempt: Callable[[], Awaitable[_T]], out: Listener | None) -> _T:
     """The result of a change of names. It is tried for PUBLISH_WITHIN_S, and for as long as the
     tracker has no database. Raises UnavailableError."""
-    loop = asyncio.get_running_loop()
-    until_s = loop.time() + PUBLISH_WITHIN_S
     has_warned = False
-    while True:
-        requested_s = loop.time()
-        try:
-            return await attempt()
-        except DatabaseAwayError as error:
+
+    def on_error(error: StrewError) -> None:
+        nonlocal has_warned
+        if isinstance(error, DatabaseAwayError):
             if out is not None and not has_warned:
                 out.warn(f"waiting to publish: {error}")
             has_warned = True
-            until_s = loop.time() + PUBLISH_WITHIN_S
-            await asyncio.sleep(DATABASE_RETRY_S)
-        except UnavailableError:
-            if requested_s > until_s:
-                raise
-        await asyncio.sleep(PUBLISH_RETRY_S)
+            raise error  # PUBLISH_WITHIN_S begins anew when the database is back
+
+    with_database = partial(
+        retrying, attempt, NO_ANSWER, PUBLISH_WITHIN_S, pauses=PUBLISH_PAUSES, on_error=on_error
+    )
+    return await retrying(with_database, (DatabaseAwayError,), math.inf, pauses=DATABASE_PAUSES)
 
 
 async def keep_published(client: NodeClient, record: Publication, raw: bytes) -> None:
@@ -131,14 +130,19 @@ async def keep_published(client: NodeClient, record: Publication, raw: bytes) ->
         if (await client.resolve(name)).version >= record.version:
             return
     await client.put_manifest(artifact, raw)
-    for _ in range(int(PUBLISH_WITHIN_S / PUBLISH_RETRY_S)):
+
+    async def is_accepted() -> bool:
         try:
             await client.hand_in(name, record, ())
-            return
         except UnavailableError:
             if (await client.artifact(artifact)).held:
-                break  # other names were given there since
-        await asyncio.sleep(PUBLISH_RETRY_S)
+                return False  # other names were given there since
+            raise
+        return True
+
+    with contextlib.suppress(UnavailableError):
+        if await retrying(is_accepted, NO_ANSWER, PUBLISH_WITHIN_S, pauses=PUBLISH_PAUSES):
+            return
     try:
         await client.withdraw(name, draft=True)  # its last record, also if it is withdrawn
     except NotFoundError:

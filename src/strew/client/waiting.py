@@ -67,19 +67,26 @@ _TRACKER_PAUSES: Final = Backoff(0.05, 0.5)
 
 
 async def retrying(
-    request: Callable[[], Awaitable[_T]], errors: Errors = NO_ANSWER, within_s: float | None = None
+    request: Callable[[], Awaitable[_T]],
+    errors: Errors = NO_ANSWER,
+    within_s: float | None = None,
+    *,
+    pauses: Backoff = _TRACKER_PAUSES,
+    on_error: Callable[[StrewError], None] = lambda _: None,
 ) -> _T:
-    """The result of a request, which is repeated after these errors, by default for TRACKER_S."""
-    loop = asyncio.get_running_loop()
-    until_s, failures = loop.time() + (TRACKER_S if within_s is None else within_s), 0
+    """The result of a request, which is repeated after these errors, by default for TRACKER_S. Then
+    its last error is raised. `on_error` gets each of them first, and may raise to give up early."""
+    now = asyncio.get_running_loop().time
+    until_s, failures = now() + (TRACKER_S if within_s is None else within_s), 0
     while True:
         try:
             return await request()
-        except errors:
-            if loop.time() > until_s:
+        except errors as error:
+            on_error(error)
+            if now() > until_s:
                 raise
         failures += 1
-        await asyncio.sleep(_TRACKER_PAUSES.pause_s(failures))
+        await asyncio.sleep(pauses.pause_s(failures))
 
 
 async def poll(
