@@ -65,7 +65,7 @@ def test_followers_are_waited_for_and_nodes_that_join_later_are_not() -> None:
 def test_a_node_keeps_its_time_while_its_hook_runs() -> None:
     nodes = ExpectedNodes(NOW_S, NOW_S)
     nodes.update(report(node(1, "seeding", done_s=0.5), node(2)), NOW_S + 1.0)
-    nodes.update(report(node(1, reason="its command runs"), node(2, "seeding")), NOW_S + 2.0)
+    nodes.update(report(node(1, reason="its hook runs"), node(2, "seeding")), NOW_S + 2.0)
     first = next(iter(nodes.nodes))
     assert (first.done, first.node.done_s, first.node.reason) == (True, 0.5, "")
 

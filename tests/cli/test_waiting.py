@@ -82,12 +82,13 @@ def test_a_push_ends_when_its_name_means_something_else() -> None:
     assert "does not have it" not in done.err
 
 
-def test_a_machine_whose_command_failed_does_not_lack_the_files() -> None:
+def test_a_machine_whose_hook_failed_does_not_lack_the_files() -> None:
     early = stuck(1, state="failed", reason="its command exited with code 1")
     tracker = Tracker(early, Machine(2, layout="releases", command_error="no such unit"))
     done = tracker.run(*PUSH, "--wait")
     assert done.code == 8 and "2 of 2 machines failed to activate app:2" in done.err
     assert "not have it" not in done.err and "doctor" not in done.err
+    assert "its hook exited with code 1" in done.err and "its command" not in done.err
 
 
 def test_of_many_failed_machines_the_first_are_named() -> None:

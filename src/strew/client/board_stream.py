@@ -15,6 +15,7 @@ from strew.api.values import SwarmNode, SwarmReport
 from strew.client.waiting import FAILOVER, NO_ANSWER, retrying
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError, ProtocolError
+from strew.protocol.releases import reworded
 from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.series import Rates
 from strew.telemetry.view import BoardChange, BoardView, MachineRow, Totals
@@ -172,7 +173,7 @@ def _row(node: SwarmNode, zone_index: int) -> MachineRow:
         done_s=node.done_s,
         silent_s=node.heard_s,
         cause="paused" if node.state == "paused" else "failed" if node.state == "failed" else "",
-        why=node.reason,
+        why=reworded(node.reason),
         remedy="",
         received_bytes=node.received_bytes,
         received_origin_bytes=node.received_origin_bytes,

@@ -52,18 +52,18 @@ WAVE_LABEL = "wave"
 _POINTER = re.compile(rf"(?:{CURRENT}(?:\.([a-z0-9_-]+))?|{PREVIOUS})", re.ASCII)
 
 ReleaseState = Literal["running", "done", "failed"]
-"""State of the command that runs after an activation; `done` if there is none."""
+"""State of the hook that runs after an activation; `done` if there is none."""
 
 HOOK_FAILED = "its command "
 """How the reason of a failed node begins if it has the files, and its hook has failed. Released
-trackers recognise such a reason by these words."""
+trackers and commands recognise such a reason by these words. Users see it `reworded`."""
 
 LabelText = Annotated[str, msgspec.Meta(pattern=LABEL_PATTERN, max_length=64)]
 
 
 class Release(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """The active version of a NAME on a node. `version` is that of the record that activated it,
-    `line` the last line of its command's output."""
+    `line` the last line of its hook's output."""
 
     name: Annotated[str, msgspec.Meta(max_length=128)]
     tag: Annotated[str, msgspec.Meta(max_length=128)]
@@ -85,7 +85,7 @@ class Deployment(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """How a node installs versions, and which are active there. Release 0.1.0 does not report it:
     it always installs at once.
 
-    `replaced` are the last versions whose command ended only after another version had taken their
+    `replaced` are the last versions whose hook ended only after another version had taken their
     place. The history of their NAME takes the result from there."""
 
     layout: Annotated[str, msgspec.Meta(max_length=32)] = "flat"
@@ -111,6 +111,13 @@ class DeploymentChanged(Event, frozen=True, gc=False):
 
     deployment: Deployment
     urgent: bool = False
+
+
+def reworded(reason: str) -> str:
+    """A node's reason as users see it: a hook is called a hook, and not a command."""
+    if reason.startswith(HOOK_FAILED):
+        return f"its hook {reason.removeprefix(HOOK_FAILED)}"
+    return reason
 
 
 def number_of(peer: PeerId) -> int:

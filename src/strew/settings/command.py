@@ -33,10 +33,10 @@ def parse_command(text: str) -> HookCommand:
     pattern, line = found.groups() if found is not None else ("*", text)
     hint = "for example 'systemctl reload app'"
     if not line.strip():
-        raise UsageError("the command is empty", hint=hint)
+        raise UsageError("the hook is empty", hint=hint)
     wrong = _syntax_error(line)
     if wrong:
-        raise UsageError(f"{quoted(text)} is not a command: {wrong}", hint=hint)
+        raise UsageError(f"{quoted(text)} is not a valid hook: {wrong}", hint=hint)
     return HookCommand(parse_pattern(pattern), line)
 
 

@@ -14,7 +14,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from strew.protocol.releases import HOOK_FAILED
+from strew.protocol.releases import HOOK_FAILED, reworded
 from strew.telemetry.protocol import Downlink, SwarmTelemetry, Uplink, link_share
 from strew.telemetry.view import Cause, MachineState
 
@@ -184,10 +184,10 @@ def _works_alone(machine: Observation, telemetry: SwarmTelemetry) -> str:
 
 def parted(reason: str) -> tuple[str, str]:
     """Split a machine's message into cause and remedy, which is in parentheses at the end. The
-    output of a command is left as it is."""
+    output of a hook is left as it is."""
     text = reason.strip()
     if text.startswith(HOOK_FAILED):
-        return text, ""
+        return reworded(text), ""
     depth = 0
     for place in range(len(text) - 1, 0, -1):
         depth += (text[place] == ")") - (text[place] == "(")

@@ -29,7 +29,7 @@ from strew.protocol.prefetches import (
     layers_key,
 )
 from strew.protocol.publication import Publication, named_s
-from strew.protocol.releases import Deployment, is_pointer
+from strew.protocol.releases import Deployment, is_pointer, reworded
 from strew.telemetry.board import Board
 from strew.telemetry.progress import Facts, superseded_in
 from strew.telemetry.rows import CountedState, MachineAnnounce, Row, rounded
@@ -90,7 +90,7 @@ def node_report(record: NodeRecord, now: float) -> NodeReport:
         manifest_format=record.manifest_format,
         deployment=record.deployment,
         machine=record.machine,
-        trouble=next((held.reason or held.state for held in troubles), ""),
+        trouble=next((reworded(held.reason) or held.state for held in troubles), ""),
     )
 
 

@@ -52,6 +52,7 @@ from strew.protocol.releases import (
     DeploymentChanged,
     Release,
     ReleaseState,
+    reworded,
 )
 from strew.settings.command import SHELL, HookCommand, command_for
 from strew.settings.settings import Settings
@@ -225,7 +226,7 @@ class Hooks:
             if not ended.version:
                 self._ended[place] = _for_record(ended, installed.pushed)
             state: ReleaseState = "failed" if ended.problem else "done"
-            self._report(place, installed, state, _failure_text(ended), urgent=urgent)
+            self._report(place, installed, state, reworded(_failure_text(ended)), urgent=urgent)
             if ended.problem:
                 self._tell(record, "failed", _failure_text(ended))
             else:
@@ -235,7 +236,7 @@ class Hooks:
             self._driver.tell(StateChanged(ended.artifact, "seeding"))  # it is not here any more
         self._due[place] = installed
         self._report(place, installed, "running")
-        self._tell(record, "fetching", "its command runs")
+        self._tell(record, "fetching", "its hook runs")
         if place not in self._running:
             self._running.add(place)
             self._driver.spawn(self._run(place))
@@ -331,7 +332,7 @@ class Hooks:
     def _finish(self, place: str, installed: Installed, ended: Ended) -> None:
         """Report the result of a command."""
         if ended.problem:
-            self._report(place, installed, "failed", _failure_text(ended))
+            self._report(place, installed, "failed", reworded(_failure_text(ended)))
             self._tell(installed.record, "failed", _failure_text(ended))
             return
         self.on_success(installed.name.name, installed.artifact)

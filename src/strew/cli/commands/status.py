@@ -39,6 +39,7 @@ from strew.content.reference import Reference
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name, is_mirror_pattern
 from strew.protocol.publication import Publication
+from strew.protocol.releases import reworded
 from strew.settings.quantity import format_duration, format_rate, format_size
 from strew.telemetry.traffic import link_rates
 from strew.telemetry.view import MachineRow
@@ -295,7 +296,7 @@ def _swarm(
 
 def _row(node: SwarmNode, chunk_count: int, machine: MachineRow | None) -> tuple[str, ...]:
     share = node.have_chunks / chunk_count if chunk_count else float(node.state == "seeding")
-    why = node.reason
+    why = reworded(node.reason)
     state: str = "origin" if node.origin else node.state
     if machine is not None and machine.cause:
         why = f"{word_of(machine)}: {reason_of(machine)}"
