@@ -6,7 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.kept import KEPT
+from strew.client.download_folder import Turn, place_for
+from strew.client.kept import KEPT, leftovers
+from strew.content.digest import ArtifactId
+from strew.store.disk import DiskStore
+from tests.agent.test_fetches import settings_in
 from tests.cli.processes import Running, call, environment, run
 from tests.machines import Fleet
 
@@ -104,3 +108,29 @@ def test_gc_deletes_only_what_commands_made(name: str, tmp_path: Path, env: dict
     assert deleted("--dry-run") == deleted() == [key, f"{key}.0123abcd"]
     assert deleted() == []
     assert sorted(path.name for path in folder.iterdir()) == ["cd" * 16, "notes.txt"]
+
+
+def test_gc_deletes_the_store_of_an_interrupted_download_only(
+    tmp_path: Path, env: dict[str, str]
+) -> None:
+    place = place_for(settings_in(tmp_path / "data"), None, ArtifactId("blake3:" + "ab" * 32))
+    assert place is not None
+    turn, store = Turn(place.with_name(f"{place.name}.lock")), DiskStore(place)
+    (place / "content").write_bytes(SECRET)
+    (place.parent / f"mine-{'ab' * 8}").mkdir()
+
+    def stays() -> bool:
+        result = call("gc", "--data", "data", "--json", env=env, cwd=tmp_path).final
+        (entry,) = result["leftovers_kept" if place.exists() else "leftovers"]
+        assert entry["path"] == str(place) and entry["size_bytes"] >= len(SECRET)
+        return place.exists()
+
+    assert stays(), "a process has the store open"
+    store.close()
+    (listed,) = (found for found in leftovers([tmp_path / "data"]) if found.path == place)
+    assert turn.begin() and stays(), "a command is about to open it"
+    listed.delete()
+    assert place.exists(), "it began after the store was listed"
+    turn.end()
+    assert not stays()
+    assert [path.name for path in place.parent.iterdir()] == [f"mine-{'ab' * 8}"]

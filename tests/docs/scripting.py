@@ -28,6 +28,7 @@ RARE = listing.read(f"""\
 strew activate --json: pause.seconds pause.wave {_AWAY}
   result.waves[].failed[].address result.waves[].failed[].node result.waves[].failed[].why
 strew gc --json: result.leftovers[].path result.leftovers[].size_bytes result.leftovers[].what
+  result.leftovers_kept[].path result.leftovers_kept[].size_bytes result.leftovers_kept[].what
 strew node --json: failed.artifact failed.code failed.hint failed.message failed.reference
   leaving.chunks
 strew push --json: result.missing[].address result.missing[].cause result.missing[].name

@@ -40,8 +40,9 @@ app = command_app(
     "no longer published, until the rest fits; what came through mirrors goes first. "
     "Installed and published files are never deleted. A running node or serve does this by "
     "itself: this command then only lists.\n\n"
-    "Without ids, it also deletes what 'strew cp', share and push have kept of their sources, the "
-    "parts of interrupted downloads, and the temporary folders of killed commands.",
+    "Without ids, it also deletes what commands and Python programs have left, unless they still "
+    "use it: what 'strew cp', share and push have kept of their sources, interrupted downloads, "
+    "the files of strew.wait_for, and the temporary folders of killed commands.",
 )
 
 ARTIFACTS_MAX = 1000
@@ -84,12 +85,13 @@ def gc(
     problem = unreadable_unit(found)
     folders = [] if problem else data_folders(found)
     of_commands = own_configuration("client", file, store).settings.data
-    unused = [] if artifacts else leftovers(filter(None, (of_commands, *folders)))
+    left_over = [] if artifacts else leftovers(filter(None, (of_commands, *folders)))
+    unused = [leftover for leftover in left_over if leftover.remove]
     limit_bytes = read_flag("--limit", limit, parse_size, found.settings.store_limit_bytes)
     named = {_artifact(text) for text in artifacts[:ARTIFACTS_MAX]}
     surveys = [StoreInspection(folder) for folder in folders]
     if surveys and found.origins["data"].source is not Precedence.DEFAULT:
-        _require_data_folder(surveys[0], unused)
+        _require_data_folder(surveys[0], left_over)
     if not problem:
         _require_stored(named, surveys)
     gone: list[IndexRow] = []
@@ -131,7 +133,7 @@ def gc(
     if not dry_run:
         for leftover in unused:
             leftover.delete()
-    _print(gone, kept, mirrored, unused, out)
+    _print(gone, kept, mirrored, left_over, out)
     if problem:  # only now, so that a user's own leftovers are deleted on such a machine too
         raise ConfigurationError(problem, hint="or name a folder with --data")
     verb = "would be freed" if dry_run else "freed"
@@ -145,6 +147,7 @@ def gc(
         mirrored_freed_bytes=mirrored.freed_bytes,
         mirrored_kept_bytes=mirrored.kept_bytes,
         leftovers=list(map(_leftover_facts, unused)),
+        leftovers_kept=[_leftover_facts(leftover) for leftover in left_over if not leftover.remove],
     )
 
 
@@ -156,13 +159,13 @@ def _require_stored(named: set[ArtifactId], surveys: list[StoreInspection]) -> N
         )
 
 
-def _require_data_folder(survey: StoreInspection, unused: list[Leftover]) -> None:
+def _require_data_folder(survey: StoreInspection, left_over: list[Leftover]) -> None:
     """Raises NotFoundError if neither a node nor a command has used the folder."""
     folder = survey.folder.resolve()
     if not (
         survey.exists
-        or any((folder / name).is_dir() for name in KEPT)
-        or any(leftover.path.parent == folder for leftover in unused)
+        or any((folder / name).is_dir() for name in (*KEPT, "fetch", "files"))
+        or any(folder in leftover.path.parents for leftover in left_over)
         or (folder / unfinished.FOLDER).is_dir()
     ):
         raise NotFoundError(f"no store in {str(survey.folder)!r}", hint="check --data")
@@ -216,7 +219,7 @@ def _print(
     gone: list[IndexRow],
     kept: list[Kept],
     mirrored: Mirrored,
-    unused: list[Leftover],
+    left_over: list[Leftover],
     out: Output,
 ) -> None:
     rows: list[tuple[str, ...]] = [
@@ -230,8 +233,8 @@ def _print(
         if size_bytes:
             rows.append(("(from mirrors)", format_size(size_bytes), what, ""))
     rows += [
-        (str(path), format_size(size_bytes), f"deleted: {what}", "")
-        for path, size_bytes, what in unused
+        (str(path), format_size(size_bytes), f"{'deleted' if remove else 'stays'}: {what}", "")
+        for path, size_bytes, what, remove in left_over
     ]
     if rows:
         for line in table([("NAME", "SIZE", "WHAT", "ARTIFACT"), *rows], right=frozenset({1})):
