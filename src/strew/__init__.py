@@ -4,6 +4,9 @@ The public API is what `__all__` lists here and in `strew.aio`, `list`, `strew.f
 the protocol `strew://` of fsspec; see docs/python.md. **All other modules and names are internal**,
 and change without notice. `list` is not in `__all__`, as `import *` would replace Python's own.
 
+Each function documents the errors that are its own, and `Options` those that any call can raise.
+Errors of strew are subclasses of `StrewError`.
+
 Names are imported when they are first used: every command imports this module.
 """
 

@@ -1,6 +1,16 @@
-"""The functions of `strew` for asyncio, with the same arguments. A cancelled call ends once it has
-cleaned up. `progress` is called in the caller's event loop, and may be a coroutine function.
-`list` is not in `__all__`, as `import *` would replace Python's own."""
+"""The functions of `strew` for asyncio, with the same arguments, results and errors.
+
+They share their documentation with the blocking functions. In its examples, await each call, and
+write `async with` for `open`, `share` and `sharing`:
+
+    >>> async def versions() -> int:
+    ...     return len(await strew.aio.list("model:*"))
+    >>> asyncio.run(versions())
+    1
+
+A cancelled call ends once it has cleaned up. `progress` is called in the caller's event loop, and
+may be a coroutine function. `list` is not in `__all__`, as `import *` would replace Python's own.
+"""
 
 from collections.abc import Generator
 from typing import Any, Unpack
@@ -53,5 +63,22 @@ class _Opening:
 def open(
     ref: str, path: StrPath = "", *, timeout: float | None = None, **options: Unpack[Options]
 ) -> _Opening:
-    """`strew.open` for `async with`, or to be awaited."""
+    """Open a file as `strew.open` does, for `async with` or to be awaited.
+
+    Args:
+        ref, path, timeout, **options: As for `strew.open`.
+
+    Returns:
+        An `AsyncFile`, whose `read`, `seek`, `tell` and `close` are awaited.
+
+    Raises:
+        StrewError: Whatever `strew.open` raises.
+
+    Example:
+        >>> async def head() -> bytes:
+        ...     async with strew.aio.open("model:1/weights.bin") as file:
+        ...         return await file.read(4)
+        >>> asyncio.run(head())
+        b'0123'
+    """
     return _Opening(file.open(ref, path, timeout=timeout, **options))

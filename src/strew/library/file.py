@@ -284,10 +284,30 @@ async def _read_model(settings: Settings, ref: str, out: Reporter, limit: Deadli
 def open(
     ref: str, path: StrPath = "", *, timeout: float | None = None, **options: Unpack[Options]
 ) -> Operation[File]:
-    """Open a file of an artifact for reading: binary, buffered and seekable. `path` is relative to
-    the published folder, and can be left out for a single file, or if `ref` is NAME:TAG/PATH.
-    `timeout` is for opening.
+    """Open one file of a version for reading, without downloading it.
 
     It is read from the disk if it is on this machine. Otherwise only the chunks that are read are
-    fetched and verified: from the machine's node, as they arrive there, or from other nodes."""
+    fetched and verified: from the machine's node, as they arrive there, or from other nodes.
+
+    Args:
+        ref: NAME:TAG, an id, a strew:// link or an hf:// model. "/PATH" may follow it.
+        path: The file's path in the published folder. Leave it out if the version is a single file,
+            or if `ref` has the path.
+        timeout: Seconds until opening raises DeadlineExceededError. It does not limit reads.
+        **options: Settings; see `strew.Options`. `rate_down` and the setting `site-rate` limit what
+            is fetched. A read `token` is enough, without the fleet key.
+
+    Returns:
+        A `File`, which is binary, buffered and seekable.
+
+    Raises:
+        NotFoundError: The version is not published, or has no such file.
+        IsADirectoryError: The path is a folder. The error is a UsageError too.
+
+    Example:
+        >>> with strew.open("model:1", "weights.bin", rate_down="100Mbit") as file:
+        ...     position = file.seek(-4, 2)
+        ...     file.read()
+        b'6789'
+    """
     return _opening(settings_of(options), ref, os.fspath(path), timeout)

@@ -76,13 +76,37 @@ def get(
     timeout: float | None = None,
     **options: Unpack[Options],
 ) -> Operation[Fetched]:
-    """Download NAME:TAG, an id, a strew:// link or an hf:// model, as `strew get REF -o INTO` does.
+    """Download a file or a folder, as `strew get REF -o INTO` does.
 
-    A folder becomes `into`. A file does too, unless that is an existing folder. If `into` ends with
-    a slash, both go inside it. Files appear once all are verified. After a call that fails or is
-    cancelled, the next one resumes; if the files are there, it returns without reading them.
-    Your other files in a folder stay, and those of another name, id or ticket are kept aside unless
-    you `replace` them. `include` and `exclude` select files, each by one pattern or several."""
+    Files appear once all are verified, and your other files in a folder stay. After a call that
+    fails or is cancelled, the next one resumes. If the files are there, they are not read again.
+
+    Args:
+        ref: NAME:TAG, an id, a strew:// link, an hf:// model, or a ticket of `share`.
+        into: The path that the file or folder gets. A file goes inside it if it is an existing
+            folder, and both do if it ends with a slash. The default is "./".
+        include: One pattern or several, such as "*.json". Only files that match are taken.
+        exclude: Patterns of files to leave out, even if they are included.
+        replace: Whether to replace the files of another name, id or ticket at the target.
+            Otherwise they are kept aside.
+        hf_cache: Whether to arrange an hf:// model as Hugging Face's clients keep it.
+        progress: A function that is called with each `Progress`.
+        timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
+        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+
+    Returns:
+        A `Fetched`, which works as a path.
+
+    Raises:
+        NotFoundError: The version is not published, or the patterns select no file.
+        IntegrityError: Its signature is not trusted, or peers send only wrong chunks.
+        DiskError: The files cannot be written.
+
+    Example:
+        >>> folder = strew.get("model:1", "config", include="*.json")
+        >>> [file.name for file in folder.path.iterdir()]
+        ['config.json']
+    """
     selection = Selection.of(include, exclude)
     request = Get(reference=ref, replace=replace, hf_cache=hf_cache, selection=selection)
     fetched = fetching(request, into, options)
@@ -144,17 +168,49 @@ def push(
     timeout: float | None = None,
     **options: Unpack[Options],
 ) -> Operation[Pushed]:
-    """Publish a file, a folder, an address or a stored artifact as NAME:TAG. The keywords are the
-    flags of `strew push`.
+    """Publish a file or a folder, as `strew push` does.
 
-    `wait` returns once all nodes that follow the name have it, `expect` once so many have. Both
-    raise PartialError otherwise. With `stage` they keep it for `activate`. An image (oci://) is
-    fetched by the mirrors of `zone` and `wave`, by default by all. With `background` the transfer
-    yields to other traffic.
+    Args:
+        path: A path, an address (https://, s3://, hf://, oci://), or the id of a stored artifact.
+        name: NAME:TAG to publish it under. The default is its file name with the tag "latest".
+        include: One pattern or several, such as "*.json". Only files that match are published.
+        exclude: Patterns of files to leave out, even if they are included.
+        wait: Whether to wait until all nodes that follow the name have the version.
+        expect: A number of nodes to wait for.
+        fail_if_away: Whether to fail if a machine that follows the name is away.
+        stage: Whether only to put the version on the machines, for `activate`.
+        background: Whether the transfer yields to other traffic between sites, and to other pushes.
+        base: The path of the version that the origin has, to upload only a patch against it. The
+            default is a copy of the last push of NAME, if that was packed.
+        digest: The expected digest of an https:// file, as "sha256:HEX".
+        hf_cache: Whether to publish an hf:// model in the layout of Hugging Face's cache.
+        file_name: The name on the machines for the file or folder at an address.
+        wave: The machines that fetch an oci:// image: a label such as "canary", or a share such as
+            "10%". The option `zone` limits them to a zone. By default all mirrors fetch it.
+        times: "keep" to publish modification times, or one date for all files, such as
+            "2026-01-31". By default files get the time at which they arrive.
+        keep_owners: Whether to publish owners, set-uid bits, capabilities and extended attributes.
+        follow_links: Whether to publish what symbolic links lead to, instead of the links.
+        any_name: Whether to accept file names with control characters or invalid UTF-8.
+        progress: A function that is called with each `Progress`.
+        timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
+        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
 
-    `pack` is "auto", "always" or "never": whether chunks travel compressed or as patches. `base` is
-    the path of the version that the origin has, to upload only a patch against it; by default that
-    is a copy of the last push of NAME."""
+    Returns:
+        A `Pushed`. It counts nodes only with `wait` or `expect`.
+
+    Raises:
+        PartialError: The version is published, but awaited nodes did not get it, or a hook failed.
+        NotFoundError: The source does not exist, or the patterns select no file.
+        InputChangedError: A file was modified while it was read.
+        IntegrityError: The file does not have the `digest`.
+        ConfigurationError: With `stage`, a machine would install the version at once.
+
+    Example:
+        >>> pushed = strew.push("build", "app:1.1", exclude="*.log", wait=True, timeout=600)
+        >>> pushed.reference, pushed.nodes_done
+        ('app:1.1', 1)
+    """
     settings = settings_of(options)
     source = os.fspath(path)
     if name is not None:
@@ -198,9 +254,33 @@ def activate(
     timeout: float | None = None,
     **options: Unpack[Options],
 ) -> Operation[Activated]:
-    """Make a staged version the active one, as `strew activate` does: in `waves` such as
-    ["canary", "10%", "100%"], `pause` seconds apart. Raises PartialError if a wave fails; with
-    `rollback_on_failure` the earlier version is activated again first."""
+    """Make a staged version the active one, as `strew activate` does.
+
+    Args:
+        ref: NAME:TAG of a published version.
+        waves: The groups of machines that activate it in turn, each a label or a share of all, such
+            as ["canary", "10%", "100%"].
+        pause: The time between two waves, in seconds or as a text such as "5m".
+        quorum: The share or number of machines that must have the version on disk.
+        max_failed: The share or number of machines of a wave that may fail.
+        rollback_on_failure: Whether to activate the earlier version again if a wave fails.
+        fail_if_away: Whether to fail if a machine that follows the name is away.
+        timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
+        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+
+    Returns:
+        An `Activated`, with the result of each wave.
+
+    Raises:
+        PartialError: Too few machines have the version, or a wave failed, even if it was rolled
+            back.
+        NotFoundError: The version is not published.
+
+    Example:
+        >>> staged = strew.push("build", "app:2.0", stage=True, wait=True)
+        >>> strew.activate("app:2.0", waves=["canary", "100%"], rollback_on_failure=True).complete
+        True
+    """
     ref, settings = name_meant(ref, settings_of(options))
     request = Activate(
         name=parse_name(ref),
@@ -222,7 +302,25 @@ def activate(
 def status(
     ref: str, *, trackerless: bool = False, timeout: float | None = None, **options: Unpack[Options]
 ) -> Operation[Status]:
-    """How far each machine is with an artifact, as `strew status REF` shows it."""
+    """Report how far each machine is with a version, as `strew status REF` does.
+
+    Args:
+        ref: NAME:TAG, an id, a strew:// link, or an oci:// image.
+        trackerless: Whether to use the nodes' gossip instead of the tracker's records.
+        timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
+        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+
+    Returns:
+        A `Status`, with a `NodeStatus` for each machine.
+
+    Raises:
+        NotFoundError: The version is not published.
+
+    Example:
+        >>> state = strew.status("app:1.0")
+        >>> print(f"{state.done} of {state.total} machines have it")
+        1 of 1 machines have it
+    """
     settings = settings_of(options)
 
     async def ask(text: str, own: Settings) -> Status:
@@ -248,11 +346,30 @@ def wait_for(
     timeout: float | None = None,
     **options: Unpack[Options],
 ) -> Operation[Arrived]:
-    """Wait until a name is published and this machine has it, and return a path that keeps this
-    version. It comes from this machine's node, or is downloaded if none follows the name.
+    """Wait until a version is published and this machine has it, and hold its files.
 
-    Of the names that match a pattern such as `policy:*`, the one that was published last counts.
-    `after` waits for a later version than an earlier result, or for another one than an id."""
+    They come from this machine's node, or are downloaded if no node here follows the name.
+
+    Args:
+        ref: NAME:TAG, or a pattern such as "policy:*". Of the versions that match, the one that was
+            published last counts.
+        after: An earlier result, to wait for a later version; or an id, to wait for another one.
+        progress: A function that is called with each `Progress`.
+        timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
+        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+
+    Returns:
+        An `Arrived`. It is a path, whose files stay as they are until its `with` block ends.
+
+    Raises:
+        IntegrityError: The version's signature is not trusted.
+        DiskError: The files cannot be written.
+
+    Example:
+        >>> with strew.wait_for("model:*", timeout=600) as model:
+        ...     print(model.reference, (model / "weights.bin").read_bytes())
+        model:1 b'0123456789'
+    """
     settings, pattern = settings_of(options), ""
     if "*" in ref:
         pattern, settings = pattern_meant(ref, settings)
@@ -297,7 +414,23 @@ def _loadable(root: Path) -> Path:
 def list_names(
     pattern: str = "*", *, timeout: float | None = None, **options: Unpack[Options]
 ) -> Operation[list[Published]]:
-    """The published names that match a pattern such as `ckpt:*`, the oldest first."""
+    """List the published versions.
+
+    Args:
+        pattern: A pattern of NAME:TAG, such as "ckpt:*". The default matches all.
+        timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
+        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+
+    Returns:
+        A list of `Published`, the oldest first. It is empty if nothing matches.
+
+    Raises:
+        UnavailableError: No tracker answers.
+
+    Example:
+        >>> [version.reference for version in strew.list("model:*")]
+        ['model:1']
+    """
     pattern, settings = pattern_meant(pattern, settings_of(options))
 
     async def ask() -> list[Published]:
@@ -311,8 +444,26 @@ def list_names(
 def remove(
     ref: str, *, timeout: float | None = None, **options: Unpack[Options]
 ) -> Operation[Published]:
-    """Withdraw NAME:TAG and delete its files on all machines, as `strew rm` does, and return what
-    it was. Files stay if they have another name. Raises NotFoundError if it is not published."""
+    """Remove a version, and delete its files on all machines, as `strew rm` does.
+
+    Files stay if another version has them too.
+
+    Args:
+        ref: NAME:TAG of the version.
+        timeout: Seconds until the call raises DeadlineExceededError. None sets no limit.
+        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+
+    Returns:
+        A `Published`, which says what the version was.
+
+    Raises:
+        NotFoundError: The version is not published.
+
+    Example:
+        >>> pushed = strew.push("build", "trial:1")
+        >>> strew.remove("trial:1").artifact == pushed.artifact
+        True
+    """
     ref, settings = name_meant(ref, settings_of(options))
     name = parse_name(ref)
 

@@ -15,9 +15,35 @@ StrPath = str | os.PathLike[str]
 
 
 class Options(TypedDict, total=False):
-    """Written as for the flags of the same names. They take precedence over STREW_... variables and
-    the settings file. Rates may be numbers, in bytes per second. `pack` is "auto", "always" or
-    "never": whether chunks travel compressed or as patches."""
+    """The settings that every function takes as keywords.
+
+    They are written as the flags of the same names, and win over STREW_... variables and the
+    settings file. Rates may also be numbers, in bytes per second.
+
+    Args:
+        at: HOST:PORT of the tracker, or several, of which the first that answers is used. The
+            default is 127.0.0.1:7300, or else this machine's node.
+        fleet_key: The fleet's secret: its 64 hex digits, a file with them, or a `FleetKey`.
+        token: A token to publish or to read, or a file with it.
+        trust: The public keys of trusted publishers, each "ed25519:KEY" or "ed25519:KEY=PATTERN".
+        sign_with: The file of a private key that signs what is published.
+        name_life: How long such a signature is valid, in seconds or as a text such as "365d".
+        rate: The limit for uploads and for downloads, such as "100Mbit", or a timetable.
+        rate_up, rate_down: The limit for one direction.
+        pack: "auto", "always" or "never": whether chunks travel compressed or as patches.
+        data: The data folder.
+        zone: Where this machine is, such as "eu/fra/rack7".
+        profile: "shared-key" or "strict".
+        tls_ca, tls_cert, tls_key: In profile strict, the files of the fleet's CA, of the user's
+            certificate, and of its private key.
+        config: The settings file.
+
+    Raises:
+        TypeError: A function is given an unknown keyword.
+        UsageError, ConfigurationError: An argument or a setting is invalid.
+        UnavailableError: With these settings, no tracker or peer can be reached.
+        DeniedError: The fleet key, the token or the certificate is refused.
+    """
 
     at: str | Sequence[str] | None
     fleet_key: StrPath | FleetKey | None

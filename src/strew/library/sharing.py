@@ -105,12 +105,31 @@ def share(
     timeout: float | None = None,
     **options: Unpack[Options],
 ) -> Serving[str]:
-    """Serve a file, a folder or what is at an address during a `with` block, as `strew share` does.
-    The block gets the ticket, a secret string for `get` and `sharing` on any machine.
+    """Serve a file or a folder without a fleet during a `with` block, as `strew share` does.
 
-    `listen` is an address or a port such as ":7311"; by default any free port. Leaving the block
-    raises InputChangedError if the files were modified while machines fetched them. `base` is the
-    path of the version that the machines have, to send them patches."""
+    Args:
+        path: A path, or an address (https://, s3://, hf://).
+        listen: An address, or a port such as ":7311". The default is any free port.
+        tls: Whether the files travel encrypted. They are verified either way.
+        base: The path of the version that the machines have, to send them patches.
+        include, exclude, times, follow_links, any_name: As for `push`.
+        progress, timeout: As for `push`. They apply to entering the block.
+        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+
+    Returns:
+        A context manager for `with` or `async with`. It gives the ticket, a secret string for `get`
+        and `sharing` on any machine.
+
+    Raises:
+        NotFoundError: The source does not exist, or the patterns select no file.
+        InputChangedError: On leaving the block, if files were modified while machines fetched them.
+
+    Example:
+        >>> with strew.share("build", listen="127.0.0.1") as ticket:
+        ...     copy = strew.get(ticket, "copy")  # usually on another machine
+        >>> (copy.path / "index.html").read_text()
+        'hello'
+    """
     from strew.client.tickets.share import Share, shared  # a node takes long to import
 
     settings, source = settings_of(options), os.fspath(path)
@@ -152,8 +171,27 @@ def sharing(
     timeout: float | None = None,
     **options: Unpack[Options],
 ) -> Serving[Fetched]:
-    """Download a ticket or a name as `get` does, and serve it to other machines during a `with`
-    block. Machines that come later then fetch it from this one too."""
+    """Download as `get` does, and serve the files to other machines during a `with` block.
+
+    Machines that come later then fetch them from this one too.
+
+    Args:
+        ref: A ticket of `share`, NAME:TAG, an id or a strew:// link.
+        into, include, exclude, replace: As for `get`.
+        progress, timeout: As for `get`. They apply to entering the block.
+        **options: Settings such as `at` and `fleet_key`; see `strew.Options`.
+
+    Returns:
+        A context manager for `with` or `async with`. It gives a `Fetched`, which works as a path.
+
+    Raises:
+        StrewError: On entering the block, whatever `get` raises.
+
+    Example:
+        >>> with strew.sharing("model:1", "model") as model:
+        ...     (model.path / "weights.bin").read_bytes()
+        b'0123456789'
+    """
     selection = Selection.of(include, exclude)
     request = Get(reference=ref, replace=replace, selection=selection, stays=True)
     return Serving(fetching(request, into, options), progress, timeout)
