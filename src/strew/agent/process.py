@@ -487,13 +487,15 @@ class Process:
             self.repairs,
             self.retention,
         )
+        reading = self.artifacts.readers.reading
+        files = FileHandlers(self.store, self.buckets.up, self.key, self.streams.arrival, reading)
         catalogue = tracker.state.manifest if tracker is not None else None
         handlers |= {
             **by_gossip.gossip_handlers(),
             **HealthHandlers(registries, self._is_started, self.readings.refresh).handlers(),
             **NodeHandlers(node, gate).handlers(),
             **TransferHandlers(transfers, gate).handlers(),
-            **FileHandlers(self.store, self.buckets.up, self.key, self.streams.arrival).handlers(),
+            **files.handlers(),
             **ContentHandlers(self.store, fleet, catalogue).handlers(),
             **pages,
         }

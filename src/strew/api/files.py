@@ -4,6 +4,7 @@ The token is the artifact's read token, in the query (`token`, as `strew show RE
 or as a bearer; a node's token opens everything: the gate checks it (strew.security.access.routes).
 A part that is not here yet is answered with 503 and Retry-After. The Python API also asks
 for whole chunks, and for the place of a file on the disk: see CHUNK and PLACE in strew.api.values.
+What is being read is held, so that the next push does not cut a download.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import asyncio
 import contextlib
 import os
 import re
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from typing import NamedTuple
 from urllib.parse import quote
 
@@ -63,8 +64,11 @@ class FileHandlers:
         uplink: ByteRate,
         key: FleetKey,
         arrival: Callable[[ArtifactId, int], Awaitable[None]],
+        reading: Callable[[ArtifactId, str, float], contextlib.AbstractContextManager[None]],
     ) -> None:
-        """`arrival` waits for the byte at an offset of a running download."""
+        """`arrival` waits for the byte at an offset of a running download. `reading` holds an
+        artifact for a response to an address, and is told which share of it that has."""
+        self._reading = reading
         self._key = key
         self._arrival = arrival
         self._store = store
@@ -106,16 +110,29 @@ class FileHandlers:
         if not self._here(artifact, manifest, pieces):
             raise _not_here()
         response.content_length = end - first
-        if response.status == 416:
-            response.content_length = 0
-        await response.prepare(request)
-        if request.method != "HEAD" and response.status != 416:
+        await self._respond(request, response, manifest, pieces)
+        return response
+
+    async def _respond(
+        self,
+        request: web.Request,
+        response: web.StreamResponse,
+        manifest: Manifest,
+        pieces: list[tuple[int | None, int]],
+    ) -> None:
+        """Send the headers, and these pieces of the artifact's stream while it is held."""
+        if request.method == hdrs.METH_HEAD:
+            await response.prepare(request)
+            return
+        data_bytes = sum(length for offset, length in pieces if offset is not None)
+        share = data_bytes / manifest.size_bytes if manifest.size_bytes else 1.0
+        with self._reading(manifest.id, str(request.remote), share):
+            await response.prepare(request)
             for offset, length in pieces:
                 if offset is None:
-                    await self._send_zeros(response, length)
+                    await self._send_zeros(request, response, length)
                 else:
-                    await self._send(request, response, artifact, manifest, offset, length)
-        return response
+                    await self._send(request, response, manifest, offset, length)
 
     async def _chunk(self, request: web.Request, manifest: Manifest) -> web.StreamResponse:
         text, artifact = request.query[CHUNK], manifest.id
@@ -134,9 +151,7 @@ class FileHandlers:
         self._store.reader(artifact, index).close()  # a damaged chunk is refused before the headers
         response = web.StreamResponse(headers=_BINARY)
         response.content_length = length
-        await response.prepare(request)
-        if request.method != hdrs.METH_HEAD:
-            await self._send(request, response, artifact, manifest, offset, length)
+        await self._respond(request, response, manifest, [(offset, length)])
         return response
 
     def _place(self, manifest: Manifest, path: str) -> str:
@@ -186,12 +201,15 @@ class FileHandlers:
             for index in manifest.chunks_of(offset, length)
         )
 
-    async def _send_zeros(self, response: web.StreamResponse, length: int) -> None:
+    async def _send_zeros(
+        self, request: web.Request, response: web.StreamResponse, length: int
+    ) -> None:
         """Send a hole of a sparse file."""
         while length > 0:
             await _turn(self._uplink)
             part = min(length, WRITE_BYTES)
-            await response.write(bytes(part))
+            async with _unless_stalled(request):
+                await response.write(bytes(part))
             self._uplink.take(part)
             length -= part
 
@@ -199,7 +217,6 @@ class FileHandlers:
         self,
         request: web.Request,
         response: web.StreamResponse,
-        artifact: ArtifactId,
         manifest: Manifest,
         offset: int,
         length: int,
@@ -213,21 +230,17 @@ class FileHandlers:
             begin = manifest.offset(index)
             low = max(offset - begin, 0)
             high = min(offset + length - begin, manifest.length(index))
-            with self._store.reader(artifact, index) as reader:
+            with self._store.reader(manifest.id, index) as reader:
                 for fd, file_offset, count in _cut(reader.spans, low, high):
                     done = 0
                     while done < count:
                         await _turn(bucket)
                         limit = bucket.quantum_bytes if bucket.limited else SEND_BYTES_MAX
                         part = min(count - done, limit)
-                        try:
-                            async with asyncio.timeout(PART_WITHIN_S):
-                                sent = await _send_part(
-                                    transport, response, fd, file_offset + done, part
-                                )
-                        except TimeoutError:
-                            transport.abort()
-                            raise ConnectionResetError("the client stopped reading") from None
+                        async with _unless_stalled(request):
+                            sent = await _send_part(
+                                transport, response, fd, file_offset + done, part
+                            )
                         if sent == 0:
                             raise ConnectionResetError("the file became shorter")
                         bucket.take(sent)
@@ -253,6 +266,18 @@ def _not_here() -> HttpRefusal:
 def _is_local(request: web.Request) -> bool:
     reached = request.get_extra_info("sockname")
     return reached is not None and is_same_machine(str(request.remote), reached[0])
+
+
+@contextlib.asynccontextmanager
+async def _unless_stalled(request: web.Request) -> AsyncIterator[None]:
+    """Disconnect a client that does not take a part in time, and raise ConnectionResetError."""
+    try:
+        async with asyncio.timeout(PART_WITHIN_S):
+            yield
+    except TimeoutError:
+        if request.transport is not None:
+            request.transport.abort()
+        raise ConnectionResetError("the client stopped reading") from None
 
 
 async def _send_part(

@@ -88,7 +88,7 @@ class CopyLost(Struct, frozen=True):
 class DeletionWanted(Struct, frozen=True):
     """Delete the artifact, unless it is held or has changed since the store was read at `seen_s`.
 
-    `standing` are the holds that the name index and the swarm have on it at this moment."""
+    `standing` are the holds that names, peers and readers over HTTP have on it at this moment."""
 
     seen_s: float
     standing: frozenset[HoldKind] = frozenset()

@@ -2,8 +2,8 @@
 
 Whoever wants an artifact gone has read the store earlier, so its reasons may be stale. Therefore
 the artifact's state machine decides: it refuses if anything holds the artifact, or if the artifact
-has changed since. The holds of names and peers are read in the same step. While the files are
-deleted, new wishes wait.
+has changed since. The holds of names, peers and readers over HTTP are read in the same step. While
+the files are deleted, new wishes wait.
 """
 
 from __future__ import annotations
@@ -36,6 +36,9 @@ AT_ONCE = 4
 
 CACHE_HOLDS = (HoldKind.CACHE, HoldKind.READING, HoldKind.PROGRAM)
 """The holds on a cached artifact, which give way when it is damaged or a release needs its room."""
+
+_DOWNLOADERS = (HoldKind.PEER, HoldKind.PROGRAM)
+"""Those that download an artifact from this machine: in its swarm, and over HTTP."""
 
 _log = Logger(__name__)
 
@@ -87,15 +90,24 @@ class Deleter:
         """Delete an artifact that the store listed at `seen_s`, unless it is held. Files that were
         edited stay. Returns whether it was deleted; errors are only logged."""
         deletion = Deletion(stored, seen_s, why)
-        self._order(deletion, [HoldKind.NAME] if stored in self._named else [])
+        if stored not in self._named:
+            self._artifacts.readers.close(stored.artifact)
+            self._order(deletion, _DOWNLOADERS)
         await self._artifacts.until_deleted(stored.artifact)
         return deletion.is_done
 
     async def free(
-        self, candidates: Iterable[StoredArtifact], seen_s: float, *, evicts: bool = False
+        self,
+        candidates: Iterable[StoredArtifact],
+        seen_s: float,
+        *,
+        is_full: bool = False,
+        evicts: bool = False,
     ) -> list[StoredArtifact]:
         """Delete artifacts for their space, and return those that were deleted. Here a name holds
-        only what is pinned or kept. With `evicts`, the holds on cached artifacts are revoked."""
+        only what is pinned or kept. If the disk `is_full`, readers over HTTP hold nothing. With
+        `evicts`, the holds on cached artifacts are revoked too."""
+        spared = (HoldKind.PEER,) if is_full or evicts else _DOWNLOADERS
         deletions = [Deletion(stored, seen_s, "") for stored in candidates]
         waiting = iter(deletions)
         while batch := list(islice(waiting, AT_ONCE)):
@@ -103,15 +115,19 @@ class Deleter:
                 if evicts:
                     self._artifacts.revoke(deletion.stored.artifact, CACHE_HOLDS)
                     self._artifacts.stop_serving(deletion.stored.artifact, seen_s)
-                self._order(deletion, [])
+                self._order(deletion, spared)
             for deletion in batch:
                 await self._artifacts.until_deleted(deletion.stored.artifact)
         return [deletion.stored for deletion in deletions if deletion.is_done]
 
-    def _order(self, deletion: Deletion, standing: list[HoldKind]) -> None:
-        if self._swarms.is_requested(deletion.stored.artifact):
-            standing.append(HoldKind.PEER)
-        self._artifacts.delete(deletion, standing)
+    def _order(self, deletion: Deletion, spared: Iterable[HoldKind]) -> None:
+        """Of those that download the artifact from here, the `spared` kinds hold it."""
+        artifact, is_complete = deletion.stored.artifact, deletion.stored.state == "complete"
+        holds = {
+            HoldKind.PEER: self._swarms.is_requested(artifact),
+            HoldKind.PROGRAM: is_complete and artifact in self._artifacts.readers,
+        }
+        self._artifacts.delete(deletion, [kind for kind in spared if holds[kind]])
 
     # --- the work --------------------------------------------------------------------------------
 

@@ -124,6 +124,7 @@ class Retention:
         self._repairs = repairs
         versions.on_success = self._on_success
         self._due = asyncio.Event()
+        artifacts.readers.on_released = self._due.set
         self._checking = asyncio.Lock()
         self._pushes: dict[ArtifactId, _Push] = {}
         self._unfinished_s: dict[ArtifactId, float] = {}
@@ -151,6 +152,7 @@ class Retention:
             self._names.add(publication)
         else:
             self._end_push(publication.artifact)
+            self._artifacts.readers.reopen(publication.artifact)
             self._artifacts.give_notice(publication.artifact, None)
         if is_withdrawn(publication) or not is_pointer(publication.reference):
             self._due.set()
@@ -208,6 +210,7 @@ class Retention:
             for stored in listed:
                 await self._check(stored, seen_s)
                 await turns.step()
+            self._artifacts.readers.sweep(seen_s)
             own = (stored for stored in listed if stored.kind == "held")
             self._space.stored_bytes = sum(stored.size_bytes for stored in own)
             await self._space.keep_cache_limit()

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Protocol
 
 from strew.agent.artifacts.holds import HoldHandle, Place, Wish
+from strew.agent.artifacts.readers import Readers
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.targets import Followed, GivenPath
 from strew.agent.artifacts.transfer import STAGES, Transfer, set_result
@@ -143,6 +144,8 @@ class Artifacts:
         self.running: dict[ArtifactId, Transfer] = {}
         self.held: set[ArtifactId] = set()
         """The artifacts that have a hold."""
+        self.readers = Readers(driver.now)
+        """The artifacts that programs hold over HTTP."""
         self._owned: dict[ArtifactId, Owned] = {}
         self._leaving: set[Owned] = set()
         """The artifacts for whose cancelled download the store is still at work."""
@@ -302,7 +305,7 @@ class Artifacts:
 
     def delete(self, deletion: Deletion, standing: Collection[HoldKind]) -> None:
         """Begin to delete an artifact, unless it is held or has changed since it was listed.
-        `standing` are the holds of its names and peers."""
+        `standing` are the holds of its names, peers and readers."""
         owned = self._own(deletion.stored.artifact)
         if not _is_deleting(owned):
             owned.deletion = deletion

@@ -8,6 +8,8 @@ What may be deleted goes in this order, and only as much as is needed:
 4. artifacts in the store that are neither pinned nor kept, the oldest first
 5. cached artifacts that are being read or downloaded, whose holds are revoked
 
+Programs that read over HTTP hold an artifact against the store's limit, but not against 4.
+
 An early download may only delete 2, and so may a download into the cache, which also never takes
 the last of a disk.
 """
@@ -325,8 +327,10 @@ class Space:
             await in_thread(self._store.free_lent, free_bytes)
         seen_s, limit_bytes = self._driver.now(), self._settings.store_limit_bytes
         held = self._held(self._swarms.listed())
+        if not free_bytes:
+            held = held.union(self._artifacts.readers)
         chosen = await in_thread(self._store.collectable, limit_bytes, free_bytes, held)
-        for stored in await self._deleter.free(chosen, seen_s):
+        for stored in await self._deleter.free(chosen, seen_s, is_full=free_bytes > 0):
             _log.info(
                 "deleted to free disk space",
                 artifact=stored.artifact,

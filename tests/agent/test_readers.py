@@ -1,0 +1,177 @@
+"""Programs that read over HTTP hold their version, and something ends each such hold."""
+
+import asyncio
+import random
+from types import SimpleNamespace
+
+import aiohttp
+import pytest
+
+from strew.agent.artifacts import readers
+from strew.agent.artifacts.readers import COPIES_MAX, FINISH_S, IDLE_S, Readers
+from strew.agent.artifacts.retention import CHECK_EVERY_S
+from strew.api.files import PART_WITHIN_S
+from strew.errors import NotFoundError
+from tests.agent.gossiping_fleet import KEY, push, serving, until, write
+
+pytestmark = pytest.mark.virtual
+
+DATA = random.Random(1).randbytes(1_000_000)
+
+
+def url_of(node, artifact, path="app"):
+    host, port = node.address
+    return f"http://{host}:{port}/files/{artifact}/{path}?token={KEY.read_token(artifact)}"
+
+
+async def fetch(url, **headers):
+    """The status and the body, over a connection of its own."""
+    async with aiohttp.ClientSession() as session, session.get(url, headers=headers) as answer:
+        return answer.status, await answer.read()
+
+
+async def chunk(node, artifact, index):
+    return await fetch(f"{url_of(node, artifact, '')}&chunk={index}")
+
+
+async def first_version(origin, folder, reference="app:1", data=DATA):
+    return (await push(origin, write(folder / "1/app", data), reference)).artifact
+
+
+async def next_version(origin, folder, reference="app:2"):
+    await push(origin, write(folder / "2/app", b"next"), reference)
+    await origin.retention.check()
+
+
+async def test_the_next_push_does_not_cut_a_response(tmp_path):
+    async with serving(tmp_path / "serve", keep=1, rate_up_bytes_per_s=20_000) as origin:
+        old = await first_version(origin, tmp_path)
+        download = asyncio.ensure_future(fetch(url_of(origin, old)))
+        await until(lambda: old in origin.artifacts.readers)
+        await next_version(origin, tmp_path)
+        assert not download.done() and (await fetch(url_of(origin, old)))[0] == 404
+        assert await download == (200, DATA)
+        await until(lambda: not origin.store.find(old), within_s=1.0)
+
+
+@pytest.mark.parametrize(
+    ("limit", "references"),
+    [({"keep": 1}, ("app:1", "app:2")), ({"store_limit_bytes": 1000}, ("app:now", "app:now"))],
+)
+async def test_a_download_that_pauses_between_its_chunks_finishes(tmp_path, limit, references):
+    async with serving(tmp_path / "serve", **limit) as origin:
+        old = await first_version(origin, tmp_path, references[0])
+        count = origin.store.manifest(old).chunk_count
+        got = (await chunk(origin, old, 0))[1]
+        await next_version(origin, tmp_path, references[1])
+        for index in range(1, count):
+            await origin.space.keep_store_limit()
+            await asyncio.sleep(IDLE_S - 1 if index < 3 else 1)
+            got += (await chunk(origin, old, index))[1]
+        assert count > 3 and got == DATA
+        await asyncio.sleep(IDLE_S + CHECK_EVERY_S)
+        await origin.space.keep_store_limit()
+        assert not origin.store.find(old)
+
+
+async def test_a_finished_response_does_not_delay_a_removal(tmp_path):
+    async with serving(tmp_path / "serve") as origin:
+        old = await first_version(origin, tmp_path)
+        assert await fetch(url_of(origin, old)) == (200, DATA)
+        await origin.tracker.withdraw("app:1")
+        await until(lambda: not origin.store.find(old), within_s=1.0)
+
+
+async def test_a_client_that_stops_reading_loses_its_hold(tmp_path):
+    async with serving(tmp_path / "serve") as origin, aiohttp.ClientSession() as session:
+        old = await first_version(origin, tmp_path, data=random.Random(2).randbytes(16 << 20))
+        async with session.get(url_of(origin, old)):
+            await origin.tracker.withdraw("app:1")
+            await asyncio.sleep(PART_WITHIN_S + IDLE_S - 1)
+            assert origin.store.find(old)
+            await until(lambda: not origin.store.find(old), within_s=2 * CHECK_EVERY_S)
+
+
+async def test_a_version_that_is_published_again_is_served_to_all(tmp_path):
+    async with serving(tmp_path / "serve") as origin:
+        old = await first_version(origin, tmp_path)
+        assert await fetch(url_of(origin, old), Range="bytes=0-9") == (206, DATA[:10])
+        await origin.tracker.withdraw("app:1")
+        await origin.retention.check()
+        assert (await fetch(url_of(origin, old)))[0] == 404
+        await first_version(origin, tmp_path)
+        assert await fetch(url_of(origin, old)) == (200, DATA)
+
+
+async def test_a_reader_does_not_keep_a_push_from_a_full_disk(tmp_path):
+    async with serving(tmp_path / "serve") as origin:
+        old = await first_version(origin, tmp_path, "app:now")
+        await chunk(origin, old, 0)
+        await next_version(origin, tmp_path, "app:now")
+        await origin.space._collect(1 << 60)
+        assert not origin.store.find(old)
+
+
+# --- the record of readers -----------------------------------------------------------------------
+
+
+@pytest.fixture
+def clock():
+    return SimpleNamespace(now=0.0)
+
+
+@pytest.fixture
+def closed(clock):
+    """The readers of a closed artifact, of which the address `a` has read a part."""
+    record = Readers(lambda: clock.now)
+    assert read(record, "a")
+    record.close("id")
+    return record
+
+
+def read(record, address, share=0.5):
+    try:
+        with record.reading("id", address, share):
+            return True
+    except NotFoundError:
+        return False
+
+
+def test_nobody_begins_to_read_a_closed_artifact(closed):
+    assert (read(closed, "b"), read(closed, "a", 1.0), read(closed, "a")) == (False, False, True)
+
+
+def test_a_program_that_reads_in_a_loop_loses_its_hold(closed):
+    assert sum(read(closed, "a") for _ in range(100)) == 2 * COPIES_MAX
+    assert not list(closed)
+
+
+def test_a_program_that_reads_now_and_then_loses_its_hold(closed, clock):
+    while "id" in closed:
+        assert read(closed, "a", 0.0) and clock.now < FINISH_S
+        clock.now += IDLE_S / 2
+        closed.close("id")
+    assert clock.now == FINISH_S
+
+
+def test_an_artifact_whose_deletion_is_no_longer_wanted_is_reopened(closed, clock):
+    closed.sweep(clock.now)
+    assert not read(closed, "b")
+    closed.sweep(clock.now + 1)
+    assert read(closed, "b")
+
+
+def test_a_response_that_was_cut_can_be_resumed(clock):
+    record = Readers(lambda: clock.now)
+    with pytest.raises(ConnectionResetError), record.reading("id", "a", 1.0):
+        record.close("id")
+        raise ConnectionResetError
+    assert read(record, "a")
+
+
+def test_addresses_beyond_the_limit_are_not_remembered(clock, monkeypatch):
+    monkeypatch.setattr(readers, "CLIENTS_MAX", 1)
+    record = Readers(lambda: clock.now)
+    assert read(record, "a") and read(record, "b")
+    record.close("id")
+    assert read(record, "a") and not read(record, "b")
