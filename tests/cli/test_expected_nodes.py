@@ -66,8 +66,8 @@ def test_a_node_keeps_its_time_while_its_hook_runs() -> None:
     nodes = ExpectedNodes(NOW_S, NOW_S)
     nodes.update(report(node(1, "seeding", done_s=0.5), node(2)), NOW_S + 1.0)
     nodes.update(report(node(1, reason="its hook runs"), node(2, "seeding")), NOW_S + 2.0)
-    first = next(iter(nodes.nodes))
-    assert (first.done, first.node.done_s, first.node.reason) == (True, 0.5, "")
+    first = next(iter(nodes.machines.values()))
+    assert (first.is_done, first.node.done_s, first.node.reason) == (True, 0.5, "")
 
 
 def test_nodes_that_reconnect_to_a_restarted_tracker_count() -> None:
@@ -99,7 +99,7 @@ def test_a_stuck_node_is_given_up_in_time(after_s: float, fields: dict[str, Any]
         assert not nodes.is_over(NOW_S + passed_s)
     nodes.update(report(stuck), NOW_S + after_s)
     assert nodes.is_over(NOW_S + after_s)
-    (missing,) = nodes.missing(NOW_S + after_s)
+    (missing,) = nodes.missing
     assert address_of(missing.node) == "10.0.0.1:7301" and missing.why
 
 
@@ -134,8 +134,9 @@ def test_a_node_that_is_no_longer_listed_may_come_back_for_a_while() -> None:
     nodes.update(report(node(1), node(2)), NOW_S)
     nodes.update(report(node(1, "seeding")), NOW_S + RECONNECT_S)
     assert not nodes.is_over(NOW_S + RECONNECT_S)
+    nodes.judge(NOW_S + RECONNECT_S + 1.0)
     assert nodes.is_over(NOW_S + RECONNECT_S + 1.0)
-    assert "not seen" in nodes.missing(NOW_S + RECONNECT_S + 1.0)[0].why
+    assert "not seen" in nodes.missing[0].why
 
 
 def test_a_machine_that_lost_its_folder_is_still_one_machine() -> None:
@@ -151,7 +152,7 @@ def test_the_node_that_is_pushed_to_counts_if_it_follows_the_name() -> None:
     nodes.update(report(disk_full, node(2, "seeding", origin=True, follows=False)), NOW_S)
     assert (nodes.total, nodes.is_over(NOW_S)) == (1, False)
     nodes.update(report(disk_full), NOW_S + PAUSED_S)
-    assert [machine.why for machine in nodes.missing(NOW_S + PAUSED_S)] == ["no space"]
+    assert [machine.why for machine in nodes.missing] == ["no space"]
 
 
 def test_nodes_that_install_a_later_version_are_not_missing() -> None:
@@ -180,7 +181,7 @@ def test_the_old_id_of_a_machine_does_not_replace_its_new_one() -> None:
     for after_s in range(1, 40):
         new = node(2, host=old.host, have_chunks=after_s)
         nodes.update(report(old, new), NOW_S + after_s)
-        assert [expected.node.id for expected in nodes.nodes] == [new.id]
+        assert list(nodes.machines) == [new.id]
         assert not nodes.is_over(NOW_S + after_s)
 
 

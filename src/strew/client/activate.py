@@ -16,7 +16,7 @@ from strew.client.listener import Listener
 from strew.client.pointers import in_force
 from strew.client.readiness import Readiness, Wave
 from strew.client.rollback import roll_back
-from strew.client.rollout import Rollout, require_staging, warn_of_failures
+from strew.client.rollout import Rollout, require_staging
 from strew.client.text import counted
 from strew.client.wave_progress import WaveProgress, command_results, releases_of
 from strew.client.waves import Share, WaveRule, is_in_wave
@@ -112,7 +112,7 @@ class _Waves:
             )
             reports.append({"wave": wave.rule.text, "tag": wave.tag, **progress.facts()})
             out.event("wave", **facts, **reports[-1])
-            warn_of_failures(progress, out)
+            waiting.tell_of(progress.failed, out.warn, "failed")
             if progress.has_failed:
                 self._rollout.warn_of_unknown(out)
                 facts |= {"waves": reports, "complete": False}
@@ -196,12 +196,11 @@ class _Waves:
             f"{len(readiness.lacking)} of {readiness.total} machines do not have {name}",
             f"not done: {waiting.listed(readiness.lacking)}",
         )
-        progress_s, before = now(), None
+        timer = waiting.StallTimer(now())
         while readiness.lacking and self._refusal(readiness):
             chunks = [(node.id, node.have_chunks) for node in readiness.downloading]
-            if (chunks, len(readiness.lacking)) != before:
-                progress_s, before = now(), (chunks, len(readiness.lacking))
-            if now() - progress_s >= (waiting.STALLED_S if chunks else waiting.REFETCH_S):
+            timer.update((chunks, len(readiness.lacking)), now())
+            if timer.idle_s(now()) >= (waiting.STALLED_S if chunks else waiting.REFETCH_S):
                 break
             await asyncio.sleep(REFETCH_PAUSE_S)
             readiness = await self._readiness()

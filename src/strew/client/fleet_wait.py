@@ -12,25 +12,22 @@ import msgspec
 from strew.api.client import NodeClient
 from strew.api.values import NodeReport, SwarmNode, SwarmReport, SwarmSummary
 from strew.client import waiting
-from strew.client.addresses import address_of, label_of
+from strew.client.addresses import address_of
 from strew.client.away import away_from, finish
 from strew.client.connection import Reached
-from strew.client.expected_nodes import SILENT, ExpectedNodes
+from strew.client.expected_nodes import SILENT, ExpectedNode, ExpectedNodes
 from strew.client.history import save_result
 from strew.client.listener import TransferListener, TransferState
 from strew.client.naming import PublishedName
 from strew.client.pushing import Pushing
 from strew.client.rollout import returning_note
-from strew.client.text import counted, one_line, travelled
-from strew.client.waiting import NAMED_MAX, MachineFailure
+from strew.client.text import counted, travelled
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.patterns import follows
 from strew.errors import NotFoundError, PartialError, ProtocolError, UnavailableError
 from strew.limits.backoff import Backoff
-from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
-from strew.protocol.releases import HOOK_FAILED
 from strew.settings.quantity import format_duration
 from strew.tasks import Tasks
 
@@ -64,8 +61,6 @@ class FleetWait:
         self._now = asyncio.get_running_loop().time
         self._updated_s = self._now()
         self._nodes = ExpectedNodes(self._updated_s, published.requested_s, expected)
-        self._not_activated: set[PeerId] = set()
-        """Machines that have the files, and have failed to activate them."""
         self._replaced = ""
         """What happened to the name in the meantime, if it no longer means the artifact."""
 
@@ -77,10 +72,10 @@ class FleetWait:
         nodes.away = {machine.id for machine in await self._away()}
         report, sent_ratio = await self._show_transfer()
         away = await self._away()  # at once: nobody waits for a machine that returns from now on
-        missing = nodes.missing(self._now())
-        failure, activation = self._failure(missing), self._pushing.activation
+        nodes.judge(self._now())
+        failure, activation = self._failure(), self._pushing.activation
         if not self._replaced:
-            self._warn_of(missing)
+            self._warn_of_missing()
         if nodes.total < to_count and not self._replaced:
             out.warn(
                 f"only {nodes.total} of {to_count} mirrors were waited for, and the others may "
@@ -89,26 +84,23 @@ class FleetWait:
         if activation is not None and not self._replaced:
             # before the counts: a machine whose command fails does not have it
             self._is_activating = True
-            holders = {expected.node.id for expected in nodes.nodes if expected.done}
+            holders = {peer for peer, machine in nodes.machines.items() if machine.is_done}
             activated = await activation.wait(holders, out)
             facts = facts | {"activation": activated.facts()}
-            failed = [machine for machine in activated.failures if machine.node.id in holders]
-            waiting.warn_of(failed, out, more="failed")
-            for node, why, _ in failed:
-                nodes.fail(node.id, why)
-                self._not_activated.add(node.id)
-            missing = nodes.missing(self._updated_s)
+            failed = [one for one in activated.failed if one.node.id in holders]
+            waiting.tell_of(failed, out.warn, "failed")
+            for machine in failed:
+                nodes.fail(machine.node.id, machine.why)
+            nodes.judge(self._updated_s)
             if failed or activated.overtaken:
-                failure = self._failure(missing) if failure else activated.error(name)
+                failure = self._failure() if failure else activated.error(name)
         if failure is not None and not (self._replaced or self._pushing.stages):
             await self._save_failure()
-        noted = [
-            expected.node for expected in nodes.nodes if expected.done and expected.node.reason
-        ]
+        noted = [machine for machine in nodes.machines.values() if machine.is_done and machine.why]
         timed = self._timed_nodes(report)
         done_s = sorted(node.done_s for node in timed if node.done_s is not None)
         received = _mean_received(timed)
-        self._print_notes(noted)
+        waiting.tell_of(noted, out.note, "have messages")
         if nodes.total:
             traffic = _traffic(received, self._publication.size_bytes, sent_ratio)
             out.note(_summary(nodes, done_s) + ("" if is_image_name(name) else traffic))
@@ -119,17 +111,17 @@ class FleetWait:
             )
         facts = facts | {
             "nodes_done": nodes.done,
-            "nodes_failed": len(missing),
+            "nodes_failed": len(nodes.missing),
             "seconds_last": done_s[-1] if done_s else None,
             "seconds_median": median(done_s) if done_s else None,
             "origin_sent_ratio": sent_ratio,
             "fetched_bytes_mean": received.fetched_bytes if received else None,
             "saved_bytes_mean": received.saved_bytes if received else None,
             "nodes_expected": nodes.total,
-            "missing": list(map(_missing_facts, missing)),
+            "missing": list(map(_missing_facts, nodes.missing)),
             "notes": [
-                {"node": node.id, "address": address_of(node), "note": node.reason}
-                for node in noted
+                {"node": machine.node.id, "address": address_of(machine.node), "note": machine.why}
+                for machine in noted
             ],
             "overtaken": self._replaced,
         }
@@ -137,7 +129,7 @@ class FleetWait:
 
     async def _away(self) -> list[NodeReport]:
         """The followers that are away, and not among the expected nodes."""
-        name, known = str(self._name), {expected.node.id for expected in self._nodes.nodes}
+        name, known = str(self._name), self._nodes.machines
         return await self._pushing.at_tracker(lambda tracker: away_from(tracker, name, known))
 
     async def _save_failure(self) -> None:
@@ -151,10 +143,8 @@ class FleetWait:
         if self._is_activating and self._pushing.activation is not None:
             return self._pushing.activation.rollout.reached()
         nodes = self._nodes
-        return Reached(
-            f"{nodes.done} of {nodes.total} expected nodes have it",
-            self._remedy(nodes.missing(self._now())),
-        )
+        nodes.judge(self._now())
+        return Reached(f"{nodes.done} of {nodes.total} expected nodes have it", self._remedy())
 
     async def _show_transfer(self) -> tuple[SwarmReport, float]:
         """Show the transfer until it is over. Returns its last report, and how many times its size
@@ -169,13 +159,14 @@ class FleetWait:
             ) as watch:
                 report = await pushing.at_tracker(partial(self._wait, progress=watch.progress))
                 sent_bytes = await pushing.sent_bytes(
-                    artifact, [expected.node for expected in nodes.nodes]
+                    artifact, [machine.node for machine in nodes.machines.values()]
                 )
                 size_bytes = self._publication.size_bytes
                 watch.origin_sent_ratio = sent_bytes / size_bytes if size_bytes else 0.0
                 return report, watch.origin_sent_ratio
         except asyncio.CancelledError:  # by --deadline or Ctrl-C
-            self._warn_of(nodes.missing(self._now()))
+            nodes.judge(self._now())
+            self._warn_of_missing()
             raise
 
     async def _wait(self, client: NodeClient, progress: TransferListener) -> SwarmReport:
@@ -211,7 +202,7 @@ class FleetWait:
         nodes, name = self._nodes, str(self._name)
         if nodes.replaced or not nodes.total:
             return True
-        known = {node.id for node in (*report.nodes, *(one.node for one in nodes.nodes))}
+        known = {*nodes.machines, *(node.id for node in report.nodes)}
         machines = await waiting.retrying(client.nodes)
         return any(node.id not in known and follows(node.follows, name) for node in machines)
 
@@ -227,10 +218,10 @@ class FleetWait:
         the same artifact do not belong to it."""
         if (report.published_s or 0.0) < self._publication.published_s:
             return []
-        done = (expected.node for expected in self._nodes.nodes if expected.done)
+        done = (machine.node for machine in self._nodes.machines.values() if machine.is_done)
         return [node for node in done if node.done_s is not None]
 
-    def _failure(self, missing: list[MachineFailure[SwarmNode]]) -> PartialError | None:
+    def _failure(self) -> PartialError | None:
         """Why the transfer has failed, if it has."""
         nodes, name = self._nodes, self._name
         if self._replaced:
@@ -240,9 +231,9 @@ class FleetWait:
             )
         if nodes.is_enough:
             return None
-        unknown = nodes.total - nodes.done - len(missing)
-        hints = (f"'strew status {name}' shows all of them", self._remedy(missing))
-        with_files = sum(self._has_files(failure.node) for failure in missing)
+        unknown = nodes.total - len(nodes.machines)
+        hints = (f"'strew status {name}' shows all of them", self._remedy())
+        with_files = sum(machine.has_files for machine in nodes.missing)
         parts = []
         if lacking := nodes.total - nodes.done - with_files:
             never = f", {unknown} of which never followed {name}" if unknown else ""
@@ -251,33 +242,22 @@ class FleetWait:
             parts.append(f"{with_files} of {nodes.total} machines failed to activate {name}")
         return PartialError("; ".join(parts), hint="; ".join(filter(None, hints)))
 
-    def _has_files(self, node: SwarmNode) -> bool:
-        """Whether a node that is not done has the files, and only its command or link failed."""
-        is_failed_command = node.state == "failed" and node.reason.startswith(HOOK_FAILED)
-        return is_failed_command or node.id in self._not_activated
-
-    def _remedy(self, missing: list[MachineFailure[SwarmNode]]) -> str:
+    def _remedy(self) -> str:
         """Where to look for the cause; empty if each node that lacks it has a remedy of its own.
         That of a silent node is a guess: behind a firewall that drops UDP it seems dead, too."""
         explained = sum(
-            self._has_files(node) or (bool(remedy) and node.cause not in SILENT)
-            for node, _, remedy in missing
+            machine.has_files or (bool(machine.remedy) and machine.node.cause not in SILENT)
+            for machine in self._nodes.missing
         )
         if self._nodes.done + explained >= self._nodes.total:
             return ""
         return "run 'strew doctor' on the machines that lack it"
 
-    def _warn_of(self, missing: list[MachineFailure[SwarmNode]]) -> None:
-        lacking = [failure for failure in missing if not self._has_files(failure.node)]
-        failed = [failure for failure in missing if self._has_files(failure.node)]
-        waiting.warn_of(lacking, self._out, one=" does not have it", more="do not have it")
-        waiting.warn_of(failed, self._out, more="failed")
-
-    def _print_notes(self, nodes: list[SwarmNode]) -> None:
-        for node in nodes[:NAMED_MAX]:
-            self._out.note(f"{label_of(node)}: {one_line(node.reason)}")
-        if len(nodes) > NAMED_MAX:
-            self._out.note(f"and {len(nodes) - NAMED_MAX} more have messages")
+    def _warn_of_missing(self) -> None:
+        lacking = [machine for machine in self._nodes.missing if not machine.has_files]
+        failed = [machine for machine in self._nodes.missing if machine.has_files]
+        waiting.tell_of(lacking, self._out.warn, "do not have it", one=" does not have it")
+        waiting.tell_of(failed, self._out.warn, "failed")
 
 
 # --- reports -------------------------------------------------------------------------------------
@@ -336,9 +316,7 @@ async def _follow_events(
 def _progress_of(nodes: ExpectedNodes, report: SwarmReport) -> TransferState:
     size_bytes, chunk_count = report.summary.size_bytes, report.summary.chunk_count
     whole = nodes.total * chunk_count
-    have = sum(
-        chunk_count if expected.done else expected.node.have_chunks for expected in nodes.nodes
-    )
+    have = nodes.done * chunk_count + sum(one.node.have_chunks for one in nodes.missing)
     total_bytes = nodes.total * size_bytes
     done_bytes = int(total_bytes * have / whole) if whole else total_bytes
     return TransferState(
@@ -377,7 +355,7 @@ def _summary(nodes: ExpectedNodes, done_s: list[float]) -> str:
     return f"{nodes.done} of {nodes.total} nodes have it{times}"
 
 
-def _missing_facts(missing: MachineFailure[SwarmNode]) -> dict[str, str]:
+def _missing_facts(missing: ExpectedNode) -> dict[str, str]:
     node = missing.node
     return {
         "node": node.id,

@@ -12,7 +12,7 @@ from strew.client.history import read_history, version_text
 from strew.client.listener import Listener
 from strew.client.naming import until_accepted
 from strew.client.pointers import kept_by_waves, pointers_in
-from strew.client.rollout import Rollout, warn_of_failures
+from strew.client.rollout import Rollout
 from strew.client.wave_progress import WaveProgress, overtaken_error
 from strew.client.waves import keeps_versions
 from strew.content.digest import ArtifactId
@@ -50,7 +50,7 @@ class RolledBack(NamedTuple):
         progress = self.progress
         if progress.overtaken:
             return overtaken_error(self.reference)
-        if not progress.failures:
+        if not progress.failed:
             return None
         if is_pointer(self.reference):
             again = f"strew push {self.artifact} {name_of(self.reference)}:TAG"
@@ -141,7 +141,7 @@ async def roll_back(
     progress = await rollout.wait(
         record, nodes.values(), withdrawn=last, given_up=given_up, out=out
     )
-    warn_of_failures(progress, out)
+    waiting.tell_of(progress.failed, out.warn, "failed")
     rollout.warn_of_unknown(out)
     named = sorted((other for other in names if other.artifact == artifact), key=rank)
     return RolledBack((version_in(name, named) or record).reference, artifact, progress, set(nodes))

@@ -183,11 +183,7 @@ class Rollout:
     async def swarm(self, out: Listener) -> SwarmReport:
         """Which machines have the version. A tracker that has just started knows only some of
         them, so this waits for the others to reconnect."""
-        reports = waiting.poll(
-            self._swarm,
-            lambda report: _pauses(report.nodes),
-            retried=waiting.FAILOVER,
-        )
+        reports = waiting.poll(self._swarm, lambda last: _pauses(last.nodes), waiting.FAILOVER)
         report = await anext(reports)
         if report.returning_s:
             out.note(returning_note(report))
@@ -214,7 +210,7 @@ class Rollout:
             record, nodes, began_s, tolerance, tag=tag, withdrawn=withdrawn, given_up=given_up
         )
         self._progress = progress
-        async for reports in waiting.poll(self._reports, _pauses, retried=waiting.FAILOVER):
+        async for reports in waiting.poll(self._reports, _pauses, waiting.FAILOVER):
             is_slow = now() - began_s >= waiting.QUIET_S and any(node.fetching for node in reports)
             progress.update(reports, await self._downloads() if is_slow else (), now())
             if progress.given_up and progress.is_over and await self._is_returning():
@@ -222,7 +218,8 @@ class Rollout:
             elif progress.is_over:
                 break
             elif out is not None and now() - began_s >= waiting.QUIET_S:
-                out.note(f"waiting for the activation on {waiting.listed(progress.awaited)}")
+                awaited = waiting.listed(machine.node for machine in progress.awaited)
+                out.note(f"waiting for the activation on {awaited}")
                 out = None
         return progress
 
@@ -232,9 +229,10 @@ class Rollout:
         if progress is None:
             return Reached()
         start, where = ("the rollout is unfinished: ", f" of wave {wave}") if wave else ("", "")
+        missing = waiting.listed(machine.node for machine in progress.missing)
         return Reached(
             f"{start}{progress.done} of {progress.total} machines{where} have activated it",
-            f"not done: {waiting.listed(progress.pending)}" if progress.pending else "",
+            f"not done: {missing}" if missing else "",
         )
 
     async def _is_returning(self) -> bool:
@@ -265,11 +263,6 @@ def returning_note(report: SwarmReport) -> str:
         f"the tracker has just started: waiting {format_duration(report.returning_s)} for its "
         "machines to reconnect"
     )
-
-
-def warn_of_failures(progress: WaveProgress, out: Listener) -> None:
-    """Name the machines that failed to activate a version."""
-    waiting.warn_of(progress.failures, out, more="failed")
 
 
 class PushActivation(msgspec.Struct, frozen=True):

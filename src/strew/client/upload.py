@@ -237,9 +237,9 @@ async def _wait_for_origin(
     Raises InputChangedError if the file was modified, as the origin can never complete it then.
     """
     manifest = source.manifest
-    loop = asyncio.get_running_loop()
-    had_chunks, since_s = -1, loop.time()
-    reports = waiting.poll(lambda: client.transfer(manifest.id), _pauses, retried=())
+    now = asyncio.get_running_loop().time
+    timer = waiting.StallTimer(now())
+    reports = waiting.poll(lambda: client.transfer(manifest.id), _pauses, errors=())
     while report.stage != "done":
         if report.stage == "failed":
             raise _refusal(client, report)
@@ -250,9 +250,8 @@ async def _wait_for_origin(
             )
         if notice.is_due(manifest.size_bytes):
             await notice.give(manifest)
-        if report.have_chunks != had_chunks or report.stage in ("reusing", "finishing"):
-            had_chunks, since_s = report.have_chunks, loop.time()
-        elif loop.time() - since_s > waiting.UPLOAD_S:
+        timer.update(report.have_chunks, now(), is_busy=report.stage in ("reusing", "finishing"))
+        if timer.idle_s(now()) > waiting.UPLOAD_S:
             raise await _stalled(client, report, agent.address[1])
         done = report.have_chunks / manifest.chunk_count if manifest.chunk_count else 0.0
         note = f"to the origin, {report.stage}" if report.stage != "fetching" else "to the origin"

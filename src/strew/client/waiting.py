@@ -1,18 +1,19 @@
-"""How commands wait for machines: the timeouts, the loop that asks for reports, and the lines that
-name machines which failed. Times are seconds of the event loop's clock."""
+"""How commands wait: the timeouts, the loop that repeats a request, and the record of the machines
+that a command waits for. Times are seconds of the event loop's clock."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import count
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
-from strew.api.values import NodeReport
+from strew.api.values import NodeReport, SwarmNode
 from strew.client.addresses import Node, label_of
-from strew.client.listener import Listener
 from strew.client.text import first_few, one_line
 from strew.errors import NotFoundError, StrewError, UnavailableError
 from strew.limits.backoff import Backoff
+from strew.protocol.messages import PeerId
 
 _T = TypeVar("_T")
 
@@ -92,8 +93,8 @@ async def retrying(
 async def poll(
     request: Callable[[], Awaitable[_T]],
     pauses: Callable[[_T], Backoff],
+    errors: Errors = NO_ANSWER,
     *,
-    retried: Errors = NO_ANSWER,
     wake: asyncio.Event | None = None,
 ) -> AsyncIterator[_T]:
     """Yield the result of a request again and again; see `retrying`. `pauses` gets each result, as
@@ -101,11 +102,80 @@ async def poll(
     wake = wake or asyncio.Event()
     for number in count(1):
         wake.clear()
-        report = await retrying(request, retried)
+        report = await retrying(request, errors)
         yield report
         with suppress(TimeoutError):
             async with asyncio.timeout(pauses(report).pause_s(number)):
                 await wake.wait()
+
+
+# --- the machines that are waited for ------------------------------------------------------------
+
+
+class StallTimer:
+    """Measures for how long a download has not moved."""
+
+    def __init__(self, now: float) -> None:
+        self.moved_s = now
+        self._amount: object = None
+
+    def update(self, amount: object, now: float, *, is_busy: bool = False) -> None:
+        """It has moved if the `amount` that it has received has changed, or if it is busy."""
+        if is_busy or amount != self._amount:
+            self._amount, self.moved_s = amount, now
+
+    def idle_s(self, now: float) -> float:
+        return now - self.moved_s
+
+
+@dataclass(slots=True)
+class Machine(Generic[Node]):
+    """A machine that is waited for. `listed_s` is the time of the last report with it. `why` says
+    why it is not done, or is its message if it is. `remedy` is empty if none is known."""
+
+    node: Node
+    listed_s: float
+    download: StallTimer
+    is_done: bool = False
+    has_failed: bool = False
+    why: str = ""
+    remedy: str = ""
+
+    def on_download(self, report: SwarmNode, now: float) -> None:
+        amount = report.have_chunks, report.received_bytes
+        self.download.update(amount, now, is_busy=report.received_bytes_per_s > 0.0)
+
+
+_M = TypeVar("_M", bound=Machine[Any])
+
+
+class Roster(Generic[_M]):
+    """The machines that a command waits for. Each is done, has failed, or is still awaited; a
+    subclass decides which from their reports."""
+
+    def __init__(self, machines: Iterable[_M] = ()) -> None:
+        self.machines: dict[PeerId, _M] = {machine.node.id: machine for machine in machines}
+
+    @property
+    def total(self) -> int:
+        return len(self.machines)
+
+    @property
+    def done(self) -> int:
+        return sum(machine.is_done for machine in self.machines.values())
+
+    @property
+    def missing(self) -> list[_M]:
+        """The machines that are not done: those that have failed, and those that are awaited."""
+        return [machine for machine in self.machines.values() if not machine.is_done]
+
+    @property
+    def failed(self) -> list[_M]:
+        return [machine for machine in self.missing if machine.has_failed]
+
+    @property
+    def awaited(self) -> list[_M]:
+        return [machine for machine in self.missing if not machine.has_failed]
 
 
 # --- naming machines -----------------------------------------------------------------------------
@@ -114,23 +184,15 @@ NAMED_MAX: Final = 20
 """Machines named one by one; `strew status` shows all."""
 
 
-class MachineFailure(NamedTuple, Generic[Node]):
-    """Why a machine lacks a version or has not activated it. `remedy` is empty if none is known."""
-
-    node: Node
-    why: str
-    remedy: str = ""
-
-
-def warn_of(
-    failures: Sequence[MachineFailure[Node]], out: Listener, *, one: str = "", more: str
+def tell_of(
+    machines: Sequence[Machine[Node]], say: Callable[[str], None], more: str, one: str = ""
 ) -> None:
-    """A warning for each machine. `one` follows its name, `more` the number of those left out."""
-    for node, why, remedy in failures[:NAMED_MAX]:
-        hint = f" ({one_line(remedy)})" if remedy else ""
-        out.warn(f"{label_of(node)}{one}: {one_line(why)}{hint}")
-    if len(failures) > NAMED_MAX:
-        out.warn(f"and {len(failures) - NAMED_MAX} more {more}")
+    """A line for each machine. `more` follows the number of those left out, `one` each name."""
+    for machine in machines[:NAMED_MAX]:
+        hint = f" ({one_line(machine.remedy)})" if machine.remedy else ""
+        say(f"{label_of(machine.node)}{one}: {one_line(machine.why)}{hint}")
+    if len(machines) > NAMED_MAX:
+        say(f"and {len(machines) - NAMED_MAX} more {more}")
 
 
 def listed(nodes: Iterable[NodeReport]) -> str:

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from strew.api.values import NodeReport, SwarmNode
 from strew.client import waiting
 from strew.client.addresses import address_of
-from strew.client.waiting import MachineFailure
+from strew.client.waiting import Machine, Roster, StallTimer
 from strew.client.waves import ALL, Share, is_in_wave, keeps_versions
 from strew.discovery.announce.patterns import name_of
 from strew.errors import PartialError
@@ -34,29 +34,24 @@ WAIT_FOR_ALL: Final = Tolerance(ALL)
 """No failure ends the wait early."""
 
 
-@dataclass(slots=True)
-class Machine:
-    """A machine that is to activate the version. `listed_s` is the time of the last report with it,
-    `fetching_s` when it was last seen downloading, and `progress_s` when it last had further chunks
-    of the version. All three begin when it is first waited for."""
+@dataclass(slots=True, kw_only=True)
+class WaveMachine(Machine[NodeReport]):
+    """A machine that is to activate the version. `fetching_s` is when it was last seen downloading,
+    and `release` what it reports of this activation."""
 
-    node: NodeReport
-    listed_s: float
     fetching_s: float
-    progress_s: float
-    have_chunks: int = 0
     release: Release | None = None
-    problem: str = ""
-
-    def set_times(self, time_s: float) -> None:
-        self.listed_s = self.fetching_s = self.progress_s = time_s
 
     @property
-    def is_done(self) -> bool:
-        return self.release is not None and self.release.state == "done" and not self.problem
+    def hook_state(self) -> str:
+        return self.release.state if self.release is not None else ""
 
 
-class WaveProgress:
+def _awaited_since(node: NodeReport, time_s: float) -> WaveMachine:
+    return WaveMachine(node, time_s, StallTimer(time_s), fetching_s=time_s)
+
+
+class WaveProgress(Roster[WaveMachine]):
     """Follows the machines that are to activate a version by `record`, or by a later one.
 
     `nodes` are waited for. Other machines of the wave `tag`, which were slow or away, count from
@@ -74,14 +69,14 @@ class WaveProgress:
         withdrawn: int = 0,
         given_up: Collection[PeerId] = (),
     ) -> None:
+        super().__init__(
+            _awaited_since(node, -math.inf if node.id in given_up else now) for node in nodes
+        )
         self._record = record
         self._name = name_of(record.reference)
         self._tolerance = tolerance
         self._tag = tag
         self._withdrawn = withdrawn
-        self._machines = {node.id: Machine(node, now, now, now) for node in nodes}
-        for peer in self._machines.keys() & given_up:
-            self._machines[peer].set_times(-math.inf)
         self.overtaken = False
         """Whether another version was activated meanwhile."""
 
@@ -90,40 +85,43 @@ class WaveProgress:
         downloads = {node.id: node for node in swarm}
         listed = {node.id: node for node in reports if node.deployment is not None}
         for peer, node in listed.items():
-            if peer not in self._machines and keeps_versions(node) and is_in_wave(node, self._tag):
+            if peer not in self.machines and keeps_versions(node) and is_in_wave(node, self._tag):
                 release = self._activated(node)
                 if release is not None and release.state != "running":
-                    self._machines[peer] = Machine(node, now, now, now)
-        for peer, machine in self._machines.items():
-            machine.problem = ""
+                    self.machines[peer] = _awaited_since(node, now)
+        for machine in self.machines.values():
+            peer, why = machine.node.id, ""
             if peer in listed:
-                self._update_machine(machine, listed[peer], downloads.get(peer), now)
+                why = self._apply(machine, listed[peer], downloads.get(peer), now)
             elif now - machine.listed_s > waiting.RESTART_S:
-                machine.problem = "it does not answer; it activates the version when it is back"
+                why = "it does not answer; it activates the version when it is back"
+            machine.why, machine.has_failed = why, bool(why)
+            machine.is_done = not why and machine.hook_state == "done"
 
     def restart_timeouts(self, now: float) -> None:
         """Give all machines their time again: the tracker has just started, and may miss some."""
-        for machine in self._machines.values():
-            machine.set_times(now)
+        for machine in self.machines.values():
+            machine.listed_s = machine.fetching_s = machine.download.moved_s = now
 
-    def _update_machine(
-        self, machine: Machine, node: NodeReport, download: SwarmNode | None, now: float
-    ) -> None:
+    def _apply(
+        self, machine: WaveMachine, node: NodeReport, download: SwarmNode | None, now: float
+    ) -> str:
+        """Apply the reports of one machine. Returns why it has failed; empty if it has not."""
         machine.listed_s, machine.release = now, self._activated(node)
         if node.fetching:
             machine.fetching_s = now
-        if download is not None and download.have_chunks != machine.have_chunks:
-            machine.have_chunks, machine.progress_s = download.have_chunks, now
-        if machine.release is None:
-            last = max(self._record.version, self._withdrawn)
-            is_newer = any(release.version > last for release in releases_of(node, self._name))
-            self.overtaken |= is_newer and keeps_versions(node)
-            is_stalled = node.fetching and now - machine.progress_s > waiting.STALLED_S
-            if is_stalled or now - machine.fetching_s > waiting.START_S:
-                why = node.trouble or (download.why if download is not None else "")
-                machine.problem = "it has not activated the version" + (f": {why}" if why else "")
-        elif machine.release.state == "failed":
-            machine.problem = machine.release.line or "its hook failed"
+        if download is not None:
+            machine.on_download(download, now)
+        if (release := machine.release) is not None:
+            return (release.line or "its hook failed") if release.state == "failed" else ""
+        last = max(self._record.version, self._withdrawn)
+        is_newer = any(other.version > last for other in releases_of(node, self._name))
+        self.overtaken |= is_newer and keeps_versions(node)
+        is_stalled = node.fetching and machine.download.idle_s(now) > waiting.STALLED_S
+        if not (is_stalled or now - machine.fetching_s > waiting.START_S):
+            return ""
+        why = node.trouble or (download.why if download is not None else "")
+        return "it has not activated the version" + (f": {why}" if why else "")
 
     def _activated(self, node: NodeReport) -> Release | None:
         """What a machine reports of this activation."""
@@ -136,49 +134,18 @@ class WaveProgress:
     # --- results ---------------------------------------------------------------------------------
 
     @property
-    def total(self) -> int:
-        return len(self._machines)
-
-    @property
-    def done(self) -> int:
-        return sum(machine.is_done for machine in self._machines.values())
-
-    @property
-    def pending(self) -> list[NodeReport]:
-        """The machines that are not done, also those that have failed."""
-        return [machine.node for machine in self._machines.values() if not machine.is_done]
-
-    @property
-    def failures(self) -> list[MachineFailure[NodeReport]]:
-        return [
-            MachineFailure(machine.node, machine.problem)
-            for machine in self._machines.values()
-            if machine.problem
-        ]
-
-    @property
-    def awaited(self) -> list[NodeReport]:
-        """The machines that are not done, and have not failed."""
-        machines = self._machines.values()
-        return [machine.node for machine in machines if not (machine.is_done or machine.problem)]
-
-    @property
     def given_up(self) -> set[PeerId]:
         """The machines that count as failed, and have not reported a failure themselves."""
-        return {
-            peer
-            for peer, machine in self._machines.items()
-            if machine.problem and (machine.release is None or machine.release.state != "failed")
-        }
+        return {one.node.id for one in self.failed if one.hook_state != "failed"}
 
     @property
     def has_failed(self) -> bool:
         """Whether the activation was overtaken, or more machines have failed than are tolerated."""
         allowed, spare, witnesses = self._tolerance
-        failed = {peer: machine for peer, machine in self._machines.items() if machine.problem}
-        if self.overtaken or (witnesses and all(peer in failed for peer in witnesses)):
+        failed = self.failed
+        if self.overtaken or (witnesses and {one.node.id for one in failed}.issuperset(witnesses)):
             return True
-        unreached = sum(machine.release is None for machine in failed.values())
+        unreached = sum(machine.release is None for machine in failed)
         return len(failed) - min(unreached, spare) > allowed.among(self.total)
 
     @property
@@ -190,7 +157,7 @@ class WaveProgress:
         if self.overtaken:
             return overtaken_error(reference)
         return PartialError(
-            f"{len(self.failures)} of {self.total} machines failed to activate {reference}",
+            f"{len(self.failed)} of {self.total} machines failed to activate {reference}",
             hint=hint,
         )
 
@@ -200,8 +167,8 @@ class WaveProgress:
             "machines": self.total,
             "active": self.done,
             "failed": [
-                {"node": node.id, "address": address_of(node), "why": why}
-                for node, why, _ in self.failures
+                {"node": machine.node.id, "address": address_of(machine.node), "why": machine.why}
+                for machine in self.failed
             ],
             "overtaken": self.overtaken,
         }
