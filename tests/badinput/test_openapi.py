@@ -32,7 +32,7 @@ EXAMPLES = {"serve": 10, "node": 4}
 FAULTS_ALLOWED = (503, 507)
 """Not now, and no space: answers that promise to be others later. Any other 5xx is a fault."""
 
-TRACKERS_OWN = {"announce", "telemetry"}
+TRACKERS_OWN = {"announce", "telemetry", "readers"}
 STREAMS = {"events"}
 """Answers that do not end are read by other tests."""
 

@@ -4,7 +4,9 @@ import re
 from pathlib import Path
 
 from strew.security.vault import ADMIN_FILE
+from tests.cli.processes import until
 from tests.members import Members, make_file
+from tests.security.access.test_readers import new_token, works
 from tests.test_copied_requests import Recorder
 
 
@@ -28,3 +30,24 @@ def test_a_released_server_works_and_sees_no_other_token(
         released = {key.node_token(), key.publish_token(), admin}
         assert set(re.findall(r"Bearer (\S+)", copied)) <= released | {key.viewer_token()}
         assert key.text not in copied
+
+
+def test_read_tokens_beside_released_nodes_and_trackers(
+    tmp_path: Path, old: tuple[str, ...], last: tuple[str, ...]
+) -> None:
+    with Members(tmp_path) as members:
+        serve = members.tracker("serve")
+        released = members.tracker("released", wrapped=last)
+        node = members.member("node", by=[released.at, serve.at], follow="app:*")
+        olds = [
+            members.member(f"old{number}", by=[serve.at], follow="app:*", wrapped=wrapped)
+            for number, wrapped in enumerate((old, last))
+        ]
+        unknown, token = new_token(members, released), new_token(members, serve)
+        until(lambda: works(node, token), "the token")
+        assert works(released, unknown) and not works(node, unknown)
+        file = make_file(tmp_path / "pushed/app.bin", 100_000)
+        artifact = members.publish(file, "app:1", serve)
+        for machine in olds:
+            machine.has(file, artifact, within_s=90)
+            assert not works(machine, token)

@@ -42,6 +42,7 @@ from strew.agent.fleet.gossip_events import GossipEvents
 from strew.agent.fleet.gossip_fleet import NodeGossip
 from strew.agent.fleet.gossiping import Gossiping, first_host, next_incarnation
 from strew.agent.fleet.known_names import KnownNames
+from strew.agent.fleet.known_readers import KnownReaders
 from strew.agent.fleet.publishing import GossipPublisher
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.fleet.site_reporter import SiteReporter
@@ -187,6 +188,9 @@ class Process:
         self.saved_names: SavedNames | None = None
         if seeds is not None and is_member:
             self.saved_names = SavedNames(self.driver, trusting, settings.data_folder)
+        self._readers: KnownReaders | None = None
+        if self.saved_names is not None and tracker is None and confinement is None:
+            self._readers = KnownReaders(self.driver, key, settings.data_folder)
         self._connect_artifacts(into)
         self._connect_links(trackers, rates, announces=announces)
         self._connect_transfers(on_transfer)
@@ -312,6 +316,7 @@ class Process:
             is_tracker=tracker is not None,
             on_published=self.retention.named,
             on_date=self.trusting.set_tracker_date,
+            readers=self._readers,
         )
         self._reporter = TelemetryReporter(self.sampler, self.trackers)
 
@@ -447,7 +452,9 @@ class Process:
             registries.append(tracker.metrics)
             vault = gate.guard.vault
         else:
-            gate = Gate(self.key, RequestMetrics(self.metrics.registry), guard)
+            known = self._readers
+            readers = (lambda: known.tokens) if known is not None else None
+            gate = Gate(self.key, RequestMetrics(self.metrics.registry), guard, readers)
             events = GossipEvents(fleet, self._clock, self._gossip.telemetry)
             running = partial(events.running, is_member=self._is_member)
             feed, observer = events.feed, events.observer
@@ -541,6 +548,8 @@ class Process:
         tracker = self.tracker
         self.clients.open()
         await self._links.priorities.load()
+        if self._readers is not None:
+            await self._readers.load(self.trackers.names)
         host, port = self.settings.listen
         if tracker is None:
             clients = ClientConnections(CLIENTS_MAX, CLIENTS_PER_HOST_MAX)

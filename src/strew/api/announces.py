@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Protocol
 
+import msgspec
 from aiohttp import web
 
 from strew.api.bodies import body_of
-from strew.api.gate import Gate, Handler
+from strew.api.gate import Gate, Handler, limit_of_caller, sealed_for_caller
 from strew.api.responses import json_response
 from strew.discovery.announce.protocol import (
     CONTROL_BODY_BYTES_MAX,
@@ -16,6 +17,7 @@ from strew.discovery.announce.protocol import (
     decode_announce,
     encode,
 )
+from strew.security.access.readers import Readers
 from strew.security.certificates.identity import require_certified
 from strew.telemetry.protocol import (
     TELEMETRY_BYTES_MAX,
@@ -35,6 +37,9 @@ class Announces(Protocol):
         """Take a node's telemetry; the answer says when to send it again. Raises NotFoundError for
         a node that has not announced itself."""
 
+    def readers(self) -> Readers:
+        """The read tokens for nodes. Raises UnavailableError if they may be outdated."""
+
 
 class AnnounceHandlers:
     """The handlers of a tracker for its nodes."""
@@ -45,7 +50,7 @@ class AnnounceHandlers:
 
     def handlers(self) -> dict[str, Handler]:
         """By op of strew.security.access.routes."""
-        return {"announce": self._announce, "telemetry": self._telemetry}
+        return {"announce": self._announce, "telemetry": self._telemetry, "readers": self._readers}
 
     async def _announce(self, request: web.Request) -> web.Response:
         announce = decode_announce(await body_of(request, CONTROL_BODY_BYTES_MAX))
@@ -59,6 +64,14 @@ class AnnounceHandlers:
         telemetry = decode_telemetry(await body_of(request, TELEMETRY_BYTES_MAX))
         require_certified(request.transport, telemetry.node)
         return json_response(self._announces.telemetry(telemetry, *_addresses(request)))
+
+    async def _readers(self, request: web.Request) -> web.Response:
+        """Sealed if the request is signed, so that nobody on the way reads or adds a token."""
+        await body_of(request, CONTROL_BODY_BYTES_MAX)
+        readers, limit = self._announces.readers(), limit_of_caller()
+        body = msgspec.json.encode(readers if limit is None else readers.within(limit))
+        sealed = sealed_for_caller(body.decode())
+        return web.Response(body=sealed or body, content_type="application/octet-stream")
 
 
 def _addresses(request: web.Request) -> tuple[str, str]:

@@ -80,7 +80,7 @@ from strew.discovery.announce.protocol import (
 )
 from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
 from strew.errors import IntegrityError, NotFoundError, ProtocolError, UnavailableError
-from strew.fleet import FleetKey, bearer_of
+from strew.fleet import FleetKey, Role, bearer_of
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature
 from strew.security.access.joining import (
@@ -92,7 +92,8 @@ from strew.security.access.joining import (
     prove,
     unseal,
 )
-from strew.security.access.signing import RequestKey, open_sealed
+from strew.security.access.readers import Readers
+from strew.security.access.signing import SIGNATURE, RequestKey, open_sealed
 from strew.security.access.tokens import TokenRole, id_of, verifier_of
 from strew.security.trust import dsse
 from strew.telemetry.protocol import Telemetry, TelemetryWanted, encode_telemetry
@@ -144,6 +145,20 @@ class NodeClient(Connection):
         )
         return self._decode(body, TelemetryWanted)
 
+    async def readers(self) -> Readers:
+        """The tracker's read tokens, for its nodes. NotFoundError from a version without this
+        route."""
+        timeout = aiohttp.ClientTimeout(total=ANSWER_WITHIN_S)
+        async with self._answer(
+            "POST", "/api/v1/readers", self._node, b"", timeout, "application/octet-stream"
+        ) as answer:
+            body = await self._body(answer, HANDOUT_BYTES_MAX)
+        sent = answer.request_info.headers
+        if SIGNATURE in sent:
+            assert self._key is not None
+            body = open_sealed(RequestKey.from_fleet_key(self._key, Role.NODE), sent, body).encode()
+        return self._decode(body, Readers)
+
     async def exchange(self, body: bytes) -> bytes:
         """Run a gossip exchange; see strew.discovery.gossip.exchange for the bodies."""
         return await self._exchange(
@@ -174,10 +189,16 @@ class NodeClient(Connection):
         return self._decode(body, ProbeReport)
 
     async def events(
-        self, *, kinds: tuple[str, ...] = (), artifact: str = "", last_event_id: str = ""
+        self,
+        *,
+        kinds: tuple[str, ...] = (),
+        artifact: str = "",
+        last_event_id: str = "",
+        readers: bool = False,
     ) -> AsyncGenerator[FeedEvent, None]:
         """The tracker's events until the connection ends, which is always an UnavailableError. With
-        `artifact` those of boards and swarms are of that one alone.
+        `artifact` those of boards and swarms are of that one alone. For `readers` see
+        strew.api.events.READERS.
 
         The first is `open`: only then is nothing missed any more, so announce after it. To go on
         after a break, pass the last event's id; unless `open` then says `resumed`, something may
@@ -189,7 +210,7 @@ class NodeClient(Connection):
         timeout = aiohttp.ClientTimeout(
             total=None, sock_connect=CONNECT_WITHIN_S, sock_read=STREAM_SILENCE_S
         )
-        query = {"kinds": ",".join(kinds), "artifact": artifact}
+        query = {"kinds": ",".join(kinds), "artifact": artifact, "readers": "1" if readers else ""}
         query_text = "&".join(f"{name}={value}" for name, value in query.items() if value)
         path = "/api/v1/events" + (f"?{query_text}" if query_text else "")
         async with (

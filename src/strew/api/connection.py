@@ -119,6 +119,7 @@ class Connection:
             signed_only=signed_only,
             servers=servers,
         )
+        self._key = key
         self._tls = tls
         self._base = f"{'http' if tls is None else 'https'}://{address}"
         self._node = bearer(key.node_token() if key is not None else token)

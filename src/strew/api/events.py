@@ -56,14 +56,27 @@ KINDS: Final = frozenset(("publication", "swarm", BOARD))
 """publication: a name was given, sent at once. swarm: a SwarmSummary, board: a BoardChange; both
 are sent at most four times a second for each artifact, and only to subscribers."""
 
+READERS: Final = "readers"
+"""The kind of ReadersChanged. Nodes ask for it with a parameter of this name, because released
+trackers refuse unknown `kinds`."""
+
 
 class Opened(msgspec.Struct, frozen=True, omit_defaults=True):
     """The first event of a stream. Streams with the same `group` send the same names. A node
-    names its `stream` when it announces itself."""
+    names its `stream` when it announces itself. `readers` is as in ReadersChanged."""
 
     resumed: bool
     stream: str = ""
     group: str = ""
+    readers: str = ""
+
+
+class ReadersChanged(msgspec.Struct, frozen=True):
+    """The new version of a tracker's read tokens (strew.security.access.readers), and the time over
+    which nodes should spread their requests for them."""
+
+    version: str
+    spread_s: float
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -167,7 +180,9 @@ class Subscriber:
         return True
 
     def _shows(self, event: Event) -> bool:
-        return self._may_read is None or self._may_read(event.artifact, event.data)
+        if self._may_read is None or event.kind == READERS:  # which has no name
+            return True
+        return self._may_read(event.artifact, event.data)
 
     def end(self) -> None:
         """End the stream after what is being sent now; what is queued is dropped."""
@@ -205,7 +220,7 @@ class EventFeed:
         """Ids below are of another process."""
         self._last_id = 0
         self._subscribers: dict[str, Subscriber] = {}
-        self._by_kind: dict[str, set[Subscriber]] = {kind: set() for kind in KINDS}
+        self._by_kind: dict[str, set[Subscriber]] = {kind: set() for kind in (*KINDS, READERS)}
         """All nodes of a fleet subscribe to names; few clients subscribe to boards, whose events
         are frequent."""
         self._sending: deque[tuple[Event, list[Subscriber]]] = deque()
@@ -214,6 +229,8 @@ class EventFeed:
         self._closed = False
         self.group = ""
         """Shared by trackers that send the same names: a node needs the stream of only one."""
+        self.readers = ""
+        """The present version in ReadersChanged."""
 
     def __len__(self) -> int:
         return len(self._subscribers)
@@ -234,7 +251,7 @@ class EventFeed:
     def publish(self, kind: str, data: bytes, now: float, artifact: str = "") -> int:
         """Send an event to the subscribers of its kind, and of `artifact` if they named one;
         returns its id. `data` is one line. Many subscribers get it in turn: see `is_sending`."""
-        assert kind in KINDS
+        assert kind in self._by_kind
         assert b"\n" not in data
         self._next_id(now)
         frame = b"id: %d\nevent: %s\ndata: %s\n\n" % (self._last_id, kind.encode(), data)
@@ -307,7 +324,8 @@ class EventFeed:
             ]
             backlog.sort(key=lambda event: event.id)
         stream_id = secrets.token_hex(8)
-        opened = msgspec.json.encode(Opened(resumed, stream_id, self.group))
+        readers = self.readers if READERS in kinds else ""
+        opened = msgspec.json.encode(Opened(resumed, stream_id, self.group, readers))
         first_id = after_id if resumed and after_id is not None else self._last_id
         opening = b"retry: 1000\nid: %d\nevent: open\ndata: %s\n\n" % (first_id, opened)
         subscriber = Subscriber(kinds, artifact, backlog, opening, may_read)
@@ -340,7 +358,7 @@ class EventFeed:
     def end_nodes(self) -> None:
         """End the streams that are for names alone, as those of nodes are."""
         for subscriber in self._subscribers.values():
-            if subscriber.kinds == {"publication"}:
+            if subscriber.kinds - {READERS} == {"publication"}:
                 subscriber.end()
 
     def close(self) -> None:
@@ -395,8 +413,10 @@ try for 15 minutes."""
 async def stream(
     feed: EventFeed, request: web.Request, may_read: MayRead | None = None
 ) -> web.StreamResponse:
-    """Answer GET /api/v1/events. Query: `kinds`, `artifact`; header: Last-Event-ID."""
+    """Answer GET /api/v1/events. Query: `kinds`, `artifact`, `readers`; header: Last-Event-ID."""
     kinds = kinds_of(request)
+    if READERS in request.query:
+        kinds |= {READERS}
     artifact = request.query.get("artifact", "")
     if artifact:
         artifact = parse_artifact_id(artifact)

@@ -265,5 +265,6 @@ def _with_stored(
         fields = known.setdefault(here.artifact, {"manifest_bytes": 0, "references": ()})
         fields["added_s"] = fields.get("added_s") or here.added_unix_s
         fields |= msgspec.structs.asdict(here)
-        fields["path"] = None if here.path is None else str(here.path)
+        is_shown = here.path is not None and limit_of_caller() is None  # it may have another name
+        fields["path"] = str(here.path) if is_shown else None
     return known

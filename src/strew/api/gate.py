@@ -40,10 +40,11 @@ from strew.protocol.history import HISTORY
 from strew.protocol.name_index import NameIndex
 from strew.security.access.budgets import Budgets
 from strew.security.access.confinement import OPERATIONS, Confinement
+from strew.security.access.readers import DOWNLOADING, TOKEN_SALT
 from strew.security.access.reading import Limit
 from strew.security.access.routes import POST_TYPES, Pass, Route, route_of
 from strew.security.access.signing import REPLAY_NONCE
-from strew.security.access.tokens import Fault, Grant, Record
+from strew.security.access.tokens import Fault, Grant, Record, Tokens
 from strew.security.audit import AuditLog, Event
 from strew.security.certificates.identity import certified_reads
 from strew.security.credentials import Credentials, Shown
@@ -185,13 +186,21 @@ class NamesView(Protocol):
 
 
 class Gate:
-    """Wraps handlers: see the module. One per application."""
+    """Wraps handlers: see the module. One per application. For `readers` see Credentials."""
 
-    def __init__(self, key: FleetKey, metrics: RequestMetrics, guard: Guard | None = None) -> None:
+    def __init__(
+        self,
+        key: FleetKey,
+        metrics: RequestMetrics,
+        guard: Guard | None = None,
+        readers: Callable[[], Tokens] | None = None,
+    ) -> None:
         self._key = key
         self._metrics = metrics
         self.guard = guard or Guard()
-        self._credentials = Credentials(key, self.guard.vault, strict=self.guard.strict)
+        self._credentials = Credentials(
+            key, self.guard.vault, strict=self.guard.strict, readers=readers
+        )
         self._members = Budgets(MEMBER_PER_S, MEMBER_BURST)
         self._strangers = Budgets(STRANGER_PER_S, STRANGER_BURST)
         self._visitors = Budgets(STRANGER_PER_S, STRANGER_BURST)
@@ -204,6 +213,8 @@ class Gate:
         self.lacking: Callable[[bool], str] = lambda with_database: ""
         """Why clients should ask another process, if they should; with true, also if this one has
         no database, even if others have none."""
+        self.tokens_changed: Callable[[], None] = lambda: None
+        """Called after a token was made or revoked here."""
         self._open: dict[str, set[asyncio.Timeout]] = {}
         """The ends of answers that stay open, by the token that they were opened with."""
 
@@ -348,6 +359,9 @@ class Gate:
                 role = shown.grant.role.name.lower()
                 reason = f"token role {role} does not allow {row.op}"
                 raise HttpRefusal(403, DeniedError.code, reason, _remedy_for(row.admits))
+            if shown.grant.only_downloads and row.op not in DOWNLOADING:
+                reason = f"at a node, the token of a tracker does not allow {row.op}"
+                raise HttpRefusal(403, DeniedError.code, reason, "ask the tracker")
             if row.signed and shown.signed is None and self.guard.signed_only:
                 raise HttpRefusal(
                     403,
@@ -472,6 +486,8 @@ class Gate:
                 response = self._unmatched(request, error)
             if not response.prepared:
                 response.headers[REPLAY_NONCE] = self._credentials.nonce()
+                if self._credentials.salt:
+                    response.headers[TOKEN_SALT] = self._credentials.salt
             if not response.prepared and not request.content.is_eof():
                 response.force_close()  # a body nobody read would be taken for the next head
                 is_last = True

@@ -200,6 +200,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     **dict.fromkeys(OCI_WRITES.values(), DescribedOperation("Always refused.", ANY, status=405)),
     "announce": DescribedOperation("A node reports its state, and gets peers.", Handout, Announce),
     "telemetry": DescribedOperation("A node reports on its transfers.", TelemetryWanted, Telemetry),
+    "readers": DescribedOperation("The read tokens that nodes accept, sealed.", BYTES),
     "gossip": DescribedOperation("One message of a gossip exchange.", BYTES, BYTES),
     "certify": DescribedOperation("Renew the certificate of this connection.", PEM, BYTES),
     "reading": DescribedOperation(

@@ -3,6 +3,10 @@
 Over TLS a request shows its bearer token. Over plain HTTP others may read along, so there it shows
 at most the fleet's token to read; every other request is signed (strew.security.access.signing).
 
+A client that has only a token signs its reading requests over TLS too, so that a node does not
+learn the token. If the other end names a salt, it signs with the derived verifier that nodes know
+(strew.security.access.readers).
+
 strew 0.1.0 takes no signatures, and is shown the bearer token as before. But anybody who answers in
 a server's place could claim to be so old. So the other end is asked to introduce itself over the
 peer protocol, which nobody without the fleet key can do. A client that has only a token cannot
@@ -26,6 +30,7 @@ from strew.content.reference import Address
 from strew.errors import DeniedError, ProtocolError, UnavailableError
 from strew.fleet import FleetKey, bearer_of
 from strew.limits.bounded import BoundedMap
+from strew.security.access.readers import TOKEN_SALT, derive
 from strew.security.access.signing import (
     NONCE_USED_S,
     RANDOM_BYTES,
@@ -33,6 +38,7 @@ from strew.security.access.signing import (
     RequestKey,
     sign,
 )
+from strew.security.access.tokens import is_token
 
 OLDER_S = 600.0
 """So long a process is taken for one of release 0.1.0 after it proved to be. One that is updated
@@ -49,24 +55,29 @@ OLDER: Final = ""
 
 
 class Servers:
-    """What one process knows of those that it asks: the last nonce of each, and when it came."""
+    """What one process knows of those that it asks: the last nonce of each, when it came, and its
+    salt."""
 
     def __init__(self) -> None:
-        self._known: BoundedMap[Address, tuple[str, float]] = BoundedMap(SERVERS_MAX)
+        self._known: BoundedMap[Address, tuple[str, float, str]] = BoundedMap(SERVERS_MAX)
         self.nameless: set[Address] = set()
         """Servers that refuse requests to the name in their address."""
 
     def nonce(self, address: Address) -> str | None:
         """What to sign with, OLDER, or None if that is to be asked."""
-        nonce, at_s = self._known.get(address, (None, 0.0))
+        nonce, at_s, _ = self._known.get(address, (None, 0.0, ""))
         lasts_s = OLDER_S if nonce == OLDER else NONCE_USED_S
         return nonce if clocks.monotonic_s() - at_s < lasts_s else None
 
-    def note(self, address: Address, nonce: str | None) -> None:
+    def salt(self, address: Address) -> str:
+        """What came with the nonce; empty from a tracker, and from a released node."""
+        return self._known.get(address, (None, 0.0, ""))[2]
+
+    def note(self, address: Address, nonce: str | None, salt: str = "") -> None:
         """Remember what an answer said, or forget what is known."""
         self._known.pop(address, None)
         if nonce is not None:
-            self._known[address] = nonce, clocks.monotonic_s()
+            self._known[address] = nonce, clocks.monotonic_s(), salt
 
 
 class Prover:
@@ -100,7 +111,8 @@ class Prover:
         if method == hdrs.METH_GET and self._key is not None and role is not None:
             headers = {**headers, **bearer(self._key.viewer_token())}
             token = ""
-        is_signed = bool(token) and not self._is_tls
+        is_reader = method == hdrs.METH_GET and is_token(token)
+        is_signed = bool(token) and (not self._is_tls or (is_reader and self._key is None))
         for may_repeat in (True, False):
             nonce = await self._nonce(more) if is_signed else OLDER
             shown = headers
@@ -109,13 +121,15 @@ class Prover:
                     signer = RequestKey.from_fleet_key(self._key, role)
                 else:
                     signer = RequestKey.from_token(token)
+                    if is_reader and (salt := self._servers.salt(self._address)):
+                        signer = RequestKey(signer.id, derive(signer.secret, salt))
                 target, random_bytes = URL(url).raw_path_qs, secrets.token_bytes(RANDOM_BYTES)
                 shown = {k: v for k, v in headers.items() if k != hdrs.AUTHORIZATION}
                 shown |= sign(signer, method, target, data or b"", nonce, random_bytes)
             async with self._sent(method, url, shown, data, more) as answer:
                 offered = answer.headers.get(REPLAY_NONCE)
                 if offered is not None or answer.status == 401:
-                    self._servers.note(self._address, offered)
+                    self._servers.note(self._address, offered, answer.headers.get(TOKEN_SALT, ""))
                 if answer.status == 401 and nonce != OLDER and offered != nonce and may_repeat:
                     continue  # the process was started again since it gave the nonce
                 yield answer
@@ -144,16 +158,16 @@ class Prover:
         known = self._servers.nonce(self._address)
         if known is not None:
             return known
-        url = f"http://{self._address}/healthz"
+        url = f"{'https' if self._is_tls else 'http'}://{self._address}/healthz"
         async with self._sent(hdrs.METH_GET, url, {}, None, more) as answer:
-            nonce = answer.headers.get(REPLAY_NONCE)
+            nonce, salt = answer.headers.get(REPLAY_NONCE), answer.headers.get(TOKEN_SALT, "")
             if nonce is None and answer.status != 200:
                 body = await answer.content.read(PROBLEM_BYTES_MAX)
                 raise error_of_answer(answer.status, body, whence=f"tracker {self._address}")
         if nonce is None:
             await self._require_older()
             nonce = OLDER
-        self._servers.note(self._address, nonce)
+        self._servers.note(self._address, nonce, salt)
         return nonce
 
     async def _require_older(self) -> None:

@@ -102,6 +102,7 @@ class TokenHandlers:
             life_s=wanted.seconds,
             made_by=shown_by(),
         )
+        self._gate.tokens_changed()
         self._gate.note(request, "token-made", id=record.id, made=record.role, scope=record.scope)
         report = _report(record, self._vault.now())
         sealed = sealed_for_caller(text)
@@ -117,6 +118,7 @@ class TokenHandlers:
             ended = [await in_thread(self._vault.revoke, token_id)]
         else:
             ended = await in_thread(self._vault.revoke_all, token_id)
+        self._gate.tokens_changed()
         for record in ended:
             self._gate.end_streams(record.id)
             self._gate.note(request, "token-revoked", id=record.id, made=record.role)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hmac
 import secrets
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
@@ -9,8 +10,9 @@ from typing import Final, NamedTuple
 from strew import clocks
 from strew.fleet import LETTER, FleetKey, Role, bearer_of
 from strew.security.access.links import SESSION, is_open
+from strew.security.access.readers import derive, salt_of
 from strew.security.access.signing import SIGNATURE, Freshness, Nonces, Signed, read, seal
-from strew.security.access.tokens import Fault, Grant
+from strew.security.access.tokens import Fault, Grant, Tokens, id_of, is_token, verifier_of
 from strew.security.vault import Vault
 
 AUTHORIZATION: Final = "Authorization"
@@ -32,7 +34,8 @@ class Shown(NamedTuple):
 
 class Credentials:
     """Credentials that a process accepts: those derived from the fleet key, and the tokens in its
-    vault. If `strict`, publishing needs a token."""
+    vault. If `strict`, publishing needs a token. At a node, `readers` returns the tokens of its
+    trackers (strew.security.access.readers)."""
 
     def __init__(
         self,
@@ -41,7 +44,11 @@ class Credentials:
         *,
         strict: bool = False,
         clock: Callable[[], float] = clocks.monotonic_s,
+        readers: Callable[[], Tokens] | None = None,
     ) -> None:
+        self._readers = readers
+        self.salt = salt_of(key) if readers is not None else ""
+        """Empty if derived verifiers are not accepted."""
         self._key = key
         self._vault = vault
         self._strict = strict
@@ -66,7 +73,9 @@ class Credentials:
         def proves(known: bytes) -> bool:
             nonlocal secret
             secret = known
-            return signed.proves(known)
+            if self.salt and not signed.proves(known):  # the client cannot know who made its token
+                secret = derive(known, self.salt)
+            return signed.proves(secret)
 
         granted = self._granted(signed.key_id, proves)
         if isinstance(granted, Fault):
@@ -83,13 +92,26 @@ class Credentials:
             return self._member(role)
         if token.startswith(SESSION) and is_open(self._key, SESSION, token, clocks.unix_s()):
             return Grant(Role.READ)
-        return self._vault.check(token) if self._vault is not None else Fault.UNKNOWN
+        if not is_token(token):
+            return Fault.UNKNOWN
+        found = self._vault.check(token) if self._vault is not None else Fault.UNKNOWN
+        if found is not Fault.UNKNOWN:
+            return found
+        derived = derive(verifier_of(token), self.salt)
+        return self._reader(id_of(token), lambda kept: hmac.compare_digest(derived, kept))
 
     def _granted(self, key_id: str, proves: Callable[[bytes], bool]) -> Grant | Fault:
         if key_id in self._roles:
             role, secret = self._roles[key_id]
             return self._member(role) if proves(secret) else Fault.UNKNOWN
-        return self._vault.grant(key_id, proves) if self._vault is not None else Fault.UNKNOWN
+        found = self._vault.grant(key_id, proves) if self._vault is not None else Fault.UNKNOWN
+        return self._reader(key_id, proves) if found is Fault.UNKNOWN else found
+
+    def _reader(self, token_id: str, proves: Callable[[bytes], bool]) -> Grant | Fault:
+        if self._readers is None:
+            return Fault.UNKNOWN
+        found = self._readers().grant(token_id, proves, clocks.unix_s())
+        return found if isinstance(found, Fault) else Grant(Role.READ, found.by, found.scope, True)
 
     def _member(self, role: Role) -> Grant | Fault:
         return Fault.MEMBER if role is Role.PUBLISH and self._strict else Grant(role)

@@ -22,7 +22,7 @@ from prometheus_client import CollectorRegistry, Gauge
 from strew import clocks
 from strew.api.announces import AnnounceHandlers
 from strew.api.client import Clients
-from strew.api.events import EventFeed
+from strew.api.events import READERS, EventFeed, ReadersChanged
 from strew.api.fleet import FleetHandlers
 from strew.api.gate import Gate, Guard, Handler, RequestMetrics
 from strew.api.history import HistoryHandlers
@@ -75,6 +75,8 @@ from strew.logs import Logger
 from strew.protocol.history import is_history
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature, is_withdrawn, stand_in_for
+from strew.security.access.readers import Readers, readers_of, salt_of
+from strew.security.access.tokens import Record
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.tasks import Work, in_detached_thread, in_thread, running
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
@@ -209,6 +211,12 @@ class Tracker:
         self.metrics = CollectorRegistry()
         self.gate = Gate(key, RequestMetrics(self.metrics), guard)
         self.gate.lacking = self._lacking
+        self.gate.tokens_changed = self.tokens_changed
+        self._salt = salt_of(key)
+        self._readers = Readers()
+        self._readers_from: tuple[str, list[Record]] | None = None
+        """The issuer and the records from which `_readers` was made."""
+        self.tokens_changed()
         self._add_gauges()
 
     def _add_gauges(self) -> None:
@@ -236,6 +244,7 @@ class Tracker:
     def adopt(self, node: PeerId) -> None:
         """`node` is the one in this process: its announces are not limited."""
         self._registry.own = self.fleet.own = node
+        self.tokens_changed()
 
     def handlers(self, clients: Clients | None = None) -> dict[str, Handler]:
         """By op of strew.security.access.routes. `clients` are for nodes that are known by gossip
@@ -403,7 +412,9 @@ class Tracker:
                 for artifact, named in peers.items()
             }
         own, now = self.fleet.own, self.clock()
-        return msgspec.structs.replace(reply, peers=peers, node=own, date_s=now), is_new
+        version = self._readers.version
+        reply = msgspec.structs.replace(reply, peers=peers, node=own, date_s=now, readers=version)
+        return reply, is_new
 
     def _stream_ended(self, node: PeerId, stream: str) -> None:
         """A node that listened was given a long lease. If it lives, it opens another stream within
@@ -433,6 +444,25 @@ class Tracker:
             raise DeniedError(f"node {telemetry.node} is known at another address")
         return self.observer.on_telemetry(telemetry, record)
 
+    # --- read tokens for nodes -------------------------------------------------------------------
+
+    def readers(self) -> Readers:
+        if self._sharing is not None and not (self._sharing.is_up and self.feed.group):
+            raise DatabaseAwayError("the database of the trackers does not answer")
+        return self._readers
+
+    def tokens_changed(self) -> None:
+        """Tell nodes if their list of read tokens has changed."""
+        vault, issuer = self.gate.guard.vault, self.feed.group or self.fleet.own or ""
+        if vault is None or self._readers_from == (issuer, records := vault.records()):
+            return
+        self._readers_from = issuer, records
+        self._readers = readers_of(records, issuer, self._salt, vault.now())
+        if self._readers.version != self.feed.readers:
+            self.feed.readers = self._readers.version
+            change = ReadersChanged(self._readers.version, spread_of(self.state.node_count()))
+            self.feed.publish(READERS, _encoder.encode(change), self.clock())
+
     # --- other trackers on the same database -----------------------------------------------------
 
     async def others(self) -> list[Address]:
@@ -450,6 +480,7 @@ class Tracker:
     def joined(self, group: str) -> None:
         """As strew.tracker.sharing.SharingTracker."""
         self.feed.group = group
+        self.tokens_changed()
 
     async def published_elsewhere(self, publication: Publication) -> None:
         """Another tracker has published or withdrawn a name."""

@@ -98,6 +98,8 @@ class SharingTracker(Protocol):
 
     def revoked_elsewhere(self, token_id: str) -> None: ...
 
+    def tokens_changed(self) -> None: ...
+
 
 class Sharing:
     """What a tracker has in common with others. `me` is its id, `host` the address at which others
@@ -225,6 +227,7 @@ class Sharing:
         if self._vault is not None:
             for token_id in self._vault.take_ended():
                 tracker.revoked_elsewhere(token_id)
+            tracker.tokens_changed()
 
     # --- listening -------------------------------------------------------------------------------
 

@@ -46,7 +46,7 @@ REFUSED = (401, 403)
 
 FILES = "of these files"
 
-TRACKERS_OWN = {"announce", "telemetry"}
+TRACKERS_OWN = {"announce", "telemetry", "readers"}
 """What a node that is no tracker does not do."""
 
 

@@ -13,6 +13,7 @@ import msgspec
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
+from strew.agent.fleet.known_readers import KnownReaders
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.fleet.site_reporter import SiteReporter
 from strew.agent.install.hooks import REPORT_WITHIN_S
@@ -21,7 +22,7 @@ from strew.agent.observe.this_machine import ThisMachine
 from strew.api.arriving import Arriving
 from strew.api.client import Clients, NodeClient
 from strew.api.connection import FeedEvent
-from strew.api.events import Opened
+from strew.api.events import READERS, Opened, ReadersChanged
 from strew.api.values import PublicationEvent
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
@@ -95,6 +96,7 @@ version comes next, and one announce is enough for both."""
 _log = Logger(__name__)
 _event_decoder = msgspec.json.Decoder(PublicationEvent)
 _opened_decoder = msgspec.json.Decoder(Opened)
+_readers_decoder = msgspec.json.Decoder(ReadersChanged)
 
 
 class Trackers:
@@ -103,7 +105,7 @@ class Trackers:
     With `announces` false this node asks them but does not announce itself. `keeps_state` says that
     the data folder outlives the process, `is_tracker` that this process is a tracker itself.
     `on_published` is called for each publication that a tracker tells of, `on_date` with the unix
-    time in each of its responses.
+    time in each of its responses. `readers` is told the versions of their read tokens.
     """
 
     def __init__(
@@ -123,7 +125,9 @@ class Trackers:
         is_tracker: bool,
         on_published: Callable[[Publication], None],
         on_date: Callable[[float], None],
+        readers: KnownReaders | None,
     ) -> None:
+        self._readers = readers
         self._settings = settings
         self._machine = machine
         self._driver = driver
@@ -240,6 +244,7 @@ class Trackers:
             self.answering = action.tracker
             self._choose_streams()
             self._on_date(handout.date_s)
+            self._heard_of_readers(action.tracker, handout.readers)
             self._site.interval_s = handout.interval_s
             self._driver.tell(AnnounceAnswered(action.tracker, handout))
 
@@ -292,11 +297,16 @@ class Trackers:
             failures += 1
             try:
                 client = self.client(name)
-                stream = client.events(kinds=("publication",), last_event_id=last_id)
+                stream = client.events(
+                    kinds=("publication",), last_event_id=last_id, readers=self._readers is not None
+                )
                 async with contextlib.aclosing(stream) as events:
                     async for event in events:
                         if event.kind == "open":
                             self._on_stream_open(name, event)
+                        elif event.kind == READERS:
+                            change = decoded(event.data, _readers_decoder, "event of a tracker")
+                            self._heard_of_readers(name, change.version, change.spread_s)
                         self._on_event(event)
                         last_id = event.id or last_id
                         has_received = True
@@ -325,7 +335,12 @@ class Trackers:
         self._stream_ids[name] = opened.stream
         self.streams_opened += 1
         self._groups[name] = opened.group
+        self._heard_of_readers(name, opened.readers)
         self._choose_streams()
+
+    def _heard_of_readers(self, name: str, version: str, spread_s: float = 0.0) -> None:
+        if self._readers is not None:
+            self._readers.heard(self.client(name), version, spread_s)
 
     def _on_event(self, event: FeedEvent) -> None:
         """The stream was opened (again), or something was published: the node may have to

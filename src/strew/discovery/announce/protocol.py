@@ -168,7 +168,8 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     `publications` are those after the announced `seen` that the node follows, lowest version first.
     `manifests` has their manifests, if small. `peers` has an entry for each wanted artifact and for
     each one in `publications`. `seen` goes into the next announce to this tracker. `node` is the id
-    of the node in the tracker's process and `date_s` its unix time; older trackers say neither."""
+    of the node in the tracker's process and `date_s` its unix time; older trackers say neither.
+    `readers` is the version of its read tokens (strew.security.access.readers)."""
 
     lease_s: Seconds
     interval_s: Seconds
@@ -178,6 +179,7 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     manifests: dict[ArtifactText, bytes] = {}
     node: PeerText | None = None
     date_s: float = 0.0
+    readers: str = ""
 
 
 class _Lists(msgspec.Struct):

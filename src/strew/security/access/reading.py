@@ -47,7 +47,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(("history", "save-history"), Rule("name", cuts=False)),
     # for members and publishers whose certificate is limited
     **dict.fromkeys(("announce", "fetch"), Rule(nameless=True)),
-    **dict.fromkeys(("telemetry", "certify", "probe"), Rule(cuts=False)),
+    **dict.fromkeys(("telemetry", "readers", "certify", "probe"), Rule(cuts=False)),
     **dict.fromkeys(("transfer", "upload", "take"), Rule("id", nameless=True)),
     **dict.fromkeys(("verify", "priority"), Rule("id", nameless=True)),
     "import": Rule("name", nameless=True, cuts=False),

@@ -121,6 +121,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     # for nodes
     Route("POST", f"{_V1}/announce", "announce", NODE),
     Route("POST", f"{_V1}/telemetry", "telemetry", NODE),
+    Route("POST", f"{_V1}/readers", "readers", NODE),
     Route("POST", f"{_V1}/gossip", "gossip", NODE),
     Route("POST", f"{_V1}/transfers", "fetch", NODE),
     Route("POST", f"{_V1}/certificates", "certify", NODE),

@@ -95,6 +95,8 @@ class Grant(msgspec.Struct, frozen=True):
     role: Role
     by: str = "fleet"
     scope: str = ""
+    only_downloads: bool = False
+    """It is a tracker's token, shown to a node."""
 
     def may_name(self, reference: str) -> bool:
         """Whether it allows to publish this NAME:TAG."""

@@ -1,0 +1,280 @@
+"""A tracker's read token with a scope works at its nodes, also while the tracker is away."""
+
+import asyncio
+import stat
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import TypeVar
+
+import aiohttp
+import msgspec
+import pytest
+
+from strew.agent.fleet.known_readers import READERS_FILE, Saved
+from strew.api.client import NodeClient
+from strew.api.connection import ClientTls
+from strew.content.manifest import Manifest
+from strew.content.reference import Address, parse_name
+from strew.errors import DeniedError
+from strew.fleet import FleetKey, Role
+from strew.security.access.readers import DOWNLOADING, derive, salt_of
+from strew.security.access.routes import ROUTES, Pass
+from strew.security.access.signing import REPLAY_NONCE, RequestKey, sign
+from strew.security.access.tokens import id_of, verifier_of
+from strew.security.certificates.credentials import load
+from strew.security.vault import ADMIN_FILE
+from tests.cli.processes import until
+from tests.machines import Machine
+from tests.members import Members, Process, make_file
+from tests.security.certificates.issued import utc
+from tests.test_several_trackers import KINDS, start
+from tests.test_strict import Strict, shown
+
+pytestmark = pytest.mark.virtual
+
+SOON_S = 0.5
+"""On the virtual clock, a node has heard of a token after this time."""
+
+T = TypeVar("T")
+
+
+def token_command(fleet: Members, at: Process, *words: str) -> str:
+    done = fleet.call("token", *words, "--at", at.at, "--token", str(at.data / ADMIN_FILE))
+    assert done.code == 0, done.err
+    return str(done.final.get("token"))
+
+
+def new_token(fleet: Members, at: Process, *flags: str) -> str:
+    return token_command(fleet, at, "new", "--role", "read", "--scope", "app:*", *flags)
+
+
+def ask(
+    node: Machine,
+    token: str,
+    question: Callable[[NodeClient], Awaitable[T]],
+    tls: ClientTls | None = None,
+) -> T:
+    async def asked() -> T:
+        async with aiohttp.ClientSession() as session:
+            address = Address("127.0.0.1", node.port)
+            return await question(NodeClient(session, address, None, token, tls=tls))
+
+    return asyncio.run(asked())
+
+
+async def download(client: NodeClient) -> bytes:
+    """All requests of a download of `app:1`."""
+    artifact = (await client.resolve(parse_name("app:1"))).artifact
+    assert [name.reference for name in await client.names()] == ["app:1"]
+    assert (await client.node()).id and (await client.swarm(artifact)).nodes
+    manifest = Manifest.parse(await client.held_manifest(artifact))
+    token = (await client.artifact(artifact)).files_token
+    return b"".join([await client.chunk(manifest, n, token) for n in range(manifest.chunk_count)])
+
+
+def works(node: Machine, token: str, tls: ClientTls | None = None) -> bool:
+    try:
+        ask(node, token, NodeClient.names, tls)
+    except DeniedError:
+        return False
+    return True
+
+
+async def get(port: int, path: str, shown: str | RequestKey) -> tuple[int, bytes]:
+    """Ask with a bearer token, or sign with exactly this key."""
+    async with aiohttp.ClientSession(f"http://127.0.0.1:{port}") as session:
+        headers = {"Authorization": f"Bearer {shown}"}
+        if isinstance(shown, RequestKey):
+            async with session.get("/healthz") as answer:
+                headers = sign(shown, "GET", path, b"", answer.headers[REPLAY_NONCE], bytes(16))
+        async with session.get(path, headers=headers) as answer:
+            return answer.status, await answer.read()
+
+
+def test_a_node_serves_a_new_token_while_the_tracker_is_away(tmp_path: Path) -> None:
+    with Members(tmp_path) as fleet:
+        tracker = fleet.tracker("serve")
+        node = fleet.member("node", by=[tracker.at], follow="app:*")
+        file = make_file(tmp_path / "1/app", 300_000)
+        node.has(file, fleet.publish(file, "app:1", tracker), within_s=90)
+        assert not (node.data / READERS_FILE).exists()
+        tokens = [new_token(fleet, tracker) for _ in range(12)]  # more than a burst of announces
+        time.sleep(SOON_S)
+        tracker.kill()
+        assert ask(node, tokens[-1], download) == file.read_bytes()
+        time.sleep(600)
+        node.kill()
+        node.start()
+        assert ask(node, tokens[0], download) == file.read_bytes()
+        assert stat.S_IMODE((node.data / READERS_FILE).stat().st_mode) == 0o600
+
+
+def test_it_allows_only_downloads_and_discloses_no_other_name(tmp_path: Path) -> None:
+    with Members(tmp_path) as fleet:
+        tracker = fleet.tracker("serve")
+        node = fleet.member("node", "--layout", "releases", by=[tracker.at], follow="secret:*")
+        file, other = make_file(tmp_path / "1/a", 1000), make_file(tmp_path / "1/b", 1000, seed=1)
+        hidden = fleet.publish(other, "secret:1", tracker)
+        both = fleet.publish(file, "secret:2", tracker)
+        node.done(both, within_s=90)
+        fleet.publish(file, "app:1", tracker)
+        token = new_token(fleet, tracker)
+        until(lambda: node.names("app:1") and works(node, token), "the name and the token")
+        for row in ROUTES:
+            if row.method != "GET" or row.admits in (Pass.OPEN, Pass.MIRROR):
+                continue
+            for artifact, name in ((both, "app/1"), (hidden, "secret/1")):
+                path = row.path.replace("{id}", artifact).replace("{name:.+}/{tag}", name)
+                path = path.replace("{name:.+}", "app").replace("{node}", "0" * 32)
+                status, body = asyncio.run(get(node.port, path.replace("{path:.*}", "a"), token))
+                is_hidden = artifact == hidden and path != row.path
+                assert status == (200 if row.op in DOWNLOADING and not is_hidden else 403), path
+                assert is_hidden or not (b"secret" in body or hidden.encode() in body), body
+
+
+def test_no_other_token_works_at_a_node(tmp_path: Path) -> None:
+    with Members(tmp_path) as fleet:
+        tracker = fleet.tracker("serve")
+        node = fleet.member("node", by=[tracker.at])
+        others = [
+            token_command(fleet, tracker, "new", "--role", *words)
+            for words in (("read",), ("admin",), ("join",), ("publish", "--scope", "app:*"))
+        ]
+        token, own = new_token(fleet, tracker), new_token(fleet, node)
+        time.sleep(SOON_S)
+        assert works(node, token) and works(node, own)
+        for wrong in (*others, token[:17] + own[17:]):
+            assert not works(node, wrong)
+            assert asyncio.run(get(node.port, "/api/v1/names", wrong))[0] == 401
+
+
+def test_a_node_learns_nothing_that_works_at_a_tracker_or_with_a_new_fleet_key(
+    tmp_path: Path,
+) -> None:
+    with Members(tmp_path) as fleet:
+        tracker = fleet.tracker("serve")
+        node = fleet.member("node", by=[tracker.at])
+        token = new_token(fleet, tracker)
+        time.sleep(SOON_S)
+        saved = msgspec.json.decode((node.data / READERS_FILE).read_bytes(), type=Saved)
+        (record,) = saved.lists[tracker.at].tokens
+        assert record.verifier == derive(verifier_of(token), salt_of(fleet.key))
+        learned = RequestKey(record.id, record.verifier)
+        assert asyncio.run(get(node.port, "/api/v1/names", learned))[0] == 200
+        assert asyncio.run(get(tracker.port, "/api/v1/names", learned))[0] == 401
+
+        assert node.running.stop() == tracker.running.stop() == 0
+        fleet.env["STREW_FLEET_KEY"] = FleetKey(bytes(32)).text
+        node.start()
+        assert asyncio.run(get(node.port, "/api/v1/names", learned))[0] == 401
+        tracker.start()
+        until(lambda: works(node, token), "the list for the new key")
+        assert asyncio.run(get(node.port, "/api/v1/names", learned))[0] == 401
+
+
+def test_the_list_cannot_be_read_on_the_network(tmp_path: Path) -> None:
+    async def raw_list(fleet: Members, at: str) -> bytes:
+        key = RequestKey.from_fleet_key(fleet.key, Role.NODE)
+        async with aiohttp.ClientSession(f"http://{at}") as session:
+            async with session.get("/healthz") as answer:
+                nonce = answer.headers[REPLAY_NONCE]
+            headers = sign(key, "POST", "/api/v1/readers", b"", nonce, bytes(16))
+            async with session.post("/api/v1/readers", headers=headers, data=b"") as answer:
+                assert answer.status == 200
+                return await answer.read()
+
+    with Members(tmp_path) as fleet:
+        tracker = fleet.tracker("serve")
+        token = new_token(fleet, tracker)
+        assert id_of(token).encode() not in asyncio.run(raw_list(fleet, tracker.at))
+
+
+def test_a_token_ends_at_nodes_and_at_one_that_was_away(tmp_path: Path) -> None:
+    with Members(tmp_path) as fleet:
+        tracker = fleet.tracker("serve")
+        node, away = (fleet.member(name, by=[tracker.at]) for name in ("node", "away"))
+        token = new_token(fleet, tracker)
+        time.sleep(SOON_S)
+        assert works(node, token) and works(away, token)
+        away.kill()
+        token_command(fleet, tracker, "revoke", id_of(token))
+        time.sleep(SOON_S)
+        assert not works(node, token)
+        tracker.kill()
+        node.kill()
+        node.start()
+        away.start()
+        assert not works(node, token) and works(away, token)
+        tracker.start()
+        until(lambda: not works(away, token), "the revocation", 20)
+
+        brief = new_token(fleet, tracker, "--for", "5m")
+        until(lambda: works(node, brief), "the token", 20)
+        tracker.kill()
+        time.sleep(301)
+        with pytest.raises(DeniedError, match="expired"):
+            ask(node, brief, NodeClient.names)
+
+
+def test_nodes_ask_only_after_a_change(tmp_path: Path) -> None:
+    def requests() -> float:
+        counter = 'strew_tracker_requests_total{code="200",op="readers"} '
+        lines = tracker.api.bytes("/metrics").decode().splitlines()
+        return sum(float(line.removeprefix(counter)) for line in lines if line.startswith(counter))
+
+    with Members(tmp_path) as fleet:
+        tracker = fleet.tracker("serve")
+        node = fleet.member("node", by=[tracker.at])
+        time.sleep(100)
+        assert requests() == 0
+        token = new_token(fleet, tracker)
+        token_command(fleet, tracker, "new", "--role", "publish")
+        time.sleep(100)
+        assert works(node, token) and works(tracker, token)
+        time.sleep(100)
+        assert requests() == 1
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_with_several_trackers(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> None:
+    with Members(tmp_path) as fleet:
+        one, two = start(fleet, kind, request)
+        node = fleet.member("node", by=[one.at, two.at])
+        first, second = new_token(fleet, one), new_token(fleet, two)
+        until(lambda: works(node, first) and works(node, second), "both tokens", 10)
+        one.kill()
+        token_command(fleet, two, "revoke", id_of(second))
+        until(lambda: not works(node, second), "the revocation", 30)
+        assert works(node, first)
+        two.kill()
+        assert node.running.stop() == 0
+        node.start()
+        assert works(node, first) and not works(node, second)
+
+
+def test_certificates_limit_tokens_at_nodes(tmp_path: Path) -> None:
+    folder = tmp_path / "fleet"
+    folder.mkdir()
+    with Strict(folder) as fleet:
+        limited = shown(fleet.issuer.files("one", reads=("app:*",)))
+        node = fleet.node("one", "--follow", "app:*", *limited)
+        file = make_file(folder / "app.bin", 300_000)
+        fleet.result("push", str(file), "app:1", "--wait")
+        admin = Path(fleet.env["HOME"]) / ".local/share/strew/serve" / ADMIN_FILE
+        made = ("token", "new", "--token", str(admin), "--role", "read", "--scope")
+        scopes = ("app:*,secret:*", "*", "secret:*")
+        token, wide, other = (fleet.result(*made, scope)["token"] for scope in scopes)
+        time.sleep(SOON_S)
+        fleet.serve.kill()
+        assert b"secret" not in (node.data / READERS_FILE).read_bytes()
+
+        def certified(*reads: str) -> ClientTls:
+            files = fleet.issuer.files("reader", is_user=True, reads=reads)
+            return SimpleNamespace(context=load(files, utc()).met)
+
+        assert ask(node, token, download, certified()) == file.read_bytes()
+        assert works(node, wide, certified()) and not works(node, other, certified())
+        with pytest.raises(DeniedError, match="does not include app:1"):
+            ask(node, token, download, certified("web:*"))
