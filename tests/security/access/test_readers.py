@@ -74,6 +74,12 @@ async def download(client: NodeClient) -> bytes:
     return b"".join([await client.chunk(manifest, n, token) for n in range(manifest.chunk_count)])
 
 
+async def headers_sent(client: NodeClient) -> list[str]:
+    timeout, path = aiohttp.ClientTimeout(), "/api/v1/names"
+    async with client._answer("GET", path, client._node, None, timeout, "application/json") as got:
+        return list(got.request_info.headers)
+
+
 def works(node: Machine, token: str, tls: ClientTls | None = None) -> bool:
     try:
         ask(node, token, NodeClient.names, tls)
@@ -275,6 +281,7 @@ def test_certificates_limit_tokens_at_nodes(tmp_path: Path) -> None:
             return SimpleNamespace(context=load(files, utc()).met)
 
         assert ask(node, token, download, certified()) == file.read_bytes()
+        assert "Authorization" not in ask(node, token, headers_sent, certified())
         assert works(node, wide, certified()) and not works(node, other, certified())
         with pytest.raises(DeniedError, match="does not include app:1"):
             ask(node, token, download, certified("web:*"))
