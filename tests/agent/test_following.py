@@ -263,12 +263,12 @@ async def test_a_version_returns_while_the_next_is_being_put_in_place(tmp_path: 
     is_finishing, go_on, has_finished = (threading.Event() for _ in range(3))
 
     class Slow(DiskStore):
-        def finish(self, artifact: ArtifactId) -> Path:
+        def finish(self, artifact: ArtifactId, **options: bool) -> Path:
             if content(into / "app") != OLD:
-                return super().finish(artifact)
+                return super().finish(artifact, **options)
             is_finishing.set()
             go_on.wait(90.0)
-            path = super().finish(artifact)
+            path = super().finish(artifact, **options)
             has_finished.set()
             return path
 

@@ -81,7 +81,9 @@ def download(folder: Path, source: Path, target: Path, fatal_call: int, output: 
     for index in store.bitfield(manifest.id).missing():
         store.put(manifest.id, index, origin.read(manifest.id, index))
         print(index, file=output, flush=True)
-    store.finish(manifest.id)
+    store.finish(manifest.id, leaves_replaced=True)
+    for replaced in store.replaced():
+        store.uninstall(replaced.artifact)
     print("calls", calls, file=output, flush=True)
 
 

@@ -157,7 +157,7 @@ class FileHandlers:
     def _place(self, manifest: Manifest, path: str) -> str:
         """The value of places.HEADER. Raises NotFoundError."""
         stored, status = self._store.find(manifest.id), None
-        if stored is not None and stored.state == "complete" and stored.path is not None:
+        if stored and stored.state == "complete" and stored.path and not stored.replaced:
             place = stored.path / path if manifest.is_tree else stored.path
             if path:
                 status = self._store.intact_file(manifest.id, _entry_of(manifest, path))

@@ -193,7 +193,8 @@ class DiskStore:
         The files of the `provisional` artifact, if it is here, are taken over as far as they fit
         the manifest, and it is deleted. It takes no more chunks, also after an error. With `cached`
         and no target, the download goes into the cache, unless the artifact has another place. With
-        neither, an intact cached artifact leaves the cache and stays in the store.
+        neither, an intact cached artifact leaves the cache and stays in the store, and a replaced
+        one is copied there.
 
         Raises UsageError if the artifact is being downloaded to another target, NoRoomError if it
         does not fit, and DiskError if its files cannot be created."""
@@ -214,7 +215,8 @@ class DiskStore:
                 copy.recheck_changed_files()
                 if target is None and not cached and copy.have.complete:
                     promote(catalogue, artifact)
-                root = copy.root if target is None else root
+                if target is None and (cached or artifact not in catalogue.replaced):
+                    root = copy.root
             download = self._open_download(artifact, root if target or copy else None)
             if download is None and (copy is None or copy.root != root):
                 self._record_placed(copy)
@@ -389,12 +391,13 @@ class DiskStore:
                 if copy.have.complete:
                     installing.flush(copy)
 
-    def finish(self, artifact: ArtifactId) -> Path:
+    def finish(self, artifact: ArtifactId, *, leaves_replaced: bool = False) -> Path:
         """Install a complete artifact: modes, links, fsync, one atomic rename. A second call
         changes nothing.
 
         Returns after the artifact is in place and in the index. If the replaced artifact is pinned
-        or kept, it moves into the store; otherwise it is deleted.
+        or kept, it moves into the store. Otherwise it is deleted; but with `leaves_replaced` it is
+        among `replaced`, and can be read until `uninstall` or the next start.
 
         Raises UsageError if chunks are missing or the artifact is provisional. Raises DiskError if
         the disk fails: either the new or the old version is then in place, and the next call
@@ -412,6 +415,7 @@ class DiskStore:
                     self._catalogue,
                     copy,
                     keeps_owners=self._keeps_owners,
+                    leaves_replaced=leaves_replaced,
                     put=self._take_place,
                 )
             elif not kind_at(copy.root):
@@ -421,6 +425,11 @@ class DiskStore:
             if copy.is_cached and self._catalogue.row(artifact).stays:
                 promote(self._catalogue, artifact)
             return Path(copy.root)
+
+    def replaced(self) -> list[StoredArtifact]:
+        """The versions that `finish` has left beside their targets."""
+        found = map(self.find, self._catalogue.replaced.copy())
+        return [stored for stored in found if stored is not None and stored.replaced]
 
     def _take_place(
         self, copy: LocalCopy, former: LocalCopy | None, keep: Callable[[str], None] | None
@@ -517,6 +526,7 @@ class DiskStore:
         then."""
         self._leave_cache(artifact)
         self._catalogue.index.set_pinned(self._catalogue.row(artifact).artifact, True)
+        installing.take_into_store(self._catalogue, self._catalogue.row(artifact))
 
     def unpin(self, artifact: ArtifactId) -> None:
         """Let `gc` delete the artifact again, unless it is kept."""
@@ -527,6 +537,8 @@ class DiskStore:
         if kept:
             self._leave_cache(artifact)
         self._catalogue.index.set_kept(self._catalogue.row(artifact).artifact, kept)
+        if kept:
+            installing.take_into_store(self._catalogue, self._catalogue.row(artifact))
 
     def _leave_cache(self, artifact: ArtifactId) -> None:
         if self._catalogue.row(artifact).is_cached:
@@ -573,7 +585,7 @@ class DiskStore:
             row = catalogue.row(artifact)
             left: tuple[str, ...] = ()
             with as_disk_errors("remove", row.root):
-                if row.is_installed:
+                if row.is_installed and not row.is_replaced:
                     with (
                         catalogue.placing,
                         contextlib.suppress(FileNotFoundError),

@@ -54,6 +54,8 @@ class NameHolds:
     def __contains__(self, stored: StoredArtifact) -> bool:
         """An incomplete artifact in the folder of followed names must also belong there, because an
         early download may get a name that this machine does not install."""
+        if stored.replaced:
+            return False
         is_for_folder = stored.state == "partial" and stored.kind == "installed"
         if is_for_folder and not self._folder.wants(stored.artifact):
             return False
@@ -86,13 +88,17 @@ class Deleter:
 
     # --- orders ----------------------------------------------------------------------------------
 
-    async def delete(self, stored: StoredArtifact, seen_s: float, why: str) -> bool:
-        """Delete an artifact that the store listed at `seen_s`, unless it is held. Files that were
-        edited stay. Returns whether it was deleted; errors are only logged."""
+    async def delete(
+        self, stored: StoredArtifact, seen_s: float, why: str, *, cuts: bool = False
+    ) -> bool:
+        """Delete an artifact that the store listed at `seen_s`, unless it is held. With `cuts`,
+        peers and readers over HTTP do not hold it. Files that were edited stay.
+
+        Returns whether it was deleted; errors are only logged."""
         deletion = Deletion(stored, seen_s, why)
         if stored not in self._named:
             self._artifacts.readers.close(stored.artifact)
-            self._order(deletion, _DOWNLOADERS)
+            self._order(deletion, () if cuts else _DOWNLOADERS)
         await self._artifacts.until_deleted(stored.artifact)
         return deletion.is_done
 
@@ -164,12 +170,15 @@ class Deleter:
         return stored
 
     def _remove_listed(self, deletion: Deletion) -> StoredArtifact | None:
-        """Delete an artifact, unless it was completed, pinned or kept since it was listed."""
+        """Delete an artifact, unless it was completed, installed, pinned or kept since it was
+        listed."""
         listed, artifact = deletion.stored, deletion.stored.artifact
         stored = self._store.find(artifact)
         if stored is None or (stored.state, stored.kind) != (listed.state, listed.kind):
             return None
         if stored.pinned > listed.pinned or stored.kept > listed.kept:
+            return None
+        if stored.replaced < listed.replaced:
             return None
         left: tuple[str, ...] = ()
         if stored.state == "partial":

@@ -116,6 +116,9 @@ class Repairs:
         if stored.cached:  # its source is read again when somebody asks for it
             await self._deleter.free([stored], seen_s, evicts=True)
             return
+        if stored.replaced:
+            self._artifacts.stop_serving(artifact, seen_s)
+            return
         edited = await in_thread(self._store.edited, artifact) if stored.kind == "installed" else ()
         if stored.kind == "held":  # its other chunks are served until the download begins
             self.fetch_again(stored)

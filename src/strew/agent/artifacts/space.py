@@ -2,7 +2,8 @@
 
 What may be deleted goes in this order, and only as much as is needed:
 
-1. early downloads, which a machine can repeat when their name comes
+1. early downloads, which a machine can repeat when their name comes; then replaced versions, even
+   if others still download them
 2. cached artifacts that nobody holds, the least recently used first
 3. incomplete artifacts that nobody downloads
 4. artifacts in the store that are neither pinned nor kept, the oldest first
@@ -203,7 +204,7 @@ class Space:
             return False
         if wish.kind is HoldKind.NOTICE:
             return await self._make_room_early(error)
-        if await self._delete_early(error.folder):
+        if await self._delete_early(error.folder) or await self._delete_replaced(error.folder):
             return True
         need_bytes = error.need_bytes
         if not await in_thread(_same_disk, self._folder, error.folder):
@@ -248,6 +249,16 @@ class Space:
             is_left = stored.kind == "installed" and stored.state == "partial"
             if is_left and await in_thread(_same_disk, str(stored.path), folder):
                 has_deleted |= await self._deleter.delete(stored, seen_s, "the disk is full")
+        return has_deleted
+
+    async def _delete_replaced(self, folder: str) -> bool:
+        """Delete the replaced versions on the disk of a folder. Returns whether there were any."""
+        has_deleted, seen_s = False, self._driver.now()
+        for stored in await in_thread(self._store.replaced):
+            if await in_thread(_same_disk, str(stored.path), folder):
+                has_deleted |= await self._deleter.delete(
+                    stored, seen_s, "the disk is full", cuts=True
+                )
         return has_deleted
 
     async def _cancel_cached(self) -> bool:

@@ -209,7 +209,7 @@ class Steps:
 
     async def _finish(self, transfer: Transfer) -> WorkResult:
         def finish() -> None:
-            transfer.path = self._store.finish(transfer.artifact)
+            transfer.path = self._store.finish(transfer.artifact, leaves_replaced=True)
 
         is_cached = transfer.plan.lead.place is Inside.CACHE
         try:
@@ -232,22 +232,25 @@ class Steps:
             self._reports.cached(transfer)
             await self._space.keep_cache_limit()
             return
+        seen_s = self._driver.now()
+        for replaced in await in_thread(self._store.replaced):  # retention repeats it if it is held
+            await self._deleter.delete(replaced, seen_s, "")
         if settle.kinds & FILLING_KINDS:
             await self._retention.pushed(artifact)
         elif HoldKind.REPAIR in settle.kinds:
             await in_thread(self._store.pin, artifact)
         await self._space.keep_store_limit()
         stored = await in_thread(self._store.find, artifact)
-        is_here = artifact in await self._leave_replaced()  # first, so that one announce has both
+        is_here = artifact in await self._leave_lost()
         if is_here and stored is not None and stored.pinned:
             self._artifacts.tell(artifact, Pinned())
         if is_here:  # otherwise a newer version has taken its place meanwhile
             self._reports.placed(transfer)
         await self._retention.arrived()
 
-    async def _leave_replaced(self) -> set[ArtifactId]:
-        """Stop serving the artifacts that a newer version has replaced. Returns those that are in
-        the store."""
+    async def _leave_lost(self) -> set[ArtifactId]:
+        """Stop serving the artifacts that have lost their place without being deleted, as when
+        edited files are moved aside. Returns those that are in the store."""
         seen_s = self._driver.now()
         stored = await in_thread(self._store.ids)
         for artifact in self._swarms.listed() - stored:
@@ -283,7 +286,11 @@ def _require_untouched(store: DiskStore, manifest: Manifest) -> None:
     """Raise UsageError if the artifact is in place here but damaged or edited: fetching it into the
     store would overwrite these files."""
     stored = store.find(manifest.id)
-    if stored is None or stored.kind != "installed" or stored.state != "complete":
+    if (
+        stored is None
+        or (stored.kind, stored.state) != ("installed", "complete")
+        or stored.replaced
+    ):
         return
     whole = store.bitfield(manifest.id).complete and not store.edited(manifest.id)
     if not whole or store.discrepancies(manifest.id):

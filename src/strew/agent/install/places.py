@@ -21,6 +21,7 @@ from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_pointer, is_previous
 from strew.store.disk import DiskStore
+from strew.store.target import hidden
 from strew.store.values import StoredArtifact
 
 RELEASES = "releases"
@@ -74,7 +75,7 @@ class FlatPlaces:
         return chain(first, reversed(last))
 
     def has(self, path: Path) -> bool:
-        return str(path.parent) == os.path.realpath(self._into)
+        return str(path.parent) == os.path.realpath(self._into) and not hidden.is_old(path.name)
 
     def targets(
         self, publications: Collection[Publication], under_way: Collection[str]

@@ -16,8 +16,9 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
+from strew import clocks
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
@@ -56,7 +57,19 @@ OPEN_CACHED_MAX = 1024
 _REUSABLE_CACHED_BYTES_MIN = 64 * 1024
 """Chunks of smaller cached artifacts are not indexed: thousands of them may be equal."""
 
+_SHARED_FOR_S = 5.0
+"""For so long after a swap, the files that a replaced version shares with the next one are deleted
+without a look. Later one of them may have an edit that the next version has not."""
+
 Chunk = TypeVar("Chunk")
+
+
+class _Replaced(NamedTuple):
+    """A version that lost its `target` at `since_s`."""
+
+    target: str
+    old: OldVersion
+    since_s: float
 
 
 class Catalogue:
@@ -71,6 +84,8 @@ class Catalogue:
         """Copies that are in their place, as far as they were used."""
         self.downloads: dict[ArtifactId, LocalCopy] = {}
         """Copies in a `.part`."""
+        self.replaced: dict[ArtifactId, _Replaced] = {}
+        """The versions that `leave_beside` has recorded, while they are there."""
         self.placing = threading.Lock()
         """Locked while files and their index entries change together; taken after `lock_for`."""
         self._lock = threading.Lock()
@@ -370,9 +385,16 @@ class Catalogue:
         copy.root = copy.placement.root = root
         self.index.set_place(copy.artifact, kind, root)
 
+    def leave_beside(self, copy: LocalCopy, old: OldVersion) -> None:
+        """Record that the next version has taken the place of a copy, which is `old` now."""
+        target = copy.root
+        self.move(copy, "installed", os.path.join(os.path.dirname(target), old.name))
+        self.replaced[copy.artifact] = _Replaced(target, old, clocks.monotonic_s())
+
     def clean_beside(self, root: str, artifact: ArtifactId) -> None:
         """Delete abandoned downloads beside a path, before an artifact is downloaded there."""
         known = {parts.part_name(row.root, row.artifact) for row in self.index.unfinished()}
+        known |= {replaced.old.name for replaced in self.replaced.copy().values()}
         self.leftovers.clean(root, known | {parts.part_name(root, artifact)})
 
     def drop_replaced(self, root: str, artifact: ArtifactId) -> bool:
@@ -416,8 +438,14 @@ class Catalogue:
             self.close_copy(artifact)
 
     def _delete_beside_target(self, row: IndexRow, entry_count: int) -> None:
-        old = OldVersion(os.path.basename(row.root), entry_count)
-        self.deletion.remove(hidden.target_of(row.root), old)
+        replaced = self.replaced.pop(row.artifact, None)
+        if replaced is None:
+            old = OldVersion(os.path.basename(row.root), entry_count)
+            self.deletion.remove(hidden.target_of(row.root), old)
+        elif clocks.monotonic_s() - replaced.since_s < _SHARED_FOR_S:
+            self.deletion.remove(replaced.target, replaced.old)
+        else:
+            self.deletion.remove(replaced.target, replaced.old._replace(shared=None))
 
     def close_copy(self, artifact: ArtifactId) -> None:
         """Remove the copy that is in its place from memory."""
@@ -471,6 +499,7 @@ class Catalogue:
             kept=row.kept,
             cached=row.is_cached,
             provisional=isinstance(copy, ProvisionalCopy),
+            replaced=row.is_replaced,
         )
 
     def disk_problem(self, folder: str) -> str:

@@ -182,8 +182,13 @@ class IndexRow(msgspec.Struct, frozen=True):
 
     @property
     def is_beside_target(self) -> bool:
-        """Whether it was replaced, and has a hidden name until it is copied into the store."""
+        """Whether it was replaced, and has a hidden name until it is deleted or in the store."""
         return self.is_installed and hidden.is_old(os.path.basename(self.root))
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether it lies beside its target only until it is deleted."""
+        return self.is_beside_target and self.root.endswith(hidden.OLD) and not self.stays
 
     @property
     def is_published(self) -> bool:

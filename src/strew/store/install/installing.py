@@ -2,7 +2,7 @@
 
 After an error the next call continues from the copy's state (`states`): nothing is swapped twice,
 so an error never restores the old version. The old version is deleted last, unless it stays
-(`keeping`)."""
+(`keeping`), or the caller decides that later."""
 
 import contextlib
 import os
@@ -15,6 +15,7 @@ from strew.store.chunks.copy import LocalCopy, OldVersion
 from strew.store.chunks.placement import signature, unsign
 from strew.store.chunks.states import CopyEvent, CopyState
 from strew.store.index.catalogue import Catalogue
+from strew.store.index.database import IndexRow
 from strew.store.install import keeping
 from strew.store.system.folders import folder_of, opened_folder, remove_in
 from strew.store.system.posix import disk_error, sync_folder
@@ -32,21 +33,24 @@ def install(
     copy: LocalCopy,
     *,
     keeps_owners: bool = False,
+    leaves_replaced: bool = False,
     put: TakePlace = take_place,
 ) -> None:
-    """Make a copy that has all its chunks complete; `put` gives it its place. Raises DiskError if
-    it cannot be written or put there."""
+    """Make a copy that has all its chunks complete; `put` gives it its place. For `leaves_replaced`
+    see `DiskStore.finish`. Raises DiskError if the copy cannot be written or put there."""
     if copy.state is not CopyState.PLACED:
         verify(copy, keeps_owners=keeps_owners)
     is_repair = copy.state is CopyState.REPAIRING
     has_lock = catalogue.is_repairing_at(copy.root)
     waiting = contextlib.nullcontext() if has_lock else repair.excluded(copy.root, repair.WAIT_S)
-    with waiting, catalogue.placing:
+    with waiting, catalogue.placing, _replacing(catalogue, copy):
         if copy.is_hidden:
             _swap(catalogue, copy, put, keeps_owners=keeps_owners)
         with _as_disk_errors(copy, "install"):
             settle_at(catalogue, copy.root)
             _flush_folder(copy)
+        if leaves_replaced:
+            _leave_replaced(catalogue, copy)
         earlier_notes = catalogue.index.notes(copy.artifact) if is_repair else ()
         catalogue.record_complete(copy)
         catalogue.index.set_notes(
@@ -167,17 +171,38 @@ def _swap(catalogue: Catalogue, copy: LocalCopy, put: TakePlace, *, keeps_owners
     if row is None or former is None or not row.stays:
         _place(catalogue, copy, former, None, put)
         return
-    with former.placement.moving():
-        try:
-            keep = partial(catalogue.index.set_kept_name, row.artifact)
-            _place(catalogue, copy, former, keep, put)
-        except StrewError:
-            with contextlib.suppress(OSError, StrewError):  # otherwise at the next attempt
-                settle_at(catalogue, copy.root)
-            raise
+    try:
+        _place(catalogue, copy, former, partial(catalogue.index.set_kept_name, row.artifact), put)
+    except StrewError:
+        with contextlib.suppress(OSError, StrewError):  # otherwise at the next attempt
+            settle_at(catalogue, copy.root)
+        raise
+    copy.replaced = None
+    with _as_disk_errors(copy, "install"):
+        settle_at(catalogue, copy.root, may_rename=True)
+
+
+@contextlib.contextmanager
+def _replacing(catalogue: Catalogue, copy: LocalCopy) -> Iterator[None]:
+    """From the swap on, the old version is read under its hidden name. If an error leaves it in the
+    index at the target, it must be judged by the files there again."""
+    try:
+        yield
+    except StrewError:
+        for former in catalogue.copies.copy().values():
+            if former.root == copy.root and former is not copy:
+                former.placement.root = former.root
+        raise
+
+
+def _leave_replaced(catalogue: Catalogue, copy: LocalCopy) -> None:
+    """Record where the version is that a placed copy has replaced, so that it is not deleted with
+    the installation. Raises DiskError if the index cannot be written."""
+    row = catalogue.installed_at(copy.root, other_than=copy.artifact)
+    former = catalogue.copy_at(row) if row is not None else None
+    if copy.replaced is not None and former is not None and former.state is CopyState.COMPLETE:
+        catalogue.leave_beside(former, copy.replaced)
         copy.replaced = None
-        with _as_disk_errors(copy, "install"):
-            settle_at(catalogue, copy.root, may_rename=True)
 
 
 def _shares_with_one_that_stays(catalogue: Catalogue, copy: LocalCopy) -> bool:
@@ -224,8 +249,13 @@ def settle_at(catalogue: Catalogue, root: str, *, may_rename: bool = False) -> N
     for row in catalogue.index.rooted_at(root):
         if row.kept_name:
             keeping.settle(catalogue, row, may_rename=may_rename)
-            if catalogue.row(row.artifact).is_beside_target:
-                catalogue.deletion.later(partial(copy_into_store, catalogue, row.artifact))
+            take_into_store(catalogue, catalogue.row(row.artifact))
+
+
+def take_into_store(catalogue: Catalogue, row: IndexRow) -> None:
+    """If a version lies beside its target and is not to be deleted, copy it in the background."""
+    if row.is_beside_target and not row.is_replaced:
+        catalogue.deletion.later(partial(copy_into_store, catalogue, row.artifact))
 
 
 def copy_into_store(catalogue: Catalogue, artifact: ArtifactId) -> None:

@@ -6,7 +6,7 @@ import contextlib
 import os
 from array import array
 from collections import defaultdict
-from functools import cache, partial
+from functools import cache
 
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, StrewError
@@ -32,6 +32,7 @@ def recover(catalogue: Catalogue) -> None:
     _resolve_roots(catalogue)
     _find_own(catalogue)
     _delete_provisional(catalogue)
+    _delete_replaced(catalogue)
     targets = defaultdict(set)
     for row in catalogue.index.all():
         targets[os.path.dirname(row.root)].add(os.path.basename(row.root))
@@ -77,7 +78,7 @@ def clean_up(catalogue: Catalogue) -> list[DiskError]:
     for row in rows:
         if row.is_beside_target:
             kept.add(hidden.kept_as_old(os.path.basename(row.root)))
-            catalogue.deletion.later(partial(installing.copy_into_store, catalogue, row.artifact))
+            installing.take_into_store(catalogue, row)
     for folder in folders:
         catalogue.deletion.find(folder, kept)
     return errors
@@ -90,6 +91,15 @@ def _delete_provisional(catalogue: Catalogue) -> None:
             is_provisional = catalogue.manifest_files.get(row.artifact).is_provisional
             if is_provisional and not catalogue.is_unmounted(row):
                 catalogue.forget(row)
+
+
+def _delete_replaced(catalogue: Catalogue) -> None:
+    """Forget the replaced versions, whose holds have ended with their process. `clean_up` then
+    finds their files."""
+    for row in catalogue.index.all():
+        if row.is_replaced:
+            with contextlib.suppress(StrewError):  # then it ends as in a running process
+                catalogue.delete_entry(row.artifact)
 
 
 def _resolve_roots(catalogue: Catalogue) -> None:

@@ -89,8 +89,9 @@ class MergingStore(DiskStore):
         self._remove_other_parts(artifact)
         return filling.filled_bytes
 
-    def finish(self, artifact: ArtifactId) -> Path:
-        """Merge a complete download into the target. Raises as `DiskStore.finish` does."""
+    def finish(self, artifact: ArtifactId, *, leaves_replaced: bool = False) -> Path:
+        """Merge a complete download into the target. What that replaces is no artifact of this
+        store, so nothing is left. Raises as `DiskStore.finish` does."""
         self.flush(artifact)  # first, so that the plan is fresh when it is carried out
         with self._changing(artifact, "install"):
             copy, survey = self._catalogue.downloads.get(artifact), self._survey

@@ -52,17 +52,17 @@ class Leftovers:
 
     def clean(self, root: str, known: Container[str]) -> None:
         """Clean up the folder of a target before something is downloaded there. `known`: names of
-        downloads in the index."""
+        downloads and replaced versions in the index."""
         folder, target = os.path.split(root)
         with self._lock:
             if folder not in self.cleaned and folder not in self._found:
                 restore_old(folder, {target})
-                self._deletion.find(folder, ())
+                self._deletion.find(folder, known)
         for name in self._names_in(folder):
             if _PROBE.fullmatch(name):
                 self._deletion.later(partial(_remove_probe, folder, name))
             elif name.endswith(hidden.OLD):
-                if hidden.is_of(name, target):
+                if hidden.is_of(name, target) and name not in known:
                     self._deletion.later(partial(self._remove_old, root, name))
             elif name not in known:
                 self._remove(folder, target, name, ABANDONED_S)

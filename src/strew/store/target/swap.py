@@ -60,12 +60,12 @@ def take_place(
             return None
         changes = Changes(Mark.read(folder_fd, name, name), former)
         if changes and kind == "dir" and copy.placement.is_tree:
-            return _replace_folder(copy, folder_fd, changes, keep)
+            return _replace_folder(copy, former, folder_fd, changes, keep)
         if not changes or changes.users_paths(folder_fd, name):
             aside = _set_aside(folder_fd, name, part_name)
         else:
             changes.save(folder_fd, name)
-            old = _swap(folder_fd, part_name, name, keep)
+            old = _swap(folder_fd, part_name, name, former, keep)
             if not changes.by_mark_only().users_paths(folder_fd, old):
                 return OldVersion(old, len(changes.mark))
             aside = _name_rest(folder_fd, old, name)
@@ -81,6 +81,7 @@ def take_place(
 
 def _replace_folder(
     copy: LocalCopy,
+    former: LocalCopy | None,
     folder_fd: int,
     changes: Changes,
     keep: Callable[[str], None] | None,
@@ -93,7 +94,7 @@ def _replace_folder(
         user_files = UserFiles(old_fd, new_fd)
         user_files.link(changes, has_shared=bool(shared))
         changes.save(folder_fd, name)
-        old = _swap(folder_fd, part_name, name, keep)
+        old = _swap(folder_fd, part_name, name, former, keep)
         if user_files.left or keep is not None:
             user_files.move(changes.by_mark_only())
         else:
@@ -172,12 +173,27 @@ def _edited_notes(name: str, asides: dict[str, str]) -> list[str]:
     ]
 
 
-def _swap(folder_fd: int, part_name: str, name: str, keep: Callable[[str], None] | None) -> str:
-    """Give a download the name of the old version, which gets a hidden one. Returns that."""
+def _swap(
+    folder_fd: int,
+    part_name: str,
+    name: str,
+    former: LocalCopy | None,
+    keep: Callable[[str], None] | None,
+) -> str:
+    """Give a download the name of the old version, which gets a hidden one. Returns that. Those who
+    read the `former` copy go on there."""
     inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
     old = hidden.of_inode(name, inode, hidden.OLD if keep is None else hidden.KEPT)
     if keep is not None:
         keep(old)
+    with former.placement.moving() if former is not None else contextlib.nullcontext():
+        _exchange(folder_fd, part_name, name, old)
+        if former is not None:
+            former.placement.root = os.path.join(former.placement.folder, old)
+    return old
+
+
+def _exchange(folder_fd: int, part_name: str, name: str, old: str) -> None:
     if exchange_at_once(folder_fd, part_name, name):
         try:
             os.rename(part_name, old, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
@@ -186,7 +202,6 @@ def _swap(folder_fd: int, part_name: str, name: str, keep: Callable[[str], None]
             raise
     else:
         _swap_in_steps(folder_fd, part_name, name, old)
-    return old
 
 
 def _set_aside(folder_fd: int, name: str, part_name: str) -> str:
