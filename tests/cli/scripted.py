@@ -15,6 +15,8 @@ from strew.api.client import NodeClient
 from strew.api.values import (
     ArtifactReport,
     CheckReport,
+    HistoryReport,
+    HistoryRequest,
     NodeReport,
     NodeSnapshot,
     SwarmNode,
@@ -23,10 +25,12 @@ from strew.api.values import (
 )
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
+from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.protocol import MachineFacts
 from strew.errors import NotFoundError, UnavailableError
+from strew.protocol.history import HISTORY, history_of
 from strew.protocol.messages import PeerId
-from strew.protocol.publication import Publication
+from strew.protocol.publication import Publication, stand_in_for
 from strew.protocol.releases import Deployment, Release, active_versions, number_of
 from tests.cli.processes import Done, call
 
@@ -117,6 +121,8 @@ class Tracker(NodeClient):
         self.outage = (NEVER, NEVER)
         self.changes: list[tuple[float, Callable[[], object]]] = []
         self.requests = 0
+        self.keeps_history = False
+        self._history: Publication | None = None
         for reference, artifact in (("app:1", OLD), ("app:current", OLD), ("app:2", NEW)):
             self.give(reference, artifact)
         self._before = dict(self.records)
@@ -124,6 +130,10 @@ class Tracker(NodeClient):
     @property
     def now_s(self) -> float:
         return self._clock.now_s
+
+    def skip_to(self, time_s: float) -> None:
+        """Let time pass between two commands."""
+        self._clock.now_s = time_s
 
     def run(self, *words: str) -> Done:
         """Run push, activate or rollback against this tracker. Time goes on from run to run."""
@@ -236,8 +246,17 @@ class Tracker(NodeClient):
     async def names(self) -> list[Publication]:
         return list(self.records.values())
 
-    async def history(self, name: str, *, held: bool = False) -> Any:
-        raise NotFoundError("no history")
+    async def history(self, name: str, *, held: bool = False) -> HistoryReport:
+        if not self.keeps_history:
+            raise NotFoundError("no history")
+        history = history_of(filter(None, (*self.records.values(), self._history)))
+        return HistoryReport(history=history, rollback="", record=self._history)
+
+    async def save_history(self, name: str, request: HistoryRequest) -> Publication:
+        unsaved = stand_in_for(f"{name}:{HISTORY}")
+        self._history = withdrawal_of(unsaved, self._version, time.time(), request.text)
+        self._version = self._history.version
+        return self._history
 
     async def resolve(self, name: Name) -> Publication:
         if str(name) not in self.records:

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from strew.client import waiting
 from strew.protocol.releases import number_of
@@ -166,23 +165,58 @@ def test_a_pause_is_whole_whatever_the_trackers_clock_says(monkeypatch: pytest.M
     assert done.code == 0 and tracker.now_s == pytest.approx(320.0, abs=5.0)
 
 
+def with_canaries(monkeypatch: pytest.MonkeyPatch, first_s: float, second_s: float) -> Tracker:
+    """Two canaries that activate at these times, and a third machine. The wall clock is virtual."""
+    first, second = {"wave": "a", "activates_s": first_s}, {"wave": "b", "activates_s": second_s}
+    tracker, began_s = with_releases(first, second, {}), time.time()
+    tracker.keeps_history = True
+
+    def now_s() -> float:
+        return began_s + tracker.now_s
+
+    monkeypatch.setattr("tests.cli.scripted.time", SimpleNamespace(time=now_s))
+    monkeypatch.setattr("strew.client.activate.clocks", SimpleNamespace(unix_s=now_s))
+    return tracker
+
+
+TWO_PAUSES = ("activate", "app:2", "--waves", "a,b,100%", "--pause", "5m")
+
+
 @pytest.mark.parametrize(
-    ("canary_s", "interruptions"),
-    [(0.0, 1), (0.0, 2), (100.0, 1), (160.0, 2)],
-    ids=["in the pause", "twice in the pause", "before the pause", "twice before the pause"],
+    "interruptions_s",
+    [(), (20,), (20, 40), (100,), (100, 200), (370,), (500,), (100, 370, 500, 600)],
+    ids=str,
 )
 def test_an_interrupted_rollout_pauses_as_long_as_any_other(
-    canary_s: float, interruptions: int
+    interruptions_s: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    tracker = with_releases({"wave": "canary", "activates_s": canary_s}, {})
-    words = (*CANARY_FIRST, "--pause", "5m")
-    for _ in range(interruptions):
-        assert "the rollout is unfinished" in tracker.run(*words, "--deadline", "1m").err
-        # records are dated by the system's clock, which has not moved in that minute
-        wave = tracker.records["app:current.canary"]
-        tracker.records[wave.reference] = replace(wave, published_s=wave.published_s - 60.0)
-    assert tracker.run(*words).code == 0
-    assert tracker.now_s == pytest.approx(canary_s + 300.0, abs=20.0)
+    """The waves succeed after 50 s and 400 s, and each pause counts from then."""
+    tracker = with_canaries(monkeypatch, 50.0, 400.0)
+    for at_s in interruptions_s:
+        done = tracker.run(*TWO_PAUSES, "--deadline", f"{at_s - tracker.now_s:.0f}s")
+        assert "the rollout is unfinished" in done.err
+    assert tracker.run(*TWO_PAUSES).code == 0
+    assert tracker.now_s == pytest.approx(700.0, abs=5.0)
+
+
+@pytest.mark.parametrize(
+    ("keeps_history", "interrupted"), [(True, "10s"), (False, "100s")], ids=["unseen", "not saved"]
+)
+def test_a_pause_begins_anew_if_it_is_not_known_when_its_wave_succeeded(
+    keeps_history: bool, interrupted: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tracker = with_canaries(monkeypatch, 50.0, 0.0)
+    tracker.keeps_history = keeps_history
+    tracker.run(*TWO_PAUSES, "--deadline", interrupted)
+    tracker.skip_to(200.0)
+    assert tracker.run(*TWO_PAUSES).code == 0
+    assert tracker.now_s == pytest.approx(800.0, abs=5.0)
+
+
+def test_a_finished_rollout_is_repeated_without_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    tracker = with_canaries(monkeypatch, 0.0, 0.0)
+    assert [tracker.run(*TWO_PAUSES).code for _ in range(2)] == [0, 0]
+    assert tracker.now_s == pytest.approx(600.0, abs=5.0)
 
 
 def test_a_deadline_between_waves_names_the_wave() -> None:

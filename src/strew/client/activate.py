@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import dataclass
 from functools import partial
+from itertools import zip_longest
 from typing import Any
 
 from msgspec.structs import replace
@@ -106,10 +107,8 @@ class _Waves:
         facts: dict[str, Any] = {"reference": str(name), "artifact": self._artifact}
         reports: list[dict[str, Any]] = []
         present = readiness
-        for wave in waves:
-            progress, present = await self._activate(
-                wave, readiness, present, is_last=wave is waves[-1]
-            )
+        for wave, following in zip_longest(waves, waves[1:]):
+            progress, present = await self._activate(wave, following, readiness, present)
             reports.append({"wave": wave.rule.text, "tag": wave.tag, **progress.facts()})
             out.event("wave", **facts, **reports[-1])
             waiting.tell_of(progress.failed, out.warn, "failed")
@@ -209,9 +208,9 @@ class _Waves:
     # --- one wave --------------------------------------------------------------------------------
 
     async def _activate(
-        self, wave: Wave, planned: Readiness, present: Readiness, *, is_last: bool
+        self, wave: Wave, following: Wave | None, planned: Readiness, present: Readiness
     ) -> tuple[WaveProgress, Readiness]:
-        """Activate the version on a wave. Before a further wave, pause and look at it again. The
+        """Activate the version on a wave. Before a `following` one, pause and look at it again. The
         waves were `planned` earlier than the `present` state; returns the state for the next."""
         request, rollout = self._request, self._rollout
         is_only = len(request.waves) == 1
@@ -227,10 +226,13 @@ class _Waves:
         progress = await rollout.wait(record, awaited, tolerance, tag=wave.tag, out=self._out)
         if not progress.has_failed:
             self._out.line(_summary(self._name, wave, progress, is_only=is_only))
-            if is_last:
+            if following is None:
                 return progress, present
             was_done = not rollout.has_published(record) and done >= progress.done
-            has_paused = await self._pause(wave, record.published_s if was_done else None)
+            if was_done and in_force(await rollout.pointers(), following.tag, self._artifact):
+                has_paused = False  # an earlier run has gone on to the next wave
+            else:
+                has_paused = await self._pause(wave, record, before if was_done else History())
             present = await self._readiness()
             if has_paused and not await self._is_overtaken(wave):
                 progress = await rollout.wait(
@@ -256,12 +258,17 @@ class _Waves:
         """Whether somebody has rolled the wave back, or has activated another version."""
         return in_force(await self._rollout.pointers(), wave.tag, self._artifact) is None
 
-    async def _pause(self, wave: Wave, began_s: float | None) -> bool:
-        """Wait after a wave, and return whether there was a pause. One that an earlier run began at
-        `began_s` continues by the wall clock, which may differ from that of the tracker."""
-        left_s = self._request.pause_s
-        if began_s is not None:
-            left_s = min(left_s, began_s + left_s - clocks.unix_s())
+    async def _pause(self, wave: Wave, record: Publication, history: History) -> bool:
+        """Wait after a wave has succeeded, and return whether there was a pause. Its beginning is
+        saved as the time of the activation, which is then later than the wave's `record`. A pause
+        that has begun by `history` continues by the wall clock."""
+        left_s, now_s = self._request.pause_s, clocks.unix_s()
+        last = history.activations[-1] if history.activations else None
+        if last and last.is_of(self._artifact) and last.activated_s > record.published_s:
+            left_s -= max(0.0, now_s - last.activated_s)
+        elif left_s > 0:
+            began_s = int(max(now_s, record.published_s)) + 1
+            await self._rollout.save_wave_success(began_s, self._out)
         if left_s <= 0:
             return False
         text = wave.rule.text

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from strew.api.client import NodeClient
 from strew.api.values import NodeReport, SwarmNode, SwarmReport
@@ -120,6 +121,20 @@ class Rollout:
             return before.activating(self._artifact, last.activated_s, partial=last.partial)
 
         await save_history(self.client, self._name, change, self._signatory, out)
+
+    async def save_wave_success(self, at_s: int, out: Listener) -> None:
+        """Date the partial activation to the success of its last wave. If that cannot be saved, a
+        continued rollout pauses for the whole time."""
+
+        def change(now: History) -> History:
+            last = now.activations[-1] if now.activations else None
+            if last is None or not (last.partial and last.is_of(self._artifact)):
+                return now
+            dated = replace(last, activated_s=at_s)
+            return replace(now, activations=(*now.activations[:-1], dated))
+
+        with contextlib.suppress(UnavailableError):
+            await save_history(self.client, self._name, change, self._signatory, out)
 
     async def save_result(self, out: Listener) -> None:
         """As strew.client.history.save_result."""
