@@ -6,8 +6,11 @@ from pathlib import Path
 import pytest
 
 from strew.cli.terminal.output import Output
+from strew.client.access import Access
+from strew.client.connection import Found
 from strew.client.download import Job, download
 from strew.client.download_folder import download_folder, place_for
+from strew.client.ways import Way
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
@@ -32,6 +35,12 @@ def manifest_of(path: Path) -> Manifest:
         return store.ingest(path)
     finally:
         store.close()
+
+
+def from_nobody(path: Path) -> Way:
+    settings, manifest = settings_in(path.with_name("data")), manifest_of(path)
+    access = Access(settings, FleetKey(bytes(32)), sources=(Address("127.0.0.1", 1),))
+    return Way(access=access, found=Found(manifest.id, "app:1", None), manifest=manifest)
 
 
 def test_a_scratch_folder_goes_after_success_and_stays_after_a_failure(tmp_path: Path) -> None:
@@ -81,16 +90,7 @@ def test_without_a_home_the_scratch_folder_is_temporary() -> None:
 @pytest.mark.virtual
 async def test_a_fetch_without_any_peer_gives_up(tmp_path: Path) -> None:
     (tmp_path / "app").write_bytes(b"content")
-    nobody = Address("127.0.0.1", 1)
-    job = Job(
-        settings=settings_in(tmp_path / "data"),
-        key=FleetKey(bytes(32)),
-        manifest=manifest_of(tmp_path / "app"),
-        shown="app:1",
-        target=tmp_path / "got",
-        trackers=(nobody,),
-        sources=(nobody,),
-    )
+    job = Job(way=from_nobody(tmp_path / "app"), target=tmp_path / "got")
     with pytest.raises(UnavailableError, match=r"none of 127\.0\.0\.1:1 can be reached"):
         async with download(job, Output(quiet=True)):
             pass
@@ -99,16 +99,7 @@ async def test_a_fetch_without_any_peer_gives_up(tmp_path: Path) -> None:
 
 async def test_what_is_here_already_needs_no_peer(tmp_path: Path) -> None:
     (tmp_path / "app").write_bytes(b"content")
-    nobody = Address("127.0.0.1", 1)
-    job = Job(
-        settings=settings_in(tmp_path / "data"),
-        key=FleetKey(bytes(32)),
-        manifest=manifest_of(tmp_path / "app"),
-        shown="app:1",
-        target=tmp_path / "app",
-        trackers=(nobody,),
-        sources=(nobody,),
-    )
+    job = Job(way=from_nobody(tmp_path / "app"), target=tmp_path / "app")
     async with download(job, Output(quiet=True)) as outcome:
         assert (outcome.fetched_bytes, outcome.reused_bytes) == (0, 7)
     assert (tmp_path / "app").read_bytes() == b"content"

@@ -5,7 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.get import Get, _locate, _target
+from strew.client.access import Access
+from strew.client.connection import Found
+from strew.client.finding import find_manifest
+from strew.client.get import Get, _target
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import UnavailableError, UsageError
@@ -103,4 +106,6 @@ async def test_a_source_that_cannot_be_reached_is_called_a_node(single: Manifest
         address = Address(*closed.getsockname())
         found = load({"at": str(address)}, environ={"STREW_FLEET_KEY": key})
         with pytest.raises(UnavailableError, match=f"^node {address} cannot be reached"):
-            await _locate(found.settings, FleetKey.parse(key), single.id, (address,))
+            await find_manifest(
+                Access(found.settings, FleetKey.parse(key), (address,)), Found(single.id, "", None)
+            )

@@ -96,11 +96,11 @@ class Fleet:
         near = self.first_site = Site("eu/fra", 0.0)
         far = Site("eu/ams", 0.02, "10.9.0.1" * shape.has_nat, Link(5e6), Link(5e6))
         for number, name in enumerate(shape.tracker_names, 1):
-            self._add(name, f"10.1.0.{number}", near, "serve")
+            self.add(name, f"10.1.0.{number}", near, "serve")
         for number, name in enumerate(shape.node_names, 1):
             is_far = number > shape.nodes - shape.far_nodes
-            self._add(name, f"10.{1 + is_far}.1.{number}", far if is_far else near, "node")
-        self._add(LAPTOP, "10.1.0.100", near, "")
+            self.add(name, f"10.{1 + is_far}.1.{number}", far if is_far else near, "node")
+        self.add(LAPTOP, "10.1.0.100", near, "")
         for host in self.servers:
             self._configure(host)
 
@@ -130,7 +130,8 @@ class Fleet:
 
     # --- setting up ------------------------------------------------------------------------------
 
-    def _add(self, name: str, address: str, site: Site, role: str) -> None:
+    def add(self, name: str, address: str, site: Site, role: str) -> None:
+        """A machine without a `role` runs only commands."""
         machine = self.world.add_machine(name, address, site)
         machine.up.bytes_per_s = machine.down.bytes_per_s = self.shape.link_bytes_per_s
         machine.disk.call_s = self.shape.disk_call_s

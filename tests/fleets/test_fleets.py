@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.fleets.found import FOUND
+from tests.fleets.ways import RULES
 
 ROOT = Path(__file__).parents[2]
 
@@ -55,4 +56,10 @@ def test_a_failure_prints_its_seed_its_shortest_history_and_a_command_that_repea
 @pytest.mark.parametrize("name", FOUND)
 def test_what_seeds_have_found_stays_mended(name: str) -> None:
     done = python("-m", "tests.fleets.found", name)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_a_rule_holds_for_every_way_to_download(rule: str) -> None:
+    done = python("-m", "tests.fleets.ways", rule)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -17,6 +17,7 @@ import pytest
 import strew
 from strew.api.connection import Referral
 from strew.client import get as getting
+from strew.client import ways
 from strew.client.tree import NoEntryError
 from strew.content.reference import Address
 from strew.errors import NoRoomError
@@ -196,6 +197,6 @@ def test_the_node_of_the_machine_is_used(
     sent_bytes = fleet.api.swarm(pushed.artifact)["sent_bytes"]
     assert strew.get("app:1", "copy").path.read_bytes() == content
     assert fleet.api.swarm(pushed.artifact)["sent_bytes"] == sent_bytes
-    monkeypatch.setattr(getting, "OWN_NODE_S", 0.3)
+    monkeypatch.setattr(ways, "OWN_NODE_S", 0.3)
     (node.into / "app.bin").write_bytes(b"edited")
     assert strew.get("app:1", "second").path.read_bytes() == content

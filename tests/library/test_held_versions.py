@@ -115,9 +115,9 @@ def test_a_damaged_manifest_is_not_used_and_is_written_again(machine):
 def test_names_are_remembered_by_fleet_and_with_their_last_record(machine):
     record = named(machine.install())
     for version in (1, 2):
-        remember_name(machine.data, KEY, replace(record, version=version))
-    assert remembered_names(machine.data, KEY) == [replace(record, version=2)]
-    assert remembered_names(machine.data, FleetKey(b"o" * 32)) == []
+        remember_name(machine.data, KEY.fingerprint(), replace(record, version=version))
+    assert remembered_names(machine.data, KEY.fingerprint()) == [replace(record, version=2)]
+    assert remembered_names(machine.data, FleetKey(b"o" * 32).fingerprint()) == []
 
 
 def test_only_the_latest_artifacts_and_places_are_remembered(machine, monkeypatch):

@@ -18,7 +18,7 @@ import pytest
 import strew
 from strew.api import files
 from strew.api.client import NodeClient
-from strew.client import finding, reading
+from strew.client import access, chunk_sources, finding, reading
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.library import addresses
@@ -152,9 +152,9 @@ def test_it_reads_from_a_node_that_is_downloading(
     artifact = strew.push("app.bin", "app:1").artifact
     node = fleet.node("slow", "--rate-down", "4M")
     until(lambda: node.api.swarm(artifact), "the download")
-    nodes_here = reading.nodes_here
+    nodes_here = access.nodes_here
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(reading, "nodes_here", lambda key: nodes_here(key)[:1])
+        patch.setattr(access, "nodes_here", lambda key: nodes_here(key)[:1])
         with strew.open("app:1") as file:
             assert file.read(4 << 20) == content[: 4 << 20]
     assert set(requests) == {node.port}
@@ -294,7 +294,7 @@ def fails_loudly(fs: Any, version: str, kind: type[Exception]) -> None:
 def test_a_version_that_is_gone_is_no_missing_file(
     far: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reading, "GONE_AFTER_S", -1.0)
+    monkeypatch.setattr(chunk_sources, "GONE_AFTER_S", -1.0)
     Path("array").mkdir()
     Path("array/w.bin").write_bytes(b"chunk")
     strew.push("array", "array:1")

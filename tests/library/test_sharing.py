@@ -12,12 +12,13 @@ from unittest import mock
 import pytest
 
 import strew
-from strew.client.connection import member_clients
-from strew.client.get import Get, getting
+from strew.client.access import Access
+from strew.client.get import Get, getting_by
 from strew.client.push import Push
 from strew.client.tickets.fleet import NAME, joined
 from strew.client.tickets.share import Share, shared
 from strew.client.tickets.ticket import parse_ticket
+from strew.client.ways import TicketWay
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.library.calls import Reporter
@@ -62,7 +63,7 @@ async def test_a_ticket_needs_tls_and_does_not_allow_to_publish() -> None:
         writer.close()
         async with (
             joined(ticket, load().settings) as (fleet, manifest),
-            member_clients(fleet.settings, fleet.key) as clients,
+            Access(fleet.settings, fleet.key).clients() as clients,
         ):
             sharer = clients.at(ticket.addresses[0])
             assert await sharer.held_manifest(manifest.id) == manifest.raw
@@ -77,8 +78,8 @@ async def test_no_holder_of_the_ticket_can_have_the_files_of_others_deleted() ->
     request = Share(push=Push(source="m"), listen=Address(LOCAL, 0))
     async with shared(request, settings, out) as source, joined(source.ticket, settings) as found:
         fleet = replace(found[0], escort=lambda node: nullcontext(nodes.append(node)))
-        get = Get(reference=source.ticket.text, output="one", stays=True, joined=(fleet, found[1]))
-        async with getting(get, settings, out):
+        get = Get(reference=source.ticket.text, output="one", stays=True)
+        async with getting_by(TicketWay.of(fleet, found[1], settings), get, out):
             [node], artifact = nodes, source.manifest.id
             withdrawal = await source.process.publisher.withdraw(str(NAME), draft=True)
             assert not fleet.confinement.admits_name(withdrawal)

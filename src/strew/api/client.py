@@ -9,6 +9,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
+from itertools import accumulate
 from typing import TYPE_CHECKING, Protocol
 from urllib.parse import quote, unquote
 
@@ -38,6 +39,7 @@ from strew.api.values import (
     DEPLOYMENTS,
     DIRECT,
     DRAFT,
+    FURTHER,
     HEARTBEAT_S,
     HELD,
     PEM,
@@ -381,11 +383,21 @@ class NodeClient(Connection):
 
     # --- files -----------------------------------------------------------------------------------
 
-    async def chunk(self, manifest: Manifest, index: int, read_token: str) -> bytes:
-        """A chunk, not verified. UnavailableError while the node lacks it; NotFoundError also from
-        a version that only serves files."""
-        path = f"{_file_path(manifest.id, '', read_token)}&{CHUNK}={index}"
-        return await self._content(path, {}, manifest.length(index))
+    async def chunks(
+        self, manifest: Manifest, indexes: Sequence[int], read_token: str
+    ) -> dict[int, bytes]:
+        """The first of these chunks and perhaps further ones, not verified. UnavailableError while
+        the node lacks the first; NotFoundError also from a version that only serves files."""
+        first, *further = indexes
+        path = f"{_file_path(manifest.id, '', read_token)}&{CHUNK}={first}"
+        path += "".join(f"&{FURTHER}={index}" for index in further)
+        body = await self._content(path, {}, sum(map(manifest.length, indexes)))
+        ends = accumulate(map(manifest.length, indexes))
+        return {
+            index: body[end - manifest.length(index) : end]
+            for index, end in zip(indexes, ends, strict=True)
+            if end <= len(body) or index == first
+        }
 
     async def span(self, manifest: Manifest, span: Span, read_token: str) -> bytes:
         """The same for a piece of one file."""
@@ -622,9 +634,15 @@ class Clients:
     """Makes the clients of one process, which share a session from `open` to `close`."""
 
     def __init__(
-        self, key: FleetKey, security: FleetTls | None, *, signed_only: bool = False
+        self,
+        key: FleetKey | None,
+        security: FleetTls | None,
+        *,
+        signed_only: bool = False,
+        token: str = "",
     ) -> None:
         self._key = key
+        self._token = token
         self._security = security
         self._signed_only = signed_only
         self._servers = Servers()
@@ -651,6 +669,7 @@ class Clients:
             self.session,
             address,
             self._key,
+            self._token,
             tls=tls,
             signed_only=self._signed_only,
             servers=self._servers,

@@ -23,7 +23,7 @@ from strew.api import places
 from strew.api.gate import Handler
 from strew.api.problem import HttpRefusal
 from strew.api.responses import condition_status
-from strew.api.values import CHUNK, PLACE
+from strew.api.values import CHUNK, FURTHER, FURTHER_MAX, PLACE
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import Manifest
@@ -135,11 +135,9 @@ class FileHandlers:
                     await self._send(request, response, manifest, offset, length)
 
     async def _chunk(self, request: web.Request, manifest: Manifest) -> web.StreamResponse:
-        text, artifact = request.query[CHUNK], manifest.id
-        index = _position(text) if text.isascii() and text.isdigit() else POSITION_MAX
-        if index >= manifest.chunk_count or manifest.is_provisional:
-            raise NotFoundError(f"this artifact has no chunk {text[:20]!a}")
+        index, artifact = _index_in(request.query[CHUNK], manifest), manifest.id
         offset, length = manifest.offset(index), manifest.length(index)
+        further = [_index_in(text, manifest) for text in request.query.getall(FURTHER, [])]
         if index not in (have := self._store.bitfield(artifact)):
             if not _is_local(request):
                 raise _not_here()
@@ -150,8 +148,13 @@ class FileHandlers:
                 raise _not_here() from None
         self._store.reader(artifact, index).close()  # a damaged chunk is refused before the headers
         response = web.StreamResponse(headers=_BINARY)
-        response.content_length = length
-        await self._respond(request, response, manifest, [(offset, length)])
+        pieces: list[tuple[int | None, int]] = [(offset, length)]
+        with contextlib.suppress(NotFoundError):
+            for other in further[:FURTHER_MAX]:
+                self._store.reader(artifact, other).close()
+                pieces.append((manifest.offset(other), manifest.length(other)))
+        response.content_length = sum(length for _, length in pieces)
+        await self._respond(request, response, manifest, pieces)
         return response
 
     def _place(self, manifest: Manifest, path: str) -> str:
@@ -245,6 +248,13 @@ class FileHandlers:
                             raise ConnectionResetError("the file became shorter")
                         bucket.take(sent)
                         done += sent
+
+
+def _index_in(text: str, manifest: Manifest) -> int:
+    index = _position(text) if text.isascii() and text.isdigit() else POSITION_MAX
+    if index >= manifest.chunk_count or manifest.is_provisional:
+        raise NotFoundError(f"this artifact has no chunk {text[:20]!a}")
+    return index
 
 
 def arrival_s(have: Bitfield, index: int) -> float:

@@ -67,6 +67,12 @@ CHUNK: Final = "chunk"
 """GET /files/{id}/: the chunk with this index. A caller on the same machine waits a while for one
 that is being downloaded, which is then requested first."""
 
+FURTHER: Final = "and"
+"""With CHUNK, up to FURTHER_MAX times: the answer goes on with these chunks, and ends before the
+first one that is not here. Released versions send none of them."""
+
+FURTHER_MAX: Final = 16
+
 PLACE: Final = "place"
 """HEAD of a file, from the same machine: say where it is on the disk (strew.api.places). Without a
 path, where the artifact is installed."""

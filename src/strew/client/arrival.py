@@ -9,26 +9,22 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-import msgspec
-
 from strew.api.client import NodeClient
 from strew.api.places import signature_of
 from strew.api.problem import error_kind
+from strew.client.access import Access
 from strew.client.connection import (
     Deadline,
     Found,
     Reached,
-    member_clients,
-    trackers_of,
 )
 from strew.client.download_folder import place_for, turn_at
 from strew.client.downloads import is_downloaded, remember_download, remember_name
 from strew.client.finding import find_manifest, patiently
-from strew.client.fleetkey import fleet_key
-from strew.client.get import Get, getting
+from strew.client.get import Get, getting_patiently
 from strew.client.held_versions import HeldVersion
 from strew.client.listener import Listener, TransferListener, TransferState
-from strew.client.this_machine import OnDisk, place_at, snapshots
+from strew.client.this_machine import OnDisk, place_at
 from strew.client.waiting import START_S, retrying
 from strew.content.manifest import Manifest
 from strew.content.reference import Reference
@@ -76,18 +72,18 @@ async def arrival(
 ) -> Arrival:
     """Wait until a node of this machine has installed a version, or download it if none follows its
     name. Raises StrewError."""
-    settings = msgspec.structs.replace(settings, at=trackers_of(settings, reference))
-    key = fleet_key(settings, *settings.at)
+    access = Access.of(settings, reference)
+    settings = access.settings
     limit.reached = lambda: Reached(f"{found.shown} has not arrived")
-    finding = partial(find_manifest, settings, key, found.artifact, found.artifact)
+    finding = partial(find_manifest, access, found)
     manifest = await patiently(finding, settings.at, limit)
     held = HeldVersion(settings, name_of(found.reference), manifest)
     try:
         with as_disk_errors("keep a version at", held.root):
             await in_thread(held.hold)
-            unheld = await _fill(held, found, manifest, settings, key, out)
+            unheld = await _fill(held, found, manifest, access, out)
         if found.publication is not None:
-            await in_thread(remember_name, settings.data, key, found.publication)
+            await in_thread(remember_name, settings.data, access.fleet, found.publication)
     except BaseException:
         await in_thread(held.release)
         raise
@@ -99,19 +95,15 @@ async def arrival(
 
 
 async def _fill(
-    held: HeldVersion,
-    found: Found,
-    manifest: Manifest,
-    settings: Settings,
-    key: FleetKey,
-    out: Listener,
+    held: HeldVersion, found: Found, manifest: Manifest, access: Access, out: Listener
 ) -> OnDisk | None:
     """Put a version at its held place. If the files of a node cannot be linked, they are not
     copied, as they may be too large for the data folder: their place is returned then."""
+    settings = access.settings
     is_there = partial(is_downloaded, settings.data, manifest, held.root)
     if await in_thread(is_there):
         return None
-    installed = await _at_follower(found, settings, key, out)
+    installed = await _at_follower(found, access, out)
     async with turn_at(place_for(settings, held.stem, manifest.id), held.stem, out):
         if await in_thread(is_there):
             return None
@@ -144,9 +136,9 @@ async def _download(held: HeldVersion, found: Found, settings: Settings, out: Li
     output = str(held.working_copy)
     rules = MergeRules(deletes="all", reads_all=True)  # the folder is strew's own
     request = Get(
-        reference=found.artifact, output=output, replace=True, rules=rules, is_embedded=True
+        reference=found.artifact, output=output, replace=True, rules=rules, trusts_records=True
     )
-    async with getting(request, settings, out):
+    async with getting_patiently(request, settings, out):
         mark = await in_thread(mark_at, output)
         if mark is None or not await in_thread(held.link, output, mark, may_copy=True):
             raise InputChangedError(f"{output!r} was changed after its download", hint="try again")
@@ -166,12 +158,13 @@ def _require_in_place(installed: OnDisk, found: Found) -> None:
         )
 
 
-async def _at_follower(
-    found: Found, settings: Settings, key: FleetKey, out: Listener
-) -> OnDisk | None:
-    """Where a node of this machine that follows the name has installed it."""
-    async with member_clients(settings, key) as clients:
-        for node, state in await snapshots(clients, key):
+async def _at_follower(found: Found, access: Access, out: Listener) -> OnDisk | None:
+    """Where a node of this machine that follows the name has installed it. Only the fleet key can
+    check what a node says of that."""
+    if (key := access.key) is None:
+        return None
+    async with access.clients() as clients:
+        for node, state in await access.snapshots(clients):
             if found.reference and follows(state.follows, found.reference):
                 with closing(out.progress()) as progress:
                     if (place := await _installed(node, found, key, progress)) is not None:

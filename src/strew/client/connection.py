@@ -6,6 +6,7 @@ take as long as most commands (tests/cli/test_start.py)."""
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
@@ -16,7 +17,7 @@ import msgspec
 
 from strew import clocks
 from strew.agent.trust.profile import security_for
-from strew.api.client import Clients, NodeClient
+from strew.api.client import NodeClient
 from strew.api.failover import FailoverClient, TrackerChoice
 from strew.client.datafolders import is_loopback
 from strew.client.fleetkey import fleet_key
@@ -24,7 +25,7 @@ from strew.client.text import short_id
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Link, Name, Reference
 from strew.errors import ConfigurationError, DeadlineExceededError, IntegrityError, UsageError
-from strew.fleet import FleetKey
+from strew.fleet import SECRET_BYTES, FleetKey
 from strew.protocol.publication import Publication
 from strew.settings.config import Configuration
 from strew.settings.settings import Settings
@@ -148,23 +149,6 @@ def _session(*, large: bool = False) -> aiohttp.ClientSession:
     return aiohttp.ClientSession(connector=connector)
 
 
-@asynccontextmanager
-async def member_clients(settings: Settings, key: FleetKey) -> AsyncIterator[Clients]:
-    """Clients for any machines of the fleet."""
-    clients = unopened_clients(settings, key)
-    clients.open()
-    try:
-        yield clients
-    finally:
-        await clients.close()
-
-
-def unopened_clients(settings: Settings, key: FleetKey) -> Clients:
-    """The same for a caller that has a session. Raises ConfigurationError if the profile's
-    certificates are missing."""
-    return Clients(key, security_for(settings), signed_only=settings.signed_requests)
-
-
 def _tls(settings: Settings) -> ClientTls | None:
     security = security_for(settings)
     return security.for_named if security is not None else None
@@ -188,38 +172,31 @@ async def resolve(
 
 
 async def resolve_trusted(
-    client: NodeClient, reference: Reference, settings: Settings, key: FleetKey
+    client: NodeClient, name: Name, settings: Settings, key: FleetKey | None
 ) -> Found:
-    """`resolve` for a download, with the publishers that the settings trust."""
-    if isinstance(reference, str):
-        return await resolve(client, reference)  # an id needs no signature
-    found = await resolve_download(client, reference, None)
+    """`resolve` for a download, with the publishers that the settings trust. Raises UsageError for
+    the name of a container image."""
+    found = await resolve(client, name)
     assert found.publication is not None
+    if not found.publication.name:
+        raise UsageError(f"{name} is a container image", hint="pull it with a container runtime")
     await require_trusted(found.publication, settings, key)
     return found
 
 
-async def require_trusted(publication: Publication, settings: Settings, key: FleetKey) -> None:
+async def require_trusted(
+    publication: Publication, settings: Settings, key: FleetKey | None
+) -> None:
     """Accept a name, and reject its older versions from then on. Raises IntegrityError if its
-    signature is not trusted."""
+    signature is not trusted. The signatures of members cannot be checked without the fleet key, so
+    then only a trusted key in the settings is obeyed."""
 
     def require() -> None:
-        with open_trust(settings, key) as trusting:
-            trusting.require(publication, clocks.unix_s())
+        with open_trust(settings, key or FleetKey(secrets.token_bytes(SECRET_BYTES))) as trusting:
+            if key is not None or trusting.trust.anchors:
+                trusting.require(publication, clocks.unix_s())
 
     await in_thread(require)
-
-
-async def resolve_download(
-    client: NodeClient, reference: Reference, trusting: Trusting | None
-) -> Found:
-    """Like `resolve`, but raises UsageError for the name of a container image."""
-    found = await resolve(client, reference, trusting)
-    if found.publication is not None and not found.publication.name:
-        raise UsageError(
-            f"{found.reference} is a container image", hint="pull it with a container runtime"
-        )
-    return found
 
 
 def listen_towards(*addresses: Address) -> Address:

@@ -1,5 +1,5 @@
-"""What programs have downloaded, and where it is: they find it again without a tracker, and without
-reading it.
+"""What was downloaded, and where it is. It is found again without a tracker, and programs need not
+read it.
 
 Each artifact has a folder of records, with its manifest, a file for each place and one for each
 name. Records of places on this machine's disks are in its state folder. Those of places that
@@ -22,7 +22,6 @@ from strew.client.this_machine import OnDisk
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId, artifact_id_of
 from strew.content.manifest import Manifest
 from strew.errors import StrewError
-from strew.fleet import FleetKey
 from strew.protocol.publication import Publication
 from strew.store.system.folders import folder_of
 from strew.store.system.posix import is_local_disk, write_whole
@@ -61,24 +60,24 @@ def remember_download(data: Path | None, manifest: Manifest, target: str) -> Non
             shutil.rmtree(old)
 
 
-def remember_name(data: Path | None, key: FleetKey, publication: Publication) -> None:
+def remember_name(data: Path | None, fleet: str, publication: Publication) -> None:
     """Record a name of an artifact that is remembered. Failures are ignored."""
     content = msgspec.json.encode(publication)
     for folder in _folders_of(data, publication.artifact):
-        record = folder / _name_record(key, publication.reference)
+        record = folder / _name_record(fleet, publication.reference)
         with suppress(OSError):
             if not record.exists() or record.read_bytes() != content:
                 write_whole(record, content, durable=False)
 
 
-def remembered_names(data: Path | None, key: FleetKey) -> list[Publication]:
+def remembered_names(data: Path | None, fleet: str) -> list[Publication]:
     """The versions of a fleet that were downloaded by name. Their signatures are not checked."""
     found = []
     for home in _homes(data):
         for record in (home / _FOLDER).glob(f"*/{_NAME}*"):
             with suppress(OSError, msgspec.DecodeError):
                 publication = msgspec.json.decode(record.read_bytes(), type=Publication)
-                if record.name == _name_record(key, publication.reference):
+                if record.name == _name_record(fleet, publication.reference):
                     found.append(publication)
     return found
 
@@ -157,8 +156,8 @@ def _place_record(folder: Path, root: str) -> Path:
     return folder / (_PLACE + short_digest(f"{root}\0{os.lstat(root).st_ino}"))
 
 
-def _name_record(key: FleetKey, reference: str) -> str:
-    return _NAME + short_digest(f"{key.fingerprint()}\0{reference}")
+def _name_record(fleet: str, reference: str) -> str:
+    return _NAME + short_digest(f"{fleet}\0{reference}")
 
 
 def _manifest_in(folder: Path, artifact: ArtifactId) -> bytes | None:

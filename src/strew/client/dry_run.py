@@ -5,8 +5,8 @@ from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
 from typing import Final
 
-from strew.client.chunk_sources import Supply, chunk_sources, for_each
-from strew.client.download import NO_PEER_S, Downloaded, Job, target_of
+from strew.client.chunk_sources import NO_PEER_S, chunk_reader
+from strew.client.download import Downloaded, Job, target_of
 from strew.content.digest import digest_of
 from strew.errors import IntegrityError, StrewError
 from strew.store.merge import messages
@@ -23,7 +23,7 @@ this would have to be fetched, the plan calls the remaining files unknown."""
 
 async def dry_run(job: Job) -> Downloaded:
     """The result with the plan of a job. Raises what the download would raise for its target."""
-    place, manifest = await in_thread(target_of, job), job.manifest
+    place, manifest = await in_thread(target_of, job), job.way.manifest
     with closing(FilePool()) as pool, as_disk_errors("read", place.root):
         survey = await in_thread(lambda: Survey(place, manifest, place.read_mark(), pool))
         await stoppable(lambda step: survey.run(reads_all=job.rules.reads_all, step=step))
@@ -33,7 +33,7 @@ async def dry_run(job: Job) -> Downloaded:
 
 async def _decide(job: Job, survey: Survey) -> int:
     """Compare the undecided files with their chunks, as far as these arrive. Returns their size."""
-    manifest, wanted, size_bytes = job.manifest, list[int](), 0
+    way, manifest, wanted, size_bytes = job.way, job.way.manifest, list[int](), 0
     for chunk in await in_thread(survey.undecided_chunks):
         if (size_bytes := size_bytes + manifest.length(chunk)) <= FETCHED_BYTES_MAX:
             wanted.append(chunk)
@@ -41,25 +41,26 @@ async def _decide(job: Job, survey: Survey) -> int:
 
     def compare(chunk: int, data: bytes) -> None:
         if digest_of(data) != manifest.digest(chunk):
-            raise IntegrityError(f"{job.shown}: a chunk does not match its digest")
+            raise IntegrityError(f"chunk {chunk} does not match its digest")
         survey.compare_with(chunk, data)
         compared.add(chunk)
 
     if wanted:
         with suppress(StrewError, TimeoutError):
             async with asyncio.timeout(NO_PEER_S), AsyncExitStack() as stack:
-                supply: Supply
-                if job.excerpt is not None:
-                    supply = job.excerpt
-                else:
-                    supply = await stack.enter_async_context(chunk_sources(job))
-                await for_each(iter(wanted), lambda each: supply.read(each, partial(compare, each)))
+                reader = await stack.enter_async_context(
+                    chunk_reader(way.access, way.found, manifest)
+                )
+                supply = way.supply or reader
+                await supply.reader.for_each(
+                    wanted, lambda each: supply.read(each, partial(compare, each))
+                )
         await in_thread(survey.conclude, frozenset(compared))
     return sum(map(manifest.length, compared))
 
 
 def _result(survey: Survey, job: Job, fetched_bytes: int) -> Downloaded:
-    plan, manifest = Plan(survey, job.rules), job.manifest
+    plan, manifest = Plan(survey, job.rules), job.way.manifest
     in_one_step = bool(plan.has_new_entries or plan.leaving) and plan.is_one_step()
     return Downloaded(
         artifact=manifest.id,

@@ -1,7 +1,7 @@
-"""Finds the version that a reference means, and its manifest, for a program that may run for weeks.
+"""Finds the version that a reference means, and its manifest.
 
-An outage of the tracker must not end such a program. What is on this machine is found without the
-tracker, and other requests are repeated until it is back."""
+What is on this machine is found without the tracker. A program may run for weeks, and an outage
+must not end it, so it repeats other requests until the tracker is back."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -9,28 +9,24 @@ from typing import Final, TypeVar
 
 from strew.api.connection import NoAnswerError
 from strew.client import waiting
+from strew.client.access import Access
 from strew.client.connection import (
     Deadline,
     Found,
     Reached,
-    connected,
-    member_clients,
     require_trusted,
     resolve_trusted,
 )
 from strew.client.downloads import remembered_manifest, remembered_names
-from strew.client.this_machine import snapshots
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Link, Name, Reference, parse_name
 from strew.discovery.announce.patterns import follows
-from strew.errors import DatabaseAwayError, NotFoundError, StrewError
-from strew.fleet import FleetKey
+from strew.errors import DatabaseAwayError, DeniedError, NotFoundError, StrewError, UnavailableError
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
-from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
 OUTAGE: Final = (NoAnswerError, DatabaseAwayError)
@@ -39,6 +35,8 @@ FIRST_ANSWER_S = 10.0
 """How long to retry an address that has never answered this process, and may be mistyped."""
 
 _T = TypeVar("_T")
+
+Warn = Callable[[str], None]
 
 _answered: BoundedMap[tuple[Address, ...], None] = BoundedMap(64)
 
@@ -80,7 +78,7 @@ async def patiently(
     return result
 
 
-async def find_version(settings: Settings, key: FleetKey, reference: Reference) -> Found:
+async def find_version(access: Access, reference: Reference, warn: Warn = _log.warning) -> Found:
     """What a reference means. During an outage it is the latest version on this machine, if that is
     still trusted. Raises what `resolve_trusted` raises."""
     if not isinstance(reference, Name | Link):
@@ -90,15 +88,15 @@ async def find_version(settings: Settings, key: FleetKey, reference: Reference) 
         return Found(ArtifactId(str(name)), "", None)
 
     async def ask() -> Found:
-        async with connected(settings, reference) as client:
-            return await resolve_trusted(client, reference, settings, key)
+        async with access.tracker() as client:
+            return await resolve_trusted(client, name, access.settings, access.key)
 
     return await _asked_or_here(
-        ask, str(name), lambda known: known.reference == str(name), settings, key
+        ask, str(name), lambda known: known.reference == str(name), access, warn
     )
 
 
-async def find_newest(settings: Settings, key: FleetKey, pattern: str) -> Found:
+async def find_newest(access: Access, pattern: str) -> Found:
     """The name that was published last of those that match; during an outage, of those on this
     machine. Raises NotFoundError if none matches, and what `resolve_trusted` raises."""
 
@@ -107,35 +105,34 @@ async def find_newest(settings: Settings, key: FleetKey, pattern: str) -> Found:
         return is_of_files and follows([pattern], known.reference)
 
     async def ask() -> Found:
-        async with connected(settings) as client:
+        async with access.tracker() as client:
             meant = filter(is_meant, await client.names())
             if (newest := max(meant, key=lambda known: known.version, default=None)) is None:
                 raise NotFoundError(f"no version matches {pattern}")
-            return await resolve_trusted(client, parse_name(newest.reference), settings, key)
+            name = parse_name(newest.reference)
+            return await resolve_trusted(client, name, access.settings, access.key)
 
-    return await _asked_or_here(ask, pattern, is_meant, settings, key)
+    return await _asked_or_here(ask, pattern, is_meant, access, _log.warning)
 
 
 async def _asked_or_here(
     ask: Callable[[], Awaitable[Found]],
     text: str,
     is_meant: Callable[[Publication], bool],
-    settings: Settings,
-    key: FleetKey,
+    access: Access,
+    warn: Warn,
 ) -> Found:
     """The tracker's answer for a name or a pattern. During an outage it is the latest trusted
     version on this machine that is meant."""
     try:
         found = await ask()
     except OUTAGE as error:
-        for known in await versions_here(settings, key, is_meant):
+        for known in await versions_here(access, is_meant):
             with suppress(StrewError):
-                await require_trusted(known, settings, key)
+                await require_trusted(known, access.settings, access.key)
                 if _last_used.get(text) != known.artifact:
                     _last_used[text] = known.artifact
-                    _log.warning(
-                        "using the version on this machine", name=known.reference, reason=str(error)
-                    )
+                    warn(f"using the version on this machine of {known.reference}: {error.message}")
                 return Found(known.artifact, known.reference, known)
         raise
     _last_used[text] = None
@@ -143,41 +140,58 @@ async def _asked_or_here(
 
 
 async def versions_here(
-    settings: Settings, key: FleetKey, is_meant: Callable[[Publication], bool]
+    access: Access, is_meant: Callable[[Publication], bool]
 ) -> list[Publication]:
-    """The versions that are meant, of those that programs have downloaded or nodes have, the latest
-    first. Their signatures are not checked."""
+    """The versions that are meant, of those that were downloaded or that the own nodes have, the
+    latest first. Their signatures are not checked."""
+    data = access.settings.data
     found = [
         known
-        for known in filter(is_meant, await in_thread(remembered_names, settings.data, key))
-        if await in_thread(remembered_manifest, settings.data, known.artifact) is not None
+        for known in filter(is_meant, await in_thread(remembered_names, data, access.fleet))
+        if await in_thread(remembered_manifest, data, known.artifact) is not None
     ]
-    async with member_clients(settings, key) as clients:
-        for node, state in await snapshots(clients, key):
+    async with access.clients() as clients:
+        for node, state in await access.snapshots(clients):
             with suppress(StrewError):
                 meant = filter(is_meant, await node.names())
                 found += (known for known in meant if known.artifact in state.swarms)
     return sorted(found, key=lambda publication: publication.version, reverse=True)
 
 
-async def find_manifest(
-    settings: Settings, key: FleetKey, reference: Reference, artifact: ArtifactId
-) -> Manifest:
-    """The manifest of a download on this machine, or else that of the tracker. During an outage the
-    nodes of this machine are asked. Raises NotFoundError or UnavailableError."""
-    raw = await in_thread(remembered_manifest, settings.data, artifact)
-    return await in_thread(Manifest.parse, raw or await _ask(settings, key, reference, artifact))
+async def find_manifest(access: Access, found: Found) -> Manifest:
+    """The manifest of a download on this machine, or else that of the tracker. The own nodes are
+    asked during an outage, and in place of the tracker if the download is to link to only them.
+    Raises NotFoundError, UnavailableError or DeniedError."""
+    raw = await in_thread(remembered_manifest, access.settings.data, found.artifact)
+    if raw is None and access.sources and access.key is not None:
+        raw = await _manifest_at_own_node(access, found)
+    elif raw is None:
+        try:
+            async with access.tracker() as client:
+                raw = await client.manifest(found.artifact)
+        except OUTAGE as outage:
+            try:
+                raw = await _manifest_at_own_node(access, found)
+            except StrewError:
+                raise outage from None
+    return await in_thread(Manifest.parse, raw)
 
 
-async def _ask(
-    settings: Settings, key: FleetKey, reference: Reference, artifact: ArtifactId
-) -> bytes:
-    try:
-        async with connected(settings, reference) as client:
-            return await client.manifest(artifact)
-    except OUTAGE:
-        async with member_clients(settings, key) as clients:
-            for node, _ in await snapshots(clients, key):
-                with suppress(StrewError):
-                    return await node.held_manifest(artifact)
-        raise
+async def _manifest_at_own_node(access: Access, found: Found) -> bytes:
+    failure: StrewError = NotFoundError(f"{found.shown}: no node to download from")
+    async with access.clients() as clients:
+        for address in access.own_nodes():
+            try:
+                return await access.client_at(clients, address).held_manifest(found.artifact)
+            except NotFoundError:
+                failure = NotFoundError(
+                    f"{address} does not have {found.shown}",
+                    hint=f"'strew status {found.shown}' shows which nodes have it",
+                )
+            except NoAnswerError as error:  # the client calls every server a tracker
+                reason = error.message.partition(str(address))[2]
+                hint = "check that strew runs there"
+                failure = NoAnswerError(f"node {address}{reason}", hint=hint)
+            except (UnavailableError, DeniedError) as error:
+                failure = error
+    raise failure

@@ -16,42 +16,32 @@ from typing import Never
 
 from strew import clocks
 from strew.api.client import Clients, NodeClient
-from strew.client.connection import Found, connected, trackers_of, unopened_clients
+from strew.client.access import Access
+from strew.client.chunk_sources import (
+    HOLDERS_FOR_S,
+    UNDER_WAY_BYTES_MAX,
+    ChunkReader,
+    Holders,
+    RateLimits,
+)
+from strew.client.connection import Found
 from strew.client.datafolders import is_local
-from strew.client.download import NO_PEER_S
 from strew.client.downloads import downloaded_file
 from strew.client.finding import find_manifest, find_version
-from strew.client.fleetkey import fleet_key
-from strew.client.holders import (
-    HOLDERS_MAX,
-    closest_holders,
-)
-from strew.client.request_window import RequestWindow
-from strew.client.this_machine import OnDisk, nodes_here, place_at
+from strew.client.this_machine import OnDisk, place_at
 from strew.client.tree import Tree
-from strew.content.digest import ArtifactId, digest_of
+from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Reference
-from strew.errors import (
-    DeniedError,
-    IntegrityError,
-    NotFoundError,
-    StrewError,
-    UnavailableError,
-    UsageError,
-)
-from strew.fleet import FleetKey
+from strew.errors import UsageError
 from strew.limits.bounded import BoundedMap
-from strew.logs import Logger
 from strew.settings.settings import Settings
 from strew.tasks import Tasks, in_thread
 
-AHEAD_BYTES_MAX = 32 << 20
-"""Requested beyond a read: as much as was read in order before it, or as the caller wants next."""
-
 FAR_AHEAD_RATIO = 16
-"""While a long path is not full, this multiple of what was read in order is requested instead.
-Lower: a file takes more round trips to get going; higher: more is fetched in vain before a seek."""
+"""Beyond a read, as much is requested as was read in order before it, or as the caller wants next.
+While a long path is not full, it is this multiple of that. Lower: a file takes more round trips to
+get going; higher: more is fetched in vain before a seek."""
 
 CACHE_BYTES = 64 << 20
 """Recent chunks of this process: small files and small reads share them."""
@@ -63,39 +53,13 @@ Beyond it, the files that were read longest ago give theirs up."""
 ARTIFACTS_MAX = 8
 """Manifests that this process remembers."""
 
-HOLDERS_FOR_S = 30.0
-"""The time until the tracker is asked again for machines to read from."""
-
-RETRY_S = 1.0
-"""Until a machine that lacks the artifact is asked again, and between rounds in which all fail."""
-
-GONE_AFTER_S = 3.0
-"""For so long all machines must answer that they lack an artifact until it counts as removed. A
-tracker that has just started does not know all artifacts yet."""
-
-AVOIDED_PER_WAIT = 3
-"""A node of this machine that lacks a chunk is avoided so many times as long as it made the reader
-wait. Higher: more crosses the network twice."""
-
-_log = Logger(__name__)
-
-
-class GoneError(NotFoundError):
-    """A version was removed while a program read it. It is no OSError, which libraries would take
-    for a missing file."""
-
 
 @dataclass(slots=True)
 class _Known:
-    """An artifact. Times are monotonic."""
+    """An artifact."""
 
     tree: Tree
-    holders: list[Address] = field(default_factory=list)
-    round_trips_s: dict[Address, float] = field(default_factory=dict)
-    listed_until_s: float = 0.0
-    avoided_until_s: BoundedMap[Address, float] = field(
-        default_factory=lambda: BoundedMap(4 * HOLDERS_MAX)
-    )
+    holders: Holders = field(default_factory=Holders)
 
 
 class _Memory:
@@ -124,12 +88,13 @@ os.register_at_fork(after_in_child=_memory.unlock)
 
 
 class _Pool:
-    """What the readings of one event loop share: connections, tasks, and HELD_BYTES_MAX."""
+    """What the readings of one event loop share: connections, limits, tasks, and HELD_BYTES_MAX."""
 
     def __init__(self, owner: Clients) -> None:
         self.tasks = Tasks()
         self._owner = owner
         self._clients: BoundedMap[tuple[object, ...], tuple[Clients, float]] = BoundedMap(16)
+        self._limits: BoundedMap[tuple[object, ...], RateLimits] = BoundedMap(16)
         self._held: OrderedDict[FileReading, int] = OrderedDict()
         self._held_bytes = 0
         owner.open()
@@ -140,16 +105,23 @@ class _Pool:
         while True:
             await asyncio.sleep(HOLDERS_FOR_S)
 
-    def clients(self, settings: Settings, key: FleetKey) -> Clients:
+    def clients(self, access: Access) -> Clients:
         """Clients for a fleet. They are made anew now and then, as certificates get renewed."""
+        settings = access.settings
         files = settings.tls_ca, settings.tls_cert, settings.tls_key
-        kind = key.fingerprint(), settings.profile, settings.signed_requests, *files
+        kind = access.fleet, settings.token, settings.profile, settings.signed_requests, *files
         known = self._clients.get(kind)
         if known is None or clocks.monotonic_s() > known[1]:
-            known = unopened_clients(settings, key), clocks.monotonic_s() + HOLDERS_FOR_S
+            known = access.unopened_clients(), clocks.monotonic_s() + HOLDERS_FOR_S
             known[0].session = self._owner.session
             self._clients[kind] = known
         return known[0]
+
+    def limits(self, settings: Settings) -> RateLimits:
+        """Files with the same limits share them."""
+        rates = settings.rate_down_bytes_per_s, settings.site_rate_bytes_per_s
+        limits = self._limits[rates] = self._limits.get(rates) or RateLimits(settings)
+        return limits
 
     def hold(self, reading: "FileReading", size_bytes: int) -> None:
         """Set how much a file keeps until its next read."""
@@ -167,7 +139,7 @@ _pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
 def _pool_for(located: "Located") -> _Pool:
     loop = asyncio.get_running_loop()
     if loop not in _pools:
-        _pools[loop] = _Pool(unopened_clients(located.settings, located.key))
+        _pools[loop] = _Pool(located.access.unopened_clients())
     return _pools[loop]
 
 
@@ -175,9 +147,7 @@ def _pool_for(located: "Located") -> _Pool:
 class Located:
     """An artifact whose name is trusted, and how to reach its fleet."""
 
-    settings: Settings
-    key: FleetKey
-    reference: Reference
+    access: Access
     found: Found
     known: _Known
 
@@ -189,65 +159,45 @@ class Located:
     def manifest(self) -> Manifest:
         return self.known.tree.manifest
 
-    async def holders(self) -> list[Address]:
-        """Machines to read from: the closest first (strew.client.holders). Without an answer of
-        the tracker, the earlier ones."""
-        known, trackers = self.known, trackers_of(self.settings, self.reference)
-        if clocks.monotonic_s() >= known.listed_until_s:
-            known.listed_until_s = clocks.monotonic_s() + HOLDERS_FOR_S
-            with suppress(StrewError):
-                known.holders = await self._list_holders()
-        return [*known.holders, *trackers]
-
-    async def _list_holders(self) -> list[Address]:
-        async with connected(self.settings, self.reference) as tracker:
-            report = await tracker.swarm(self.found.artifact)
-        holders, self.known.round_trips_s = await closest_holders(
-            report.nodes, tracker.address.host, self.settings.zone
-        )
-        return holders
-
-    async def is_gone(self) -> bool:
-        """Whether the tracker says that the artifact has no name, and that no machine has it."""
-        try:
-            async with connected(self.settings, self.reference) as tracker:
-                report = await tracker.artifact(self.found.artifact)
-        except StrewError as error:
-            return isinstance(error, NotFoundError)
-        return not report.held and not report.references
-
     def client(self, address: Address) -> NodeClient:
         """A client of one of the holders."""
-        clients = _pool_for(self).clients(self.settings, self.key)
-        return clients.at(address, named=address in trackers_of(self.settings, self.reference))
+        return self.access.client_at(_pool_for(self).clients(self.access), address)
+
+    def reader(self) -> ChunkReader:
+        """A reader with a window of its own."""
+        access, limits = self.access, _pool_for(self).limits(self.access.settings)
+        return ChunkReader(
+            access, self.found, self.manifest, self.client, limits, self.known.holders
+        )
 
 
 async def locate(settings: Settings, reference: Reference, found: Found | None = None) -> Located:
     """Resolve a reference as a download does, unless it was `found` earlier, and get its manifest.
     Raises StrewError."""
-    key = fleet_key(settings, *trackers_of(settings, reference))
-    found = found or await find_version(settings, key, reference)
-    place = key.fingerprint(), found.artifact
+    access = Access.of(settings, reference)
+    found = found or await find_version(access, reference)
+    place = access.fleet, found.artifact
     known = _memory.artifacts.get(place)
     if known is None:
-        manifest = await find_manifest(settings, key, reference, found.artifact)
+        manifest = await find_manifest(access, found)
         if manifest.is_provisional:
             raise UsageError(f"{found.shown} is still being read from its source", hint="wait")
         known = _Known(Tree(manifest))
     with _memory.lock:
         _memory.artifacts[place] = known
-    return Located(settings, key, reference, found, known)
+    return Located(access, found, known)
 
 
 async def find_on_disk(located: Located, entry_index: int) -> OnDisk | None:
-    """Where a regular file is on this machine, unchanged since it was verified."""
-    manifest, key = located.manifest, located.key
-    downloaded = await in_thread(downloaded_file, located.settings.data, manifest, entry_index)
-    if downloaded is not None:
+    """Where a regular file is on this machine, unchanged since it was verified. Only the fleet key
+    can check what a node says of that."""
+    manifest, access = located.manifest, located.access
+    downloaded = await in_thread(downloaded_file, access.settings.data, manifest, entry_index)
+    if downloaded is not None or access.key is None:
         return downloaded
-    nodes = nodes_here(key) or dict.fromkeys(filter(is_local, await located.holders()))
+    nodes = access.own_nodes() or dict.fromkeys(filter(is_local, await located.reader().holders()))
     path = manifest.entries[entry_index].path
-    return await place_at(map(located.client, nodes), key, manifest.id, path)
+    return await place_at(map(located.client, nodes), access.key, manifest.id, path)
 
 
 class FileReading:
@@ -258,18 +208,13 @@ class FileReading:
         self._manifest = located.manifest
         self._entry_index = entry_index
         self._requests: dict[int, asyncio.Task[bytes]] = {}
-        chunk_bytes = self._manifest.size_bytes / max(1, self._manifest.chunk_count)
-        self._window = RequestWindow(chunk_bytes, AHEAD_BYTES_MAX)
-        self._source: Address | None = None
-        """The machine that was asked last."""
-        self._listing = asyncio.Lock()
         self._run_bytes = 0
         """How much was read in order, up to `_end_bytes`."""
         self._end_bytes = 0
 
     @cached_property
-    def _nodes(self) -> list[Address]:
-        return nodes_here(self._located.key)
+    def _reader(self) -> ChunkReader:
+        return self._located.reader()
 
     def forget(self) -> None:
         """Cancel the requests, and drop their chunks. A later read makes new ones."""
@@ -293,8 +238,8 @@ class FileReading:
         IntegrityError, UnavailableError, DeniedError or GoneError."""
         self._run_bytes = self._run_bytes if first == self._end_bytes else 0
         size_bytes = self._manifest.entries[self._entry_index].size_bytes
-        far_bytes = min(FAR_AHEAD_RATIO * self._run_bytes, 2 * self._window.path_bytes)
-        ahead_bytes = min(max(self._run_bytes, far_bytes, next_bytes), AHEAD_BYTES_MAX)
+        far_bytes = min(FAR_AHEAD_RATIO * self._run_bytes, 2 * self._reader.window.path_bytes)
+        ahead_bytes = min(max(self._run_bytes, far_bytes, next_bytes), UNDER_WAY_BYTES_MAX)
         ahead = min(end + ahead_bytes, size_bytes)
         self._run_bytes, self._end_bytes = self._run_bytes + end - first, end
         pool = _pool_for(self._located)
@@ -337,97 +282,16 @@ class FileReading:
 
     async def _chunk(self, index: int) -> bytes:
         digest = self._manifest.digest(index)
-        chunk = _memory.chunks.get(digest)
-        if chunk is None:
-            async with self._window.turn():
-                chunk = await self._from_anywhere(index)
-        _memory.keep(digest, chunk)
-        return chunk
+        chunks = [known] if (known := _memory.chunks.get(digest)) is not None else []
 
-    async def _from_anywhere(self, index: int) -> bytes:
-        """Other machines are only listed if the nodes of this one cannot give it."""
-        located, began_s = self._located, clocks.monotonic_s()
-        while True:
-            errors: dict[Address, StrewError] = {}
-            if (chunk := await self._from_one(self._nodes, index, errors)) is not None:
-                return chunk
-            async with self._listing:
-                holders = await located.holders()
-            for avoids in (True, False):
-                chunk = await self._from_one([*holders, *self._nodes], index, errors, avoids=avoids)
-                if chunk is not None:
-                    return chunk
-            for error in errors.values():
-                is_refused = isinstance(error, DeniedError) and all(
-                    isinstance(other, DeniedError) for other in errors.values()
-                )
-                if is_refused or isinstance(error, IntegrityError):
-                    raise error
-            waited_s = clocks.monotonic_s() - began_s
-            if waited_s > GONE_AFTER_S and await located.is_gone():
-                raise gone(located.found)
-            if waited_s > NO_PEER_S:
-                raise UnavailableError(
-                    f"{located.found.shown}: no node sent a part of it for {NO_PEER_S:.0f} s",
-                    hint="'strew status' shows which nodes have it; try again later",
-                )
-            await asyncio.sleep(RETRY_S)
-            located.known.listed_until_s = 0.0
+        def accept(chunk: bytes) -> None:
+            self._reader.require_digest(index, chunk)
+            chunks.append(chunk)
 
-    async def _from_one(
-        self,
-        addresses: list[Address],
-        index: int,
-        errors: dict[Address, StrewError],
-        *,
-        avoids: bool = True,
-    ) -> bytes | None:
-        """A chunk from the first that sends it; if it `avoids`, from none that failed lately."""
-        avoided = self._located.known.avoided_until_s
-        for address in addresses:
-            if address in errors or (avoids and clocks.monotonic_s() < avoided.get(address, 0.0)):
-                continue
-            if address != self._source:
-                self._source = address
-                self._window.set_round_trip(self._located.known.round_trips_s.get(address, 0.0))
-            began_s = clocks.monotonic_s()
-            try:
-                chunk = await self._request(address, index)
-            except StrewError as error:
-                _log.info("chunk not received", node=str(address), chunk=index, reason=str(error))
-                errors[address] = error
-                now_s, for_s = clocks.monotonic_s(), HOLDERS_FOR_S
-                if isinstance(error, NotFoundError | UnavailableError) and address in self._nodes:
-                    for_s = min(for_s, max(RETRY_S, AVOIDED_PER_WAIT * (now_s - began_s)))
-                with _memory.lock:
-                    avoided[address] = now_s + for_s
-            else:
-                self._window.on_chunk(len(chunk), began_s, clocks.monotonic_s())
-                return chunk
-        return None
-
-    async def _request(self, address: Address, index: int) -> bytes:
-        manifest, node = self._manifest, self._located.client(address)
-        token = self._located.key.read_token(manifest.id)
-        try:
-            chunk = await node.chunk(manifest, index, token)
-        except NotFoundError:  # earlier releases only serve files
-            chunk = b"".join([await node.span(manifest, s, token) for s in manifest.spans(index)])
-        if digest_of(chunk) != manifest.digest(index):
-            raise IntegrityError(
-                f"{self._located.found.shown}: chunk {index} from {address} does not match its "
-                "digest, and no other node sent it",
-                hint="run 'strew verify --repair' there",
-            )
-        return chunk
-
-
-def gone(found: Found) -> GoneError:
-    """The error for a version that a program has begun to read."""
-    return GoneError(
-        f"{found.shown}: this version is gone",
-        hint="push it again, or let --keep and --keep-for keep more versions",
-    )
+        if not chunks:
+            await self._reader.read(index, accept)
+        _memory.keep(digest, chunks[0])
+        return chunks[0]
 
 
 def _has_failed(request: asyncio.Task[bytes]) -> bool:

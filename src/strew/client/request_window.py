@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 REQUESTS_MIN, REQUESTS_MAX = 4, 96
-"""Requests at once, each on a connection of its own. A process opens at most 100."""
+"""Chunks under way at once."""
 
 GAIN = 3.0
 """The window as a multiple of rate × round trip. Lower: it opens slowly, and connections that are
@@ -37,7 +37,7 @@ class RequestWindow:
 
     def __init__(self, chunk_bytes: float, bytes_max: int) -> None:
         self._chunk_bytes = max(1.0, chunk_bytes)
-        self._most = min(REQUESTS_MAX, max(REQUESTS_MIN, int(bytes_max / self._chunk_bytes)))
+        self.most = min(REQUESTS_MAX, max(REQUESTS_MIN, int(bytes_max / self._chunk_bytes)))
         self._rates: deque[float] = deque(maxlen=RATES_KEPT)
         self._round_trip_s = 0.0
         self._first_bytes = 0.0
@@ -60,7 +60,7 @@ class RequestWindow:
     @property
     def requests(self) -> int:
         """How many may be under way."""
-        return min(self._most, max(REQUESTS_MIN, math.ceil(self.path_bytes / self._chunk_bytes)))
+        return min(self.most, max(REQUESTS_MIN, math.ceil(self.path_bytes / self._chunk_bytes)))
 
     @property
     def is_full(self) -> bool:

@@ -5,9 +5,8 @@ import os
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from strew.api.client import Clients, NodeClient
+from strew.api.client import NodeClient
 from strew.api.places import Signature, place_proof, signature_of
-from strew.api.values import NodeSnapshot
 from strew.client import units
 from strew.client.datafolders import listening_processes
 from strew.client.fleetkey import KEY_FILE, read_key
@@ -30,10 +29,10 @@ class OnDisk(NamedTuple):
 def nodes_here(key: FleetKey | None = None) -> list[Address]:
     """The running processes of this machine, the most recently started first, without those that
     are known to have another key."""
-    from strew.store.inspection import is_in_use  # takes long to import
-
     found = []
     for folder, address in listening_processes():
+        from strew.store.inspection import is_in_use  # takes long to import
+
         with contextlib.suppress(StrewError):
             if is_in_use(folder) and (key is None or read_key(folder / KEY_FILE) in (None, key)):
                 found.append(address)
@@ -41,25 +40,6 @@ def nodes_here(key: FleetKey | None = None) -> list[Address]:
     if os.path.lexists(unit.parent) and not os.access(unit, os.R_OK):  # only root can look into it
         found.append(Address(LOCALHOST, NODE_PORT))
     return list(dict.fromkeys(found))[:NODES_MAX]
-
-
-async def snapshots(clients: Clients, key: FleetKey) -> list[tuple[NodeClient, NodeSnapshot]]:
-    """The nodes of this machine that answer, and their state."""
-    found = []
-    for client in map(clients.at, nodes_here(key)):
-        with contextlib.suppress(StrewError):
-            found.append((client, await client.node()))
-    return found
-
-
-async def node_with(clients: Clients, key: FleetKey, artifact: ArtifactId) -> Address | None:
-    """A node of this machine that has an artifact or is downloading it; an origin last."""
-    holders = [
-        (bool(swarm.get("origin")), client.address)
-        for client, node in await snapshots(clients, key)
-        if (swarm := node.swarms.get(artifact, {})).get("state") in ("seeding", "fetching")
-    ]
-    return min(holders)[1] if holders else None
 
 
 async def place_at(

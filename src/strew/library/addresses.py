@@ -11,10 +11,10 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from strew.client.access import Access
+from strew.client.chunk_sources import GoneError
 from strew.client.connection import Deadline, Found, trackers_of
 from strew.client.finding import find_version, patiently
-from strew.client.fleetkey import fleet_key
-from strew.client.reading import GoneError
 from strew.content.digest import ARTIFACT_ID_PREFIX, parse_artifact_id
 from strew.content.reference import (
     LINK_PREFIX,
@@ -163,8 +163,7 @@ async def version_found(text: str, settings: Settings, limit: Deadline) -> tuple
     """The first meaning of a text that exists, and its version. Raises StrewError."""
 
     async def existing(reference: Reference) -> tuple[Reference, Found]:
-        key = fleet_key(settings, *trackers_of(settings, reference))
-        return reference, await find_version(settings, key, reference)
+        return reference, await find_version(Access.of(settings, reference), reference)
 
     return (await first_found(versions_meant(text), existing, settings, limit))[0]
 

@@ -12,10 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
-import msgspec
-
 from strew.api.places import signature_of
-from strew.client.connection import Deadline, connected, trackers_of
+from strew.client.connection import Deadline, connected
 from strew.client.finding import patiently
 from strew.client.reading import FileReading, Located, find_on_disk, locate
 from strew.client.remote_sources import Import
@@ -184,9 +182,7 @@ class File(io.BufferedReader):
         return Path(on_disk.path) if on_disk is not None else None
 
     def __reduce_ex__(self, protocol: object) -> tuple[Any, ...]:
-        located = self._file.located
-        at = trackers_of(located.settings, located.reference)
-        settings = msgspec.structs.replace(located.settings, at=at)
+        settings = self._file.located.access.settings
         return _reopened, (settings, self.artifact, self._file.path, self.tell())
 
 

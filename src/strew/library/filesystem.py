@@ -26,10 +26,11 @@ from fsspec import AbstractFileSystem
 from fsspec.implementations.local import make_path_posix
 from fsspec.spec import AbstractBufferedFile
 
-from strew.client.connection import Deadline, Found, connected
+from strew.client.access import Access
+from strew.client.chunk_sources import GoneError, gone
+from strew.client.connection import Deadline, Found
 from strew.client.finding import OUTAGE, patiently, versions_here
-from strew.client.fleetkey import fleet_key
-from strew.client.reading import GoneError, Located, gone, locate
+from strew.client.reading import Located, locate
 from strew.client.tree import NoEntryError
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.content.reference import LATEST, LINK_PREFIX, Link, Reference, refuse_ticket
@@ -276,12 +277,12 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
         """All names. During an outage those of `wanted` that are on this machine will do."""
 
         async def names() -> list[Publication]:
+            access = Access.of(settings)
             try:
-                async with connected(settings) as client:
+                async with access.tracker() as client:
                     return await client.names()
             except OUTAGE:
-                key = fleet_key(settings, *settings.at)
-                if here := await versions_here(settings, key, lambda at: at.reference in wanted):
+                if here := await versions_here(access, lambda at: at.reference in wanted):
                     return here
                 raise
 

@@ -15,12 +15,12 @@ from functools import partial
 from pathlib import Path
 from typing import Unpack
 
+from strew.client.access import Access
 from strew.client.activate import Activate, run_activate
 from strew.client.arrival import arrival, published
 from strew.client.connection import Deadline, Found, Reached, connected
 from strew.client.finding import find_newest, patiently
-from strew.client.fleetkey import fleet_key
-from strew.client.get import Get, Wording, getting
+from strew.client.get import Get, Wording, getting_patiently
 from strew.client.naming import own_signatory, withdraw
 from strew.client.push import Push, is_path, run_push, times_of
 from strew.client.status import reference_in, transfer_status
@@ -132,14 +132,14 @@ def fetching(
     async def fetched(out: Reporter, limit: Deadline) -> AsyncIterator[Fetched]:
         reference, own = await version_meant(request.reference, settings, limit)
         meant = dataclasses.replace(
-            request, reference=reference, output=output, is_embedded=True, wording=_WORDING
+            request, reference=reference, output=output, trusts_records=True, wording=_WORDING
         )
         async with AsyncExitStack() as stack:
             with _keeping_working_folder():
-                got = await stack.enter_async_context(getting(meant, own, out, limit))
+                got = await stack.enter_async_context(getting_patiently(meant, own, out, limit))
             for note in got.outcome.notes:
                 out.warn(note)
-            yield result_of(got.facts, Fetched)
+            yield result_of(got.facts(), Fetched)
 
     return fetched
 
@@ -391,7 +391,7 @@ def wait_for(
             limit.reached = lambda: Reached(state)
             if not pattern:
                 return await version_found(ref, settings, limit)
-            newest = partial(find_newest, settings, fleet_key(settings, *settings.at), pattern)
+            newest = partial(find_newest, Access.of(settings), pattern)
             found = await patiently(newest, settings.at, limit)
             return found.artifact, found
 

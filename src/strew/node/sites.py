@@ -48,6 +48,14 @@ class _Link:
     is_far: bool = False
 
 
+def seems_far(own_zone: str, zone: str, rtt_s: float) -> bool:
+    """The verdict on one machine, of a process that has no links."""
+    sites = Sites(own_zone)
+    actions = sites.on_link(PeerId(""), zone, rtt_s, 0.0)
+    sent = (action.message for action in actions if isinstance(action, Send))
+    return any(isinstance(message, Distance) and message.is_far for message in sent)
+
+
 class Sites:
     """One for each node. Its methods return the messages to send, and `DistanceChanged` for each
     link that has become far or near."""

@@ -5,6 +5,7 @@ import sys
 from contextlib import AsyncExitStack
 from typing import Annotated
 
+import msgspec
 from cyclopts import Parameter
 
 from strew.cli.call import command_app
@@ -31,14 +32,16 @@ from strew.cli.signals import EXIT_BY_SIGNAL, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
-from strew.client.download import Downloaded, Job
-from strew.client.get import STANDARD_OUTPUT, Get, getting
+from strew.client.download import Downloaded
+from strew.client.get import STANDARD_OUTPUT, Get, Got, getting
 from strew.client.plans import deletion_note, plan_lines
+from strew.client.state_folder import short_digest
 from strew.client.text import clean, travelled
-from strew.client.tickets.ticket import read_reference
+from strew.client.tickets.ticket import parse_ticket, read_reference
 from strew.content.reference import (
     NODE_PORT,
     Address,
+    is_ticket,
     parse_address,
 )
 from strew.errors import UsageError, quoted
@@ -118,8 +121,11 @@ async def get(
         )
     if stay and rules.is_dry_run:
         raise UsageError("--dry-run does not go with --stay", hint="it downloads nothing")
+    if is_ticket(reference := _reference_in(reference)):  # each is a source of its own
+        source = short_digest(parse_ticket(reference).key.fingerprint())
+        rules = msgspec.structs.replace(rules, source=source)
     request = Get(
-        reference=_reference_in(reference),
+        reference=reference,
         output=output,
         replace=merge.replace,
         rules=rules,
@@ -130,12 +136,11 @@ async def get(
     )
     async with interruptible(), AsyncExitStack() as running:
         async with deadline(deadline_in(within)):
-            job, outcome, facts = await running.enter_async_context(
-                getting(request, found.settings, out)
-            )
-        _report(job, outcome, out)
-        if job.target is None:
-            await _copy_out(outcome)
+            got = await running.enter_async_context(getting(request, found.settings, out))
+        facts = got.facts()
+        _report(request, got, out)
+        if output == STANDARD_OUTPUT:
+            await _copy_out(got.outcome)
         if stay:
             with stop_signal() as stopped:
                 out.event("fetched", **facts)
@@ -177,24 +182,25 @@ async def _copy_out(outcome: Downloaded) -> None:
     await in_detached_thread(copy)  # a pipe that nobody reads must not delay the cleanup
 
 
-def _report(job: Job, outcome: Downloaded, out: Output) -> None:
-    if not job.rules.is_dry_run:
-        out.note(_summary(job, outcome))
+def _report(request: Get, got: Got, out: Output) -> None:
+    outcome, has_target = got.outcome, request.output != STANDARD_OUTPUT
+    if not request.rules.is_dry_run:
+        out.note(_summary(got, outcome.path if has_target else "standard output"))
         if deleted := deletion_note(outcome.merged):
             out.note(deleted)
     for note in outcome.notes:
         out.warn(note)
-    if job.rules.is_dry_run and outcome.merged is not None:
+    if request.rules.is_dry_run and outcome.merged is not None:
         out.lines(plan_lines(outcome.path, outcome.merged))
-    elif job.target is not None:
+    elif has_target:
         out.line(clean(outcome.path))
 
 
-def _summary(job: Job, outcome: Downloaded) -> str:
-    path = outcome.path if job.target is not None else "standard output"
+def _summary(got: Got, path: str) -> str:
+    outcome = got.outcome
     origin = f", {100 * outcome.from_origin_ratio:.0f} % from the origin"
     fetched = travelled(outcome.fetched_bytes, outcome.saved_bytes, outcome.reused_bytes)
     return (
-        f"{clean(job.shown)} -> {clean(path)}: fetched {fetched} "
+        f"{clean(got.shown)} -> {clean(path)}: fetched {fetched} "
         f"in {format_duration(outcome.seconds)}{origin if outcome.fetched_bytes else ''}"
     )

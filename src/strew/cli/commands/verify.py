@@ -6,6 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
+import msgspec
 from cyclopts import Parameter
 
 from strew.api.client import NodeClient
@@ -31,6 +32,7 @@ from strew.cli.views.signers import (
     shown,
     stored_signatures,
 )
+from strew.client.access import Access
 from strew.client.connection import (
     Found,
     connected,
@@ -45,6 +47,7 @@ from strew.client.download import Job, download
 from strew.client.fleetkey import fleet_key, listens
 from strew.client.listener import run_with_progress
 from strew.client.text import counted
+from strew.client.ways import Way
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Link, Reference, parse_reference
@@ -260,13 +263,11 @@ async def _repair(found: Configuration, subject: _Subject, out: Output) -> dict[
     trackers = trackers_of(settings, subject.reference)
     if found.origins["at"].source is Precedence.DEFAULT and not isinstance(subject.reference, Link):
         _require_process(trackers)
+    access = Access(msgspec.structs.replace(settings, at=trackers), fleet_key(settings, *trackers))
+    shown = Found(subject.manifest.id, str(subject.path), None)
     job = Job(
-        settings=settings,
-        key=fleet_key(settings, *trackers),
-        manifest=subject.manifest,
-        shown=str(subject.path),
+        way=Way(access=access, found=shown, manifest=subject.manifest),
         target=subject.path,
-        trackers=trackers,
         rules=MergeRules(deletes="none", reads_all=True, replaces=True),
     )
     async with download(job, out) as outcome:

@@ -17,10 +17,11 @@ from strew.client.copy.source import Source
 from strew.client.copy.tunnel import HostEnd
 from strew.client.copy.way import Way
 from strew.client.download import Downloaded
-from strew.client.get import Get, Wording, getting
+from strew.client.get import Get, Wording, getting_by
 from strew.client.listener import Listener
 from strew.client.tickets.fleet import is_free, joined
 from strew.client.tickets.ticket import parse_ticket
+from strew.client.ways import TicketWay
 from strew.content.manifest import Manifest
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
@@ -116,16 +117,14 @@ async def _fetch(order: Order, way: Way, settings: Settings, out: Listener) -> N
             request = Get(
                 reference=order.ticket,
                 output=output,
-                selection=order.selection,
-                is_selected=True,
                 wording=_WORDING,
                 replace=order.replace,
-                rules=order.rules,
+                rules=msgspec.structs.replace(order.rules, selection=order.selection),
                 stays=True,
-                leaves_nothing=True,
-                joined=(fleet, manifest),
+                keeps_state=False,
             )
-            outcome = (await stack.enter_async_context(getting(request, settings, out))).outcome
+            getting = getting_by(TicketWay.of(fleet, manifest, settings), request, out)
+            outcome = (await stack.enter_async_context(getting)).outcome
             if not HAS_ZSTD:
                 outcome = msgspec.structs.replace(outcome, notes=(*outcome.notes, WITHOUT_ZSTD))
         await way.settled()

@@ -19,7 +19,7 @@ from msgspec import structs
 from strew.agent.process import Process
 from strew.client.connection import Deadline
 from strew.client.datafolders import from_this_machine
-from strew.client.get import Get, getting
+from strew.client.get import Get, getting_patiently
 from strew.client.known_digests import known_digests
 from strew.client.last_push import LastPush, last_push
 from strew.client.listener import Listener
@@ -168,8 +168,8 @@ async def _local_path(request: Share, own: Settings, folder: Path, out: Listener
         return path
     if is_path(source):
         return expanded(source)
-    fetch = Get(reference=source, output=f"{folder}/input/", is_embedded=True)
-    async with getting(fetch, own, out) as got:
+    fetch = Get(reference=source, output=f"{folder}/input/")
+    async with getting_patiently(fetch, own, out) as got:
         return Path(got.outcome.path)
 
 

@@ -1,0 +1,67 @@
+"""The requests of one reader to one machine.
+
+A long path needs more chunks under way than a node allows connections. So a request takes along
+chunks that wait for a connection. Those that the answer lacks get another turn."""
+
+import asyncio
+import math
+from dataclasses import dataclass
+
+from strew.api.client import NodeClient
+from strew.content.manifest import Manifest
+from strew.errors import NotFoundError
+
+CONNECTIONS_MAX = 12
+"""A node takes 16 from one address (strew.transfer.clients), and others may need some of them."""
+
+
+@dataclass(slots=True, eq=False)
+class _Wanted:
+    index: int
+    answer: asyncio.Future[dict[int, bytes]] | None = None
+    """That of the request which has taken it along."""
+
+
+class ChunkRequests:
+    """Asks for chunks in the order of the calls."""
+
+    def __init__(self, manifest: Manifest) -> None:
+        self._manifest = manifest
+        self._connections = asyncio.Semaphore(CONNECTIONS_MAX)
+        self._waiting: list[_Wanted] = []
+        self._count = 0
+        """The chunks that wait or are under way."""
+
+    async def chunk(self, node: NodeClient, index: int, token: str) -> bytes:
+        """A chunk, not verified. Raises what `NodeClient.chunks` raises."""
+        while True:
+            self._waiting.append(wanted := _Wanted(index))
+            self._count += 1
+            try:
+                async with self._connections:
+                    if wanted.answer is None:
+                        return await self._request(node, wanted, token)
+                chunks = await asyncio.shield(wanted.answer)
+            finally:
+                self._count -= 1
+                if wanted in self._waiting:
+                    self._waiting.remove(wanted)
+            if index in chunks:
+                return chunks[index]
+
+    async def _request(self, node: NodeClient, first: _Wanted, token: str) -> bytes:
+        manifest, chunks = self._manifest, dict[int, bytes]()
+        self._waiting.remove(first)
+        further = self._waiting[: math.ceil(self._count / CONNECTIONS_MAX) - 1]
+        del self._waiting[: len(further)]
+        answer = asyncio.get_running_loop().create_future()
+        for wanted in further:
+            wanted.answer = answer
+        try:
+            chunks = await node.chunks(manifest, [each.index for each in (first, *further)], token)
+        except NotFoundError:  # earlier releases only serve files
+            spans = manifest.spans(first.index)
+            return b"".join([await node.span(manifest, span, token) for span in spans])
+        finally:
+            answer.set_result(chunks)
+        return chunks[first.index]
