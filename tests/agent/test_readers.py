@@ -43,6 +43,16 @@ async def next_version(origin, folder, reference="app:2"):
     await origin.retention.check()
 
 
+async def test_an_answer_goes_on_with_further_chunks_up_to_a_limit(tmp_path):
+    async with serving(tmp_path / "serve") as origin:
+        artifact = await first_version(origin, tmp_path)
+        first, second, last = [(await chunk(origin, artifact, index))[1] for index in (0, 1, 3)]
+        assert await chunk(origin, artifact, "3&and=0&and=1") == (200, last + first + second)
+        assert await chunk(origin, artifact, "1" + 40 * "&and=0") == (200, second + 16 * first)
+        for text in ("x", "-1", "99999"):
+            assert (await chunk(origin, artifact, f"0&and={text}"))[0] == 404
+
+
 async def test_the_next_push_does_not_cut_a_response(tmp_path):
     async with serving(tmp_path / "serve", keep=1, rate_up_bytes_per_s=20_000) as origin:
         old = await first_version(origin, tmp_path)

@@ -405,7 +405,7 @@ def test_get_stays_until_it_is_told_to_end(fleet: Fleet, published: dict[str, An
         (("get", "app"), 3, "not-found"),
         (("get", "app:1", "-o", "missing/folder/file"), 2, "usage"),
         (("get", "app:1", "--deadline", "soon"), 2, "usage"),
-        (("get", "app:1", "--at", "127.0.0.1:1"), 5, "unavailable"),
+        (("get", "elsewhere:1", "--at", "127.0.0.1:1"), 5, "unavailable"),
         (("get", "app:1", "-o", "never", "--from", "127.0.0.1:1"), 5, "unavailable"),
         (("get", "app:1", "--fleet-key", "0" * 64), 6, "denied"),
         (("get", "app:1", "-o", "late", "--rate", "64K", "--deadline", "300ms"), 10, "deadline"),

@@ -93,13 +93,13 @@ def test_with_a_token_only_selected_chunks_travel(
     new = ("token", "new", "--role", "read", "--scope", "model:*", "--data", str(model.serve.data))
     env = environment(tmp_path, STREW_TOKEN=model.call(*new)["token"], STREW_AT=model.serve.at)
     requested: list[int] = []
-    request = NodeClient.chunk
+    request = NodeClient.chunks
 
-    async def counted(client: NodeClient, manifest: Manifest, index: int, token: str) -> bytes:
-        requested.append(manifest.length(index))
-        return await request(client, manifest, index, token)
+    async def counted(client: NodeClient, manifest: Manifest, indexes: list[int], token: str):
+        requested.extend(map(manifest.length, indexes))
+        return await request(client, manifest, indexes, token)
 
-    monkeypatch.setattr(NodeClient, "chunk", counted)
+    monkeypatch.setattr(NodeClient, "chunks", counted)
     done = call("get", "model:1", "--exclude", "*.{bin,onnx}", env=env, cwd=tmp_path)
     assert done.code == 0, done.err
     selected = ("config.json", "model.safetensors", "onnx/config.json")

@@ -52,22 +52,24 @@ class Cell:
         self.fleet.add(OFFICE, "10.2.1.1", far, "")
         self.fleet.add(NEIGHBOUR, "10.1.1.99", self.fleet.first_site, "")
 
-    def publish(self, data: bytes) -> None:
+    def publish(self, data: bytes, name: str = "app") -> str:
         fleet, number = self.fleet, next(self._numbers)
         self._data, content = data, Content("folder", {"a.bin": data, "b.txt": b"%d" % number})
-        self._reference = f"app:{number}"
+        self._reference = f"{name}:{number}"
         if self._access != "ticket":
             pushed = self.run.operations.push(version=self._reference, content=content, waits=True)
             assert pushed.code == 0, pushed
-            return
+            return self._reference
         content.write(source := fleet.hosts[LAPTOP].machine.folder / f"{number}/app")
         words = ["share", str(source), f"--listen=10.1.0.100:{8000 + number}"]
         threading.Thread(target=fleet.command, args=("share", {}, words), daemon=True).start()
         time.sleep(2.0)
         self._reference = fleet.records.of("share")[-1].last["ticket"]
+        return self._reference
 
-    def download(self, machine: str = OFFICE, **settings: str) -> Download:
-        """Download the last version, and compare its bytes."""
+    def download(self, machine: str = OFFICE, *, after: str = "", **settings: str) -> Download:
+        """Download the last version, and compare its bytes. The version `after` is downloaded
+        first, and does not count."""
         fleet, reference, data, seen = self.fleet, self._reference, self._data, Download()
         target = fleet.hosts[machine].machine.folder / "got"
         env = {f"STREW_{name.upper()}": value for name, value in settings.items()}
@@ -85,6 +87,10 @@ class Cell:
             strew.get(reference, target, replace=True, progress=show)
 
         def by_open() -> None:
+            if after:  # only its process keeps what it has read
+                with strew.open(after, "a.bin") as file:
+                    file.read()
+                seen.received_bytes = 0
             with strew.open(reference, "a.bin") as file:
                 while piece := file.read(file.size // 3):
                     read.append(piece)
@@ -106,6 +112,9 @@ class Cell:
 
         words = [*self._tool.replace("--include", "--include=a.bin").split(), reference]
         work = {"strew.get": by_get, "strew.open": by_open}.get(self._tool)
+        if after and work is not by_open:
+            earlier = ["get", after, *words[1:-1], "-o", str(target)]
+            assert fleet.command("download", {}, earlier, machine=machine, env=env).code == 0
         fleet.on_start.append(
             lambda host, process: host.name == machine and on_start(host, process)
         )
@@ -159,6 +168,14 @@ def hold(cell: Cell) -> None:
     cell.download_during(partial(cell.publish, _random(1000, seed=2)))
 
 
+def reuse(cell: Cell) -> None:
+    """What the next version has in common with the last does not travel again."""
+    earlier = cell.publish(data := _random(SIZE), "web")
+    cell.publish(data[: SIZE // 2] + b"changed" + data[SIZE // 2 :])
+    received_bytes = cell.download(after=earlier).received_bytes
+    assert received_bytes < SIZE / 4, received_bytes
+
+
 def retries(cell: Cell) -> None:
     cell.download_during(partial(cell.run.faults.partition, [OFFICE], False, 25.0))
 
@@ -179,7 +196,7 @@ def no_tracker(cell: Cell) -> None:
 
 RULES = {
     rule.__name__: rule
-    for rule in (distance, rate_down, site_rate, hold, retries, progress, no_tracker)
+    for rule in (distance, rate_down, site_rate, hold, reuse, retries, progress, no_tracker)
 }
 
 

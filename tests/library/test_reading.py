@@ -34,13 +34,13 @@ TEXT = "sub dir/a%20#?.txt"
 def requests(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The port of each request for a chunk."""
     ports: list[int] = []
-    chunk = NodeClient.chunk
+    chunks = NodeClient.chunks
 
-    async def noted(self: NodeClient, *arguments: Any) -> bytes:
+    async def noted(self: NodeClient, *arguments: Any) -> dict[int, bytes]:
         ports.append(self.address.port)
-        return await chunk(self, *arguments)
+        return await chunks(self, *arguments)
 
-    monkeypatch.setattr(NodeClient, "chunk", noted)
+    monkeypatch.setattr(NodeClient, "chunks", noted)
     return ports
 
 
@@ -117,10 +117,10 @@ def test_a_download_is_read_until_it_is_changed(far: Path, requests: list[int]) 
 
 
 def test_wrong_bytes_are_refused(far: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def zeros(_: NodeClient, manifest: Manifest, index: int, token: str) -> bytes:
-        return bytes(manifest.length(index))
+    async def zeros(_: NodeClient, manifest: Manifest, indexes: list[int], token: str) -> Any:
+        return {index: bytes(manifest.length(index)) for index in indexes}
 
-    monkeypatch.setattr(NodeClient, "chunk", zeros)
+    monkeypatch.setattr(NodeClient, "chunks", zeros)
     with strew.open("model:1", "w.bin") as file, pytest.raises(strew.IntegrityError):
         file.read(1)
 

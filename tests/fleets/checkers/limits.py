@@ -29,8 +29,8 @@ class Limits:
             text = self._fleet.shape.settings.get(host.name, {}).get(name)
             return parse_size(text) if text and text == host.settings[name] else None
         command = getattr(end.process, "command", None)
-        if command is None or name != "rate-down" or command.arguments.get("way") == "open":
-            return None  # `strew.open` has no limits
+        if command is None or name != "rate-down":
+            return None
         return command.arguments.get("rate")
 
     def _sent(self, end: Endpoint, peer: Endpoint, count_bytes: int) -> None:

@@ -71,7 +71,7 @@ async def download(client: NodeClient) -> bytes:
     assert (await client.node()).id and (await client.swarm(artifact)).nodes
     manifest = Manifest.parse(await client.held_manifest(artifact))
     token = (await client.artifact(artifact)).files_token
-    return b"".join([await client.chunk(manifest, n, token) for n in range(manifest.chunk_count)])
+    return b"".join((await client.chunks(manifest, range(manifest.chunk_count), token)).values())
 
 
 async def headers_sent(client: NodeClient) -> list[str]:
