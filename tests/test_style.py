@@ -119,8 +119,12 @@ def starts_without_owner(tree: ast.Module) -> Iterator[str]:
 
 
 def test_functions_fit_on_a_screen() -> None:
+    """A docstring does not count: those of the Python API describe each keyword."""
     lengths = {
-        (name_of(path), node.name): (node.end_lineno or 0) - node.lineno + 1
+        (name_of(path), node.name): (node.end_lineno or 0)
+        - node.lineno
+        + 1
+        - len((ast.get_docstring(node) or "").splitlines())
         for path in MODULES
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)

@@ -1,5 +1,6 @@
 """`strew gc`: shows what a store keeps, and deletes what is not needed."""
 
+from collections.abc import Container
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
@@ -122,12 +123,7 @@ def gc(
             mirrored.kept_bytes + survey.cached.size_bytes - surplus_bytes,
         )
         gone += going.values()
-        names = names_in(survey.folder)
-        kept += [
-            Kept(row, _why(row, names.get(row.artifact, []), is_in_use=is_in_use))
-            for row in survey.rows
-            if row.artifact not in going
-        ]
+        kept += _kept_in(survey, going, is_in_use=is_in_use)
     freed_bytes = mirrored.freed_bytes + sum(row.size_bytes for row in gone if row.kind == "held")
     freed_bytes += sum(leftover.size_bytes for leftover in unused)
     if not dry_run:
@@ -149,6 +145,17 @@ def gc(
         leftovers=list(map(_leftover_facts, unused)),
         leftovers_kept=[_leftover_facts(leftover) for leftover in left_over if not leftover.remove],
     )
+
+
+def _kept_in(
+    survey: StoreInspection, going: Container[ArtifactId], *, is_in_use: bool
+) -> list[Kept]:
+    names = names_in(survey.folder)
+    return [
+        Kept(row, _why(row, names.get(row.artifact, []), is_in_use=is_in_use))
+        for row in survey.rows
+        if row.artifact not in going
+    ]
 
 
 def _require_stored(named: set[ArtifactId], surveys: list[StoreInspection]) -> None:
