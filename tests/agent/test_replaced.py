@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import time
 from contextlib import asynccontextmanager
 
 import pytest
@@ -12,6 +13,7 @@ from strew.errors import NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 from tests.agent.test_readers import DATA, chunk
+from tests.members import Members, make_file
 
 pytestmark = pytest.mark.virtual
 
@@ -96,3 +98,25 @@ async def test_a_replaced_version_gives_way_on_a_full_disk(tmp_path):
         assert node.store.find(old).replaced
         assert await node.space.make_room(Hold(HoldKind.NAME), error, node.retention.check)
         assert os.listdir(tmp_path / "into") == ["app"]
+
+
+@pytest.mark.parametrize("kind", ["tracker", "member"])
+@pytest.mark.parametrize("tag", ["1", "3"])
+def test_a_push_waits_until_a_held_version_is_in_place_again(tmp_path, kind, tag):
+    with Members(tmp_path) as fleet:
+        origin = getattr(fleet, kind)("origin")
+        node = fleet.member("node", by=[origin.at], follow="app:*")
+        fleet.all_know()
+
+        def push(seed, reference):
+            path = make_file(tmp_path / f"{seed}/app", 1_000_000, seed)
+            done = fleet.call("push", str(path), reference, "--at", origin.at, "--wait")
+            assert done.code == 0 and node.shows(path), done.err
+            return done.final["artifact"]
+
+        old = push(1, "app:1")
+        node.api.bytes(f"/files/{old}/?chunk=0&token={fleet.key.read_token(old)}")
+        push(2, "app:2")
+        assert len(os.listdir(node.into)) == 2
+        time.sleep(10)  # until the fleet knows what the node has
+        push(1, f"app:{tag}")

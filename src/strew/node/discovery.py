@@ -64,6 +64,7 @@ from strew.protocol.messages import (
     Send,
     StateChanged,
     Tick,
+    Withheld,
     swarm_key_of,
 )
 from strew.protocol.publication import Admits, Publication, is_withdrawn
@@ -317,6 +318,18 @@ class Discovery:
         elif not (part.enter(event) and part.listed):
             return []
         return self.report(now, urgent=True)
+
+    def on_withheld(self, event: Withheld, now: float) -> list[Action]:
+        """A listed swarm is left out of reports, or is in them again."""
+        key = swarm_key_of(event.artifact)
+        part = self._parts.get(key)
+        if part is None or not part.listed or event.is_withheld != (key in self._listed):
+            return []
+        if event.is_withheld:
+            del self._listed[key]
+        else:
+            self._listed[key] = part
+        return self.report(now, urgent=not event.is_withheld)
 
     def on_completed(self, key: int) -> None:
         """This node has all chunks of a swarm."""

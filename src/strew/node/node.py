@@ -62,6 +62,7 @@ from strew.protocol.messages import (
     StateChanged,
     Tick,
     Voided,
+    Withheld,
     swarm_key_of,
 )
 from strew.protocol.publication import Admits, admit_all
@@ -224,6 +225,8 @@ class Node:
                 self._on_change(event, now)
             case StateChanged():
                 self._from_discovery(self._discovery.on_state(event, now), now)
+            case Withheld():
+                self._from_discovery(self._discovery.on_withheld(event, now), now)
             case Closed():
                 self._on_closed(event, now)
             case Retiring():

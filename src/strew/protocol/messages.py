@@ -592,6 +592,14 @@ class StateChanged(Event, frozen=True, gc=False):
     chunk_count: int | None = None
 
 
+class Withheld(Event, frozen=True, gc=False):
+    """Whether trackers and gossip are to hear nothing of an open swarm. Its peers are served as
+    before."""
+
+    artifact: ArtifactId
+    is_withheld: bool
+
+
 class Closed(Event, frozen=True, gc=False):
     """The artifact is no longer stored or fetched here. For `is_void` see `Leave`."""
 

@@ -190,7 +190,7 @@ class Row:
         is_recent = self.telemetry is not None and now - self.telemetry_s <= STALE_AFTER_S
         # it was complete, even if a newer version has replaced it
         keeps = is_recent or (self.state == "seeding" and self.is_confirmed)
-        if not (announce.state == "waiting" and keeps):
+        if self.state == "gone" or not (announce.state == "waiting" and keeps):
             self.state, self.reason = announce.state, announce.reason
         self.is_origin, self.follows = announce.is_origin, announce.follows
         self.reported_s = max(self.reported_s, now)

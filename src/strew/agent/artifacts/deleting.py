@@ -126,6 +126,13 @@ class Deleter:
                 await self._artifacts.until_deleted(deletion.stored.artifact)
         return [deletion.stored for deletion in deletions if deletion.is_done]
 
+    def withhold_replaced(self, settled: ArtifactId | None = None) -> None:
+        """Do not announce the replaced versions that are still held: if one is pushed again, the
+        fleet would take it for installed. That lasts until its next download has `settled`."""
+        returning = {one for one in self._swarms.withheld if one in self._artifacts.running}
+        replaced = {stored.artifact for stored in self._store.replaced()}
+        self._swarms.withhold(replaced | (returning - {settled}))
+
     def _order(self, deletion: Deletion, spared: Iterable[HoldKind]) -> None:
         """Of those that download the artifact from here, the `spared` kinds hold it."""
         artifact, is_complete = deletion.stored.artifact, deletion.stored.state == "complete"

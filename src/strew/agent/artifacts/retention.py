@@ -213,6 +213,7 @@ class Retention:
                 await self._check(stored, seen_s)
                 await turns.step()
             self._artifacts.readers.sweep(seen_s)
+            self._deleter.withhold_replaced()
             own = (stored for stored in listed if stored.kind == "held")
             self._space.stored_bytes = sum(stored.size_bytes for stored in own)
             await self._space.keep_cache_limit()

@@ -246,6 +246,7 @@ class Steps:
             self._artifacts.tell(artifact, Pinned())
         if is_here:  # otherwise a newer version has taken its place meanwhile
             self._reports.placed(transfer)
+        self._deleter.withhold_replaced(artifact)
         await self._retention.arrived()
 
     async def _leave_lost(self) -> set[ArtifactId]:

@@ -23,6 +23,7 @@ from strew.protocol.messages import (
     NoticeChanged,
     Opened,
     PeerId,
+    Withheld,
     swarm_key_of,
 )
 from strew.security.trust.notice import Notice, encode_notice
@@ -45,6 +46,8 @@ class Swarms:
         """By key of the swarm."""
         self.unlisted: set[ArtifactId] = set()
         """The artifacts of the open swarms that are not listed."""
+        self.withheld: set[ArtifactId] = set()
+        """See `withhold`."""
         self._waiting: dict[ArtifactId, set[ReadPosition]] = {}
         """The positions of the programs that have had to wait for a chunk."""
         self._notices: dict[str, Notice] = {}
@@ -124,6 +127,12 @@ class Swarms:
         """Stop announcing the state of an artifact that is in no swarm, such as its failure."""
         if artifact not in self:
             self._driver.tell(Closed(artifact))
+
+    def withhold(self, artifacts: set[ArtifactId]) -> None:
+        """Announce all listed swarms but these, which go on for the peers that they have."""
+        for artifact in sorted(self.withheld | artifacts):
+            self._driver.tell(Withheld(artifact, artifact in artifacts))
+        self.withheld = artifacts
 
     def listed(self) -> set[ArtifactId]:
         """The artifacts of the open swarms that trackers and gossip know of."""
