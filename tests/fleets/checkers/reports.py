@@ -68,14 +68,24 @@ class Reports:
             case "rollback":  # tests.fleets.checkers.rollbacks judges its target
                 is_bad = any(c.arguments["content"].is_bad for c in others if c.kind == "push")
                 return command.code == NOT_FOUND or is_bad or is_raced
-            case "get" if command.arguments["way"] in ("include", "open"):
-                return command.code in (USAGE, NOT_FOUND) or bool(self._rivals(command, "remove"))
+            case "get" if command.code == USAGE and command.arguments["way"] in ("include", "open"):
+                return True
             case "get":  # only `rm` ends a download that has begun
-                is_missing = command.code == NOT_FOUND and None in contents
+                is_missing = command.code == NOT_FOUND and any(
+                    content is None or self._may_lack_file(command, content) for content in contents
+                )
                 return is_missing or bool(self._rivals(command, "remove"))
             case "receive":
                 return False
         return None in contents
+
+    def _may_lack_file(self, command: Command, content: Content) -> bool:
+        """`include` asks for *.bin, and `open` for a file of some push of the version."""
+        if command.arguments["way"] == "include":
+            return not any(path.endswith(".bin") for path in content.entries)
+        pushes = [push for push in self._records.of("push") if push.version == command.version]
+        paths = {path for push in pushes for path in push.arguments["content"].entries}
+        return command.arguments["way"] == "open" and not paths <= content.entries.keys()
 
     def _is_everywhere(self, command: Command, contents: set[Content | None]) -> bool:
         """Whether all nodes had had the version for a while when the command began."""
