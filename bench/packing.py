@@ -50,9 +50,13 @@ class Pushes:
             await asyncio.sleep(0.1)
         return process
 
+    async def serve(self) -> None:
+        """Start `serve`."""
+        await self._strew(self._bench.origin, "serve", "--listen", self._at)
+
     async def start(self) -> None:
         """Start `serve` and the nodes."""
-        await self._strew(self._bench.origin, "serve", "--listen", self._at)
+        await self.serve()
         for host in self._bench.machines:
             await self._strew(
                 *(host, "node", "--listen", f"{host.address}:{PORT}", "--join", self._at),

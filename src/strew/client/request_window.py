@@ -41,6 +41,7 @@ class RequestWindow:
         self._rates: deque[float] = deque(maxlen=RATES_KEPT)
         self._round_trip_s = 0.0
         self._first_bytes = 0.0
+        """The window until the first rates are measured. It grows with each round trip."""
         self._full_rates = 0
         """How many rates were measured with a full window. Others only show the reader's pace."""
         self._was_full = True
@@ -82,6 +83,9 @@ class RequestWindow:
             self._since_s, self._received_bytes = requested_s, 0  # the reader has paused
         self._received_bytes += size_bytes
         self._was_full &= self.is_full
+        if self._full_rates < RATES_FIRST and now - self._since_s >= self._round_trip_s > 0.0:
+            early_bytes = GAIN * self._received_bytes * self._round_trip_s / (now - self._since_s)
+            self._first_bytes = max(self._first_bytes, early_bytes)
         if now - self._since_s >= self._period_s:
             self._rates.append(self._received_bytes / (now - self._since_s))
             self._full_rates += self._was_full

@@ -3,12 +3,13 @@
 import contextlib
 import os
 from collections.abc import Iterable
+from socket import gethostname
 from typing import NamedTuple
 
 from strew.api.client import NodeClient
 from strew.api.places import Signature, place_proof, signature_of
 from strew.client import units
-from strew.client.datafolders import listening_processes
+from strew.client.datafolders import is_local, listening_processes
 from strew.client.fleetkey import KEY_FILE, read_key
 from strew.content.digest import ArtifactId
 from strew.content.reference import LOCALHOST, NODE_PORT, Address
@@ -28,13 +29,18 @@ class OnDisk(NamedTuple):
 
 def nodes_here(key: FleetKey | None = None) -> list[Address]:
     """The running processes of this machine, the most recently started first, without those that
-    are known to have another key."""
+    are known to have another key. A shared home folder also lists those of other machines."""
     found = []
     for folder, address in listening_processes():
         from strew.store.inspection import is_in_use  # takes long to import
 
         with contextlib.suppress(StrewError):
-            if is_in_use(folder) and (key is None or read_key(folder / KEY_FILE) in (None, key)):
+            is_here = is_local(address) or address.host.split(".")[0] == gethostname().split(".")[0]
+            if (
+                is_here
+                and is_in_use(folder)
+                and (key is None or read_key(folder / KEY_FILE) in (None, key))
+            ):
                 found.append(address)
     unit = units.UNITS["node"].data
     if os.path.lexists(unit.parent) and not os.access(unit, os.R_OK):  # only root can look into it
