@@ -54,6 +54,15 @@ def test_a_slow_reader_does_not_close_the_first_window() -> None:
     assert window.requests == first > REQUESTS_MIN
 
 
+def test_without_a_known_round_trip_the_window_opens_within_a_few() -> None:
+    window, rounds = BusyWindow(CHUNK_BYTES // 16, BYTES_MAX), []
+    for number in range(3):
+        rounds.append(window.requests)
+        for _ in range(rounds[-1]):
+            window.on_chunk(CHUNK_BYTES // 16, 0.15 * number, 0.15 * (number + 1))
+    assert rounds[0] == REQUESTS_MIN and rounds[2] >= 6 * REQUESTS_MIN
+
+
 def test_the_window_stays_within_the_memory_limit() -> None:
     assert settled(1e10, 0.15)[0].requests * CHUNK_BYTES == BYTES_MAX
 

@@ -7,18 +7,21 @@ import socket
 import tempfile
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 import strew
-from strew.client import download_folder, downloads, shared_turn, state_folder
+from strew.client import download_folder, downloads, shared_turn, state_folder, this_machine
 from strew.client.shared_turn import SharedTurn
 from strew.content.digest import artifact_id_of
+from strew.content.reference import Address
 from strew.security.signed_records import COPY_FILE, SignedRecords, copied_floors, copy_floors
 from strew.security.trust.keys import KeyId
 from strew.security.trust.policy import Floor
 from strew.settings.config import load
+from strew.store.disk import DiskStore
 from strew.store.system import temporary
 from tests.library.conftest import WEIGHTS
 
@@ -142,3 +145,14 @@ def test_temporary_folders_of_other_machines_stay(
         os.close(temporary.lock_folder(folders[machine]))
     temporary.delete_left(tmp_path)
     assert list(tmp_path.iterdir()) == [folders["other"]]
+
+
+def test_a_node_of_another_machine_that_shares_the_home_is_not_an_own_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """All machines would download from that one alone."""
+    addresses = [Address(host, 7300) for host in ("192.0.2.1", "127.0.0.1", "elsewhere")]
+    listed = [(tmp_path, address) for address in addresses]
+    monkeypatch.setattr(this_machine, "listening_processes", lambda: listed)
+    with closing(DiskStore(tmp_path)):
+        assert this_machine.nodes_here() == [addresses[1]]

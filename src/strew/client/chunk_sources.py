@@ -291,6 +291,13 @@ class ChunkReader:
 
     # --- questions to the fleet ------------------------------------------------------------------
 
+    async def prepare(self) -> None:
+        """Ask what the first chunk will need. If that fails, the chunk asks again."""
+        with suppress(StrewError):
+            await self._files_token()
+        if not self._own_nodes:
+            await self.holders()
+
     async def holders(self) -> list[Address]:
         """Machines to read from, the closest first. Without an answer of the tracker they are the
         earlier ones."""

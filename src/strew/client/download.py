@@ -84,8 +84,8 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
     way, settings, manifest = job.way, job.way.access.settings, job.way.manifest
     place = place_for(settings, job.target, manifest.id) if job.keeps_state else None
     async with AsyncExitStack() as stack:
-        at_source = await stack.enter_async_context(AsyncExitStack())
-        await at_source.enter_async_context(way.holding())
+        beside = await stack.enter_async_context(AsyncExitStack())
+        await beside.enter_async_context(way.beside())
         at = await in_thread(target_of, job) if job.target is not None else None
         shared = Path(os.path.dirname(at.anchor), at.name) if at is not None else None
         turn = await stack.enter_async_context(turn_at(place, shared, out))
@@ -109,7 +109,7 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
                 await stoppable(partial(store.compare, manifest))
             async with way.node(store, out) as agent:
                 transfer = await _transfer(job, agent, out)
-                await at_source.aclose()
+                await beside.aclose()
                 assert transfer.manifest is not None
                 merged = store.merged if isinstance(store, MergingStore) else Merged()
                 outcome = _outcome(way, transfer, store.notes(transfer.artifact), merged)

@@ -19,9 +19,9 @@ GAIN = 3.0
 """The window as a multiple of rate × round trip. Lower: it opens slowly, and connections that are
 still in slow start leave the path idle; higher: longer queues."""
 
-FIRST_BYTES_PER_S, FIRST_REQUESTS_MAX = 10e6, 16
+FIRST_BYTES_PER_S, FIRST_REQUESTS_MAX = 10e6, 64
 """The rate that is assumed until one is measured, and the most requests for that. Higher: on a slow
-link the first chunk takes longer, as it shares the link with all others."""
+link the first chunks come in larger lumps."""
 
 RATE_ROUND_TRIPS, RATE_MIN_S = 4, 0.05
 """A rate is measured over so many round trips, and at least this time. Lower: chunks that end

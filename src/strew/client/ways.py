@@ -95,8 +95,8 @@ class Way:
         access = replace(self.access, sources=(min(nodes)[1],))
         return Way(access=access, found=self.found, manifest=self.manifest, idle_s=OWN_NODE_S)
 
-    def holding(self) -> AbstractAsyncContextManager[object]:
-        """Keeps the artifact at its source until it is here."""
+    def beside(self) -> AbstractAsyncContextManager[object]:
+        """What goes on in the background until the artifact is here."""
         return nullcontext()
 
     @asynccontextmanager
@@ -172,6 +172,14 @@ class TokenWay(Way):
     """Without the fleet key a node has no peers. Its `supply` brings all chunks."""
 
     @asynccontextmanager
+    async def beside(self) -> AsyncIterator[None]:
+        """The reader asks its questions while the node starts."""
+        assert self.supply is not None
+        async with Tasks() as tasks:
+            tasks.start(self.supply.reader.prepare())
+            yield
+
+    @asynccontextmanager
     async def node(self, store: DiskStore, out: Listener) -> AsyncIterator[Process]:
         settings = structs.replace(self.access.settings, listen=Address(LOCALHOST, 0))
         async with _guest(settings, store, FleetKey(secrets.token_bytes(SECRET_BYTES))) as agent:
@@ -191,7 +199,8 @@ class ModelWay(Way):
         return None
 
     @asynccontextmanager
-    async def holding(self) -> AsyncIterator[None]:
+    async def beside(self) -> AsyncIterator[None]:
+        """Keep the model at the process that reads it."""
         async with Tasks() as renewals:
             renewals.start(self.model.hold())
             yield
