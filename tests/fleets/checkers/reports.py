@@ -161,6 +161,8 @@ class Reports:
         others = [c for c in self._rivals(command, "get") if c.arguments["way"] == way]
         if any(other.arguments["machine"] == command.arguments["machine"] for other in others):
             return  # they have one target
+        if way == "open" and self._records.has_happened(("rot",), [command.arguments["machine"]]):
+            return  # it does not hash an installed file again
         if way == "dry-run":
             if found:
                 self._fleet.violated("read", f"{command} has written {sorted(found)}")
