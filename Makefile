@@ -47,11 +47,11 @@ MINIMUM_TESTS ?= tests/content tests/protocol tests/security tests/settings \
 	tests/cli/test_main.py --deselect \
 	'tests/security/access/test_routes.py::test_every_route_admits_whom_its_row_names_and_nobody_else[serve'
 # What runs in several threads at once: connections, storing chunks, and agents with payload threads.
-THREAD_TESTS ?= tests/transfer/test_payload_loops.py tests/transfer/test_peer.py \
+THREAD_TESTS ?= tests/net/test_payload_loops.py tests/net/test_peer.py \
 	tests/agent/test_arrivals.py tests/agent/test_storing.py tests/agent/test_on_threads.py \
 	tests/conformance/test_chunk_store.py
 # Compiled modules check types at run time, and cannot be patched.
-COMPILED_TESTS ?= tests/in_compiled_form.py tests/swarm tests/node tests/transfer \
+COMPILED_TESTS ?= tests/in_compiled_form.py tests/swarm tests/node tests/net \
 	tests/content/test_bitfield.py tests/agent/test_on_threads.py tests/agent/test_runs.py \
 	tests/conformance/test_chunk_store.py $(SIMULATIONS)
 # CI runs these only in compiled form, where they are quicker. test_sites.py patches the simulator.

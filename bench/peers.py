@@ -21,6 +21,7 @@ from pathlib import Path
 from bench.announce import KEY
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
+from strew.net.handshake import Handshake
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     CONTROL_FRAME_BYTES_MAX,
@@ -47,7 +48,6 @@ from strew.protocol.messages import (
     Wire,
     swarm_key_of,
 )
-from strew.transfer.handshake import Handshake
 
 DROPPED = bytearray(SLICE_BYTES_MAX)
 

@@ -33,6 +33,7 @@ from bench.scratch import Bench, write_noise
 from strew.api.client import NodeClient
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
+from strew.net.payload_loops import threads_for
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     SLICE_BYTES_MAX,
@@ -42,7 +43,6 @@ from strew.protocol.codec import (
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import scan
 from strew.store.system.cores import available_cores
-from strew.transfer.payload_loops import threads_for
 
 CASE = "relay"
 Written = queue.SimpleQueue[ChunkHeader]

@@ -55,6 +55,8 @@ from strew.errors import (
     UsageError,
 )
 from strew.fleet import FleetKey
+from strew.net.handshake import Handshake
+from strew.net.sealing import DATAGRAM_BYTES_MAX, DatagramFault, Seal
 from strew.packing import records
 from strew.protocol import codec
 from strew.protocol.publication import Publication
@@ -82,8 +84,6 @@ from strew.telemetry.report import report_of
 from strew.telemetry.view import BoardChange, BoardView
 from strew.tracker.followers import FILE as FOLLOWERS_FILE
 from strew.tracker.followers import Followers
-from strew.transfer.handshake import Handshake
-from strew.transfer.sealing import DATAGRAM_BYTES_MAX, DatagramFault, Seal
 from strew_experiments.sim.fleet import Machine
 from strew_experiments.sim.like import like
 from strew_experiments.sim.run import check

@@ -15,9 +15,9 @@ from strew.discovery.dht.contact import NodeId, key_of
 from strew.discovery.gossip import protocol
 from strew.discovery.gossip.protocol import Member, Ping
 from strew.fleet import SECRET_BYTES, FleetKey
+from strew.net.datagram import Label
+from strew.net.sealing import SEAL_BYTES, Seal
 from strew.protocol.messages import PeerId
-from strew.transfer.datagram import Label
-from strew.transfer.sealing import SEAL_BYTES, Seal
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file
 from tests.trees import same_bytes

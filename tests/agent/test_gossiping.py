@@ -29,14 +29,14 @@ from strew.discovery.gossip.exchange import Exchange
 from strew.discovery.gossip.protocol import EXCHANGES_MAX, Differences, Entries, Ping, encode
 from strew.errors import NotFoundError, ProtocolError, UnavailableError
 from strew.limits.backoff import Backoff
+from strew.net.datagram import DatagramPort, Label
+from strew.net.sealing import Seal
 from strew.protocol.messages import swarm_key_of
 from strew.store.disk import DiskStore
-from strew.transfer.datagram import DatagramPort, Label
-from strew.transfer.sealing import Seal
 from tests.agent.gossiping_fleet import until
 from tests.agent.test_fetches import KEY, settings_in
 from tests.discovery.gossip.makers import member
-from tests.transfer.ends import loop_turns
+from tests.net.ends import loop_turns
 
 
 @asynccontextmanager

@@ -3,8 +3,8 @@
 import pytest
 
 from strew.agent.packs.speed import MEASURED_FOR_S, LinkSpeeds
+from strew.net.limits import ByteRate
 from strew.packing.packer import QUICK
-from strew.transfer.limits import ByteRate
 
 pytestmark = pytest.mark.patches
 

@@ -22,10 +22,10 @@ from prometheus_client.parser import text_string_to_metric_families
 from strew import __version__
 from strew.agent.observe import metrics
 from strew.content.reference import Address
+from strew.net.sealing import DatagramFault
 from strew.security.access.routes import ROUTES
 from strew.store.values import StoredArtifact
 from strew.telemetry import rows
-from strew.transfer.sealing import DatagramFault
 from tests.agent.gossiping_fleet import push, serving, write
 from tests.agent.test_fetches import settings_in
 from tests.discovery.announce.makers import announce

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from strew.agent import process
+from strew.net.payload_loops import Threads
 from strew.store.disk import DiskStore
-from strew.transfer.payload_loops import Threads
 from tests.agent import test_early, test_feeding, test_reloading
 
 

@@ -15,13 +15,13 @@ from strew.agent.packs.receiving import UnfitRecordError, Unpacking
 from strew.agent.packs.sending import PROBES_MAX, PackedSending
 from strew.agent.packs.speed import SAMPLES
 from strew.errors import NotFoundError
+from strew.net.limits import ByteRate
 from strew.packing.bases import Base
 from strew.packing.records import BaseRange, Method, Recipe, compressor_for, encode, recipe_of
 from strew.protocol.messages import ChunkNotSent, Role, SendChunk, swarm_key_of
 from strew.protocol.packing import BASES_MAX, REFUSED_MAX, Form, OfferedBase, Unpacks
 from strew.store.disk import DiskStore
 from strew.swarm.runs import DELAY_S, SLOW_RUN_S
-from strew.transfer.limits import ByteRate
 from tests.agent.gossiping_fleet import until, write
 from tests.packing.contents import program, rebuilt
 

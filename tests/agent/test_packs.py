@@ -7,9 +7,9 @@ import random
 import pytest
 
 from strew.agent.packs import packs
+from strew.net import sending
 from strew.packing import packer
 from strew.packing.records import Recipe, compressor_for, encode, recipe_of
-from strew.transfer import sending
 from tests.agent.gossiping_fleet import WITHIN_S, member, publish, until, write
 from tests.packing.contents import program, rebuilt
 

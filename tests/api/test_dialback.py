@@ -13,7 +13,7 @@ from strew.api import dialback as probing
 from strew.api.dialback import PortProber, decode_probe, probe_datagram
 from strew.api.values import PADDING_CHARS_MAX, ProbeRequest
 from strew.errors import ProtocolError, UnavailableError
-from strew.transfer.sealing import DATAGRAM_BYTES_MAX
+from strew.net.sealing import DATAGRAM_BYTES_MAX
 
 HERE = "127.0.0.1"
 

@@ -12,9 +12,9 @@ from strew.api.members import members_report
 from strew.api.values import MembersReport
 from strew.discovery.gossip.gossip import Gossip
 from strew.discovery.gossip.protocol import Member, Ping
+from strew.net.port import Identity
 from strew.node import Node
 from strew.protocol.messages import DatagramReceived
-from strew.transfer.port import Identity
 from tests.discovery.gossip.makers import dead, member, suspect
 
 ME = member(0)

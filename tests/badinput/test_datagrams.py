@@ -16,9 +16,9 @@ import pytest
 from strew.discovery.dht import bencode
 from strew.discovery.gossip.protocol import Entries, Member, MemberState, Ping, Tidings, encode
 from strew.fleet import FleetKey
+from strew.net.datagram import Label
+from strew.net.sealing import Seal
 from strew.protocol.messages import PeerId
-from strew.transfer.datagram import Label
-from strew.transfer.sealing import Seal
 from tests.badinput.daemons import Daemons, running_daemons
 from tests.cli.processes import until
 

@@ -16,10 +16,10 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import UnavailableError
 from strew.fleet import FleetKey
+from strew.net.datagram import DatagramPort
 from strew.settings.config import load
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
-from strew.transfer.datagram import DatagramPort
 from tests.members import Members, make_file
 
 ARTIFACT = ArtifactId("blake3:" + "0" * 64)

@@ -9,8 +9,8 @@ import random
 import socket
 import sys
 
-from strew.transfer.datagram import Label
-from strew.transfer.sealing import DATAGRAM_BYTES_MAX
+from strew.net.datagram import Label
+from strew.net.sealing import DATAGRAM_BYTES_MAX
 
 SOCKETS = 64
 """As many source ports: a flood comes from anywhere."""

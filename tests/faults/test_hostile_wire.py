@@ -17,6 +17,7 @@ import pytest
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.fleet import SECRET_BYTES, FleetKey
+from strew.net.port import PEER_CONNECTIONS_MAX
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
     CONTROL_FRAME_BYTES_MAX,
@@ -32,7 +33,6 @@ from strew.protocol.codec import (
     pack_chunk_header,
 )
 from strew.protocol.messages import PROTOCOL_VERSION, Have, Join, Nack, Request, Wire, swarm_key_of
-from strew.transfer.port import PEER_CONNECTIONS_MAX
 from tests.cli.processes import until
 from tests.faults.wire import Link, WirePeer
 from tests.machines import Fleet, Machine

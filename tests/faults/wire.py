@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 
 from strew.errors import StrewError
 from strew.fleet import FleetKey
+from strew.net.handshake import Handshake
 from strew.protocol.codec import (
     CONTROL_FRAME_BYTES_MAX,
     TYPE_CHUNK,
@@ -24,7 +25,6 @@ from strew.protocol.codec import (
     pack_chunk_header,
 )
 from strew.protocol.messages import PROTOCOL_VERSION, PeerId, Wire
-from strew.transfer.handshake import Handshake
 
 READ_BYTES = 1 << 16
 

@@ -22,8 +22,8 @@ from strew.agent import supervision
 from strew.api import parsing
 from strew.client import finding, reading
 from strew.limits.bounded import BoundedMap
+from strew.net import paths
 from strew.store.cache import spool
-from strew.transfer import paths
 from tests.virtual.machines import Machine
 from tests.virtual.scheduler import Condition, Scheduler, Thread
 

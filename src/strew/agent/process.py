@@ -89,6 +89,16 @@ from strew.discovery.gossip.gossip import Evicted
 from strew.discovery.gossip.protocol import FOLLOWS_ALL
 from strew.errors import StrewError, UnavailableError
 from strew.fleet import FleetKey
+from strew.net.clients import (
+    CLIENTS_MAX,
+    CLIENTS_PER_HOST_MAX,
+    CLIENTS_TRACKER_MAX,
+    ClientConnections,
+)
+from strew.net.limits import Buckets
+from strew.net.pacing import Pacer
+from strew.net.payload_loops import threads_for
+from strew.net.port import HttpFactory, Identity
 from strew.node import FollowsChanged
 from strew.node.node import Node
 from strew.protocol.messages import Leaving, PeerId, Retiring
@@ -105,16 +115,6 @@ from strew.tracker.clock import SteadyClock
 from strew.tracker.fleet import FleetView
 from strew.tracker.followers import Followers
 from strew.tracker.observer import Observer
-from strew.transfer.clients import (
-    CLIENTS_MAX,
-    CLIENTS_PER_HOST_MAX,
-    CLIENTS_TRACKER_MAX,
-    ClientConnections,
-)
-from strew.transfer.limits import Buckets
-from strew.transfer.pacing import Pacer
-from strew.transfer.payload_loops import threads_for
-from strew.transfer.port import HttpFactory, Identity
 
 if TYPE_CHECKING:
     from strew.agent.trust.securing import Security

@@ -5,11 +5,11 @@ from typing import NamedTuple, Never
 
 from strew.agent.fleet.site_reporter import SiteReporter
 from strew.logs import Logger
+from strew.net.pacing import Pacer
+from strew.net.port import Port
 from strew.settings.quantity import exact_rate
 from strew.settings.settings import Settings
 from strew.settings.timetable import rate_now
-from strew.transfer.pacing import Pacer
-from strew.transfer.port import Port
 
 LOOK_EVERY_S = 1.0
 """How often timetables are compared with the clock. A timer for the next entry would be wrong after

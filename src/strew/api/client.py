@@ -83,6 +83,7 @@ from strew.discovery.announce.protocol import (
 from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
 from strew.errors import IntegrityError, NotFoundError, ProtocolError, UnavailableError
 from strew.fleet import FleetKey, Role, bearer_of
+from strew.net.paths import small_socket
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature
 from strew.security.access.joining import (
@@ -100,7 +101,6 @@ from strew.security.access.tokens import TokenRole, id_of, verifier_of
 from strew.security.trust import dsse
 from strew.telemetry.protocol import Telemetry, TelemetryWanted, encode_telemetry
 from strew.telemetry.view import BoardView, TransferSummary
-from strew.transfer.paths import small_socket
 
 if TYPE_CHECKING:  # few commands need them
     from strew.telemetry.recording import Recording

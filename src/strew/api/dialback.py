@@ -17,8 +17,8 @@ from strew import __version__, clocks
 from strew.api.values import ProbeReport, ProbeRequest
 from strew.discovery.announce.protocol import decoded
 from strew.errors import UnavailableError
+from strew.net.sealing import DATAGRAM_BYTES_MAX
 from strew.tasks import Tasks
-from strew.transfer.sealing import DATAGRAM_BYTES_MAX
 
 DIALS_MAX: Final = 8
 """Probes at the same time; further requests are refused until one has ended."""

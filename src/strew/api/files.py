@@ -29,12 +29,12 @@ from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError, StrewError, UnavailableError
 from strew.fleet import FleetKey
+from strew.net.limits import ByteRate
+from strew.net.secured import SecuredTransport
+from strew.net.secured_sending import WRITE_BYTES
 from strew.protocol.addresses import is_same_machine
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
-from strew.transfer.limits import ByteRate
-from strew.transfer.secured import SecuredTransport
-from strew.transfer.secured_sending import WRITE_BYTES
 
 SEND_BYTES_MAX = 1 << 20
 """Asked of sendfile at once, so that a rate limit is kept."""

@@ -36,6 +36,7 @@ from strew.errors import (
 )
 from strew.fleet import FleetKey, Role, bearer_of, same_text
 from strew.logs import Logger
+from strew.net.web import WebConnection
 from strew.protocol.history import HISTORY
 from strew.protocol.name_index import NameIndex
 from strew.security.access.budgets import Budgets
@@ -49,7 +50,6 @@ from strew.security.audit import AuditLog, Event
 from strew.security.certificates.identity import certified_reads
 from strew.security.credentials import Credentials, Shown
 from strew.security.vault import Vault
-from strew.transfer.web import WebConnection
 
 MEMBER_PER_S = 2000.0
 MEMBER_BURST = 20_000

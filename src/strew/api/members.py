@@ -13,10 +13,10 @@ import msgspec
 from strew.api.values import MemberReport, MembersReport, MemberStateText
 from strew.discovery.gossip.membership import GONE
 from strew.discovery.gossip.protocol import Member, MemberState
+from strew.net.port import Identity
 from strew.node import Node
 from strew.protocol.forgotten import is_forgotten
 from strew.protocol.name_index import NameIndex
-from strew.transfer.port import Identity
 
 MEMBERS_LISTED_MAX: Final = 10_000
 """Members in one answer, about 1.5 MB, the unreachable ones first. Higher: browsers become slow."""

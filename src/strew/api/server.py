@@ -15,8 +15,8 @@ from strew.api.events import EventFeed
 from strew.api.gate import Gate, Handler
 from strew.api.values import DATABASE
 from strew.content.manifest import MANIFEST_BYTES_MAX
+from strew.net.web import HEAD_BYTES_MAX, IDLE_S
 from strew.security.access.routes import route_of
-from strew.transfer.web import HEAD_BYTES_MAX, IDLE_S
 
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 """The format that every version of Prometheus reads."""

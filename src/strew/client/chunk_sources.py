@@ -31,11 +31,11 @@ from strew.errors import (
 )
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
+from strew.net.limits import ByteRate
 from strew.protocol.zones import canonical
 from strew.settings.settings import Settings
 from strew.settings.timetable import rate_now
 from strew.tasks import in_thread, together
-from strew.transfer.limits import ByteRate
 
 UNDER_WAY_BYTES_MAX = 32 << 20
 """The chunks of one reader that are requested, or have come and are not written yet."""

@@ -26,11 +26,11 @@ from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Link, Name, Reference
 from strew.errors import ConfigurationError, DeadlineExceededError, IntegrityError, UsageError
 from strew.fleet import SECRET_BYTES, FleetKey
+from strew.net.paths import small_socket
 from strew.protocol.publication import Publication
 from strew.settings.config import Configuration
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
-from strew.transfer.paths import small_socket
 
 if TYPE_CHECKING:
     from strew.agent.process import Process

@@ -18,9 +18,9 @@ from strew import clocks
 from strew.api.values import SwarmNode
 from strew.client.datafolders import is_local
 from strew.content.reference import Address
+from strew.net.paths import min_rtt_s
 from strew.protocol.addresses import is_dialable, is_loopback
 from strew.protocol.zones import parent_of, shared_levels
-from strew.transfer.paths import min_rtt_s
 
 HOLDERS_MAX = 16
 """Machines to read from."""

@@ -39,11 +39,11 @@ from strew.errors import (
     UsageError,
 )
 from strew.limits.backoff import Backoff
+from strew.net.paths import is_own_address
 from strew.protocol.messages import Dial
 from strew.settings.settings import Settings
 from strew.store.ingest.scanning import PLAIN, KeptAttributes, pattern_warnings
 from strew.tasks import in_thread
-from strew.transfer.paths import is_own_address
 
 if TYPE_CHECKING:
     from strew.agent.process import Process

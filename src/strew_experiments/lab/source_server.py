@@ -21,8 +21,8 @@ from typing import Any
 
 from aiohttp import hdrs, web
 
+from strew.net.linux import TCP_NOTSENT_LOWAT
 from strew.tasks import Step, stoppable
-from strew.transfer.linux import TCP_NOTSENT_LOWAT
 from strew_experiments.demo.source import STEP_BYTES
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.image import Documents, digest_of, layer_ranges

@@ -24,8 +24,8 @@ from strew.discovery.gossip.exchange import (
     ExchangeRequested,
 )
 from strew.discovery.gossip.protocol import ExchangeMessage
+from strew.net.sealing import SEAL_BYTES
 from strew.protocol.messages import Datagram, DatagramReceived, Event, SendDatagram
-from strew.transfer.sealing import SEAL_BYTES
 from strew_experiments.sim.network import Flow, Host, Network
 from strew_experiments.sim.peers import DIAL_GIVEN_UP_S, FRAME_BYTES_MAX, PROCESS_S
 from strew_experiments.sim.world import World

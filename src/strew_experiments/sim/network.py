@@ -26,7 +26,7 @@ SEND_QUEUE_S = 0.002
 SEND_QUEUE_FRAMES_BYTES = 16 << 10
 SEND_QUEUE_BYTES_MIN = 24 << 10
 SEND_QUEUE_BYTES_MAX = 4 << 20
-"""The product's send window of a connection (strew.transfer.window): rate x (round trip and slack),
+"""The product's send window of a connection (strew.net.window): rate x (round trip and slack),
 within limits."""
 
 FAST_BYTES_PER_S, FAST_AFTER_S = 64 << 20, 0.25

@@ -16,6 +16,7 @@ from typing import Any
 
 import msgspec
 
+from strew.net.sending import UNSENT_BYTES_MAX
 from strew.node import Node
 from strew.node.peers import Address
 from strew.protocol.codec import SLICE_BYTES_MAX
@@ -50,7 +51,6 @@ from strew.protocol.messages import (
 )
 from strew.swarm.serving import queue_max
 from strew.swarm.slots import DETACHED_MAX_RATIO, PIPELINE_MAX
-from strew.transfer.sending import UNSENT_BYTES_MAX
 from strew_experiments.sim.network import Flow, Host, Network
 from strew_experiments.sim.processor import Costs, Processor, charge_flow
 

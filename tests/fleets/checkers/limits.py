@@ -3,8 +3,8 @@ measured at the sockets."""
 
 from collections.abc import Hashable
 
+from strew.net.secured import NETWORK_BYTES
 from strew.settings.quantity import parse_size
-from strew.transfer.secured import NETWORK_BYTES
 from tests.fleets.fleet import SOURCE_HOST, Fleet
 from tests.virtual.network import Endpoint
 

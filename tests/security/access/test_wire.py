@@ -15,7 +15,7 @@ from strew.protocol.codec import PREFACE, frame
 from strew.protocol.messages import Datagram, Leave, Offer, Wire
 from strew.security.access import wire
 from strew.security.access.wire import CONTROL, DATAGRAMS, FRAMES, Proof
-from tests.transfer.ends import (
+from tests.net.ends import (
     LOW,
     SWARM,
     Owner,

@@ -18,8 +18,8 @@ from strew.protocol.publication import TAKEN_BACK_S, Publication, ReferenceText
 from strew.security.certificates.credentials import TlsCredentials
 from strew.security.certificates.eviction import Context, Evictions
 from strew.security.certificates.identity import EVICTED_BACK_S, reference_for
+from tests.net.ends import HIGH, LOW, SWARM, Station, two_linked, until
 from tests.security.certificates.issued import Issuer, utc
-from tests.transfer.ends import HIGH, LOW, SWARM, Station, two_linked, until
 
 
 @pytest.fixture

@@ -16,12 +16,12 @@ from strew import clocks
 from strew.agent.driver import Driver
 from strew.content.digest import ArtifactId
 from strew.limits.bounded import BoundedMap
+from strew.net.peer import PeerLink
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.pacing import Priority
 from strew.protocol.packing import PackMode
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
-from strew.transfer.peer import PeerLink
 
 PRIORITIES_FILE = "priorities.json"
 

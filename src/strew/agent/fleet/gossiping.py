@@ -31,6 +31,9 @@ from strew.errors import ProtocolError, StrewError, UnavailableError
 from strew.fleet import FleetKey
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
+from strew.net.datagram import DatagramPort, Kind, Label
+from strew.net.listening import ALL_V4, ALL_V6
+from strew.net.port import Port
 from strew.node import Moved, SeedsResolved
 from strew.protocol.addresses import is_dialable, is_loopback
 from strew.protocol.messages import Datagram, DatagramReceived, SendDatagram
@@ -38,9 +41,6 @@ from strew.security.access.wire import in_datagram
 from strew.security.certificates.identity import require_certified
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
-from strew.transfer.datagram import DatagramPort, Kind, Label
-from strew.transfer.listening import ALL_V4, ALL_V6
-from strew.transfer.port import Port
 
 INCARNATION_FILE = "incarnation"
 

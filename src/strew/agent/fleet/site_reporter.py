@@ -13,9 +13,9 @@ from strew.agent.driver import Driver
 from strew.agent.observe.sampling import Sampler
 from strew.discovery.announce.announcer import FIRST_INTERVAL_S, Nudge
 from strew.discovery.announce.protocol import Announce, Holding
+from strew.net.peer import PeerLink
 from strew.protocol.messages import PeerId
 from strew.telemetry.site_map import LinkedPeer, SiteLinks, links_to_report
-from strew.transfer.peer import PeerLink
 
 LOOKS_PER_INTERVAL: Final = 15
 """Looks for news in each interval of announces: every 2 s in a small fleet. Higher: `strew status`

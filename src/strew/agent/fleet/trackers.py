@@ -38,6 +38,8 @@ from strew.errors import (
 )
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
+from strew.net.listening import ALL_V4, ALL_V6
+from strew.net.port import Port
 from strew.node import Published, PublishedHere
 from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId, swarm_key_of
@@ -46,8 +48,6 @@ from strew.protocol.releases import is_active_name, is_pointer
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.tasks import in_thread
-from strew.transfer.listening import ALL_V4, ALL_V6
-from strew.transfer.port import Port
 
 STREAM_RETRY = Backoff(0.5, 15.0)
 """Waits before the stream of a tracker that went away is opened again, doubled each time."""

@@ -30,13 +30,13 @@ from strew.errors import StrewError
 from strew.lifecycle.holds import HoldKind
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
+from strew.net.paths import is_own_address
 from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import Declined, Invited
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
 from strew.security.trust.notice import decode_notice
 from strew.tasks import in_thread
-from strew.transfer.paths import is_own_address
 
 RUNNING_MAX = 8
 """Early downloads at one time. Higher: more disk space for pushes that may be given up."""

@@ -18,6 +18,9 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import DiskError, IntegrityError, NotFoundError, ProtocolError
 from strew.logs import Logger
+from strew.net.payload_loops import DataLoop
+from strew.net.peer import PeerLink
+from strew.net.receiving import SliceBuffer
 from strew.protocol.codec import ChunkHeader
 from strew.protocol.messages import (
     ChunkAborted,
@@ -33,9 +36,6 @@ from strew.store.disk import DiskStore
 from strew.store.values import ChunkWriter
 from strew.swarm.runs import SLOW_RUN_S
 from strew.telemetry.protocol import ChunkSource
-from strew.transfer.payload_loops import DataLoop
-from strew.transfer.peer import PeerLink
-from strew.transfer.receiving import SliceBuffer
 
 APART_BYTES_MIN = 256 << 10
 """Slices from this size on are hashed and written in a second thread while their loop receives the

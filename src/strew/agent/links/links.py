@@ -25,6 +25,12 @@ from strew.content.manifest import Manifest
 from strew.errors import NotFoundError, StrewError
 from strew.fleet import FleetKey
 from strew.logs import Logger
+from strew.net.limits import Buckets
+from strew.net.pacing import Pacer
+from strew.net.payload_loops import Threads
+from strew.net.peer import PeerLink
+from strew.net.port import Identity, Port
+from strew.net.receiving import SliceBuffer
 from strew.node.sites import NEAR_S
 from strew.protocol.codec import ChunkHeader
 from strew.protocol.hidden import ManifestPart, ManifestWanted
@@ -57,12 +63,6 @@ from strew.protocol.packing import Form, Unpacks
 from strew.security.access.confinement import Confinement
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
-from strew.transfer.limits import Buckets
-from strew.transfer.pacing import Pacer
-from strew.transfer.payload_loops import Threads
-from strew.transfer.peer import PeerLink
-from strew.transfer.port import Identity, Port
-from strew.transfer.receiving import SliceBuffer
 
 if TYPE_CHECKING:
     from strew.agent.trust.securing import Security

@@ -15,10 +15,10 @@ from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.errors import IntegrityError, NotFoundError, StrewError, UnavailableError
 from strew.logs import Logger
+from strew.net.peer import PeerLink
 from strew.protocol.hidden import PART_BYTES, ManifestPart, ManifestWanted
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.tasks import in_thread
-from strew.transfer.peer import PeerLink
 
 PART_WITHIN_S = 20.0
 """A part takes this long at 100 kbit/s."""

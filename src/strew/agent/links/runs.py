@@ -5,11 +5,11 @@ from __future__ import annotations
 from functools import partial
 
 from strew.content.manifest import Manifest
+from strew.net.turns import Piece
 from strew.protocol.codec import SLICE_BYTES_MAX
 from strew.store.chunks.copy import SPANS_MAX
 from strew.store.chunks.reader import FileReader
 from strew.store.disk import DiskStore
-from strew.transfer.turns import Piece
 
 
 def pieces_of(store: DiskStore, manifest: Manifest, run: range) -> list[Piece]:

@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from strew.content.digest import ArtifactId
+from strew.net.peer import PeerLink
 from strew.protocol.messages import PeerId
 from strew.telemetry.protocol import LINKS_MAX, LINKS_OVER_S, LinkTelemetry
-from strew.transfer.peer import PeerLink
 
 NOTED_EVERY_S: Final = 1.0
 """How often the counters of all links are copied. Higher: the window of `recent` is less exact."""

@@ -31,16 +31,16 @@ from strew.discovery.gossip.protocol import Message
 from strew.errors import StrewError
 from strew.lifecycle.messages import Outcome
 from strew.logs import Logger
+from strew.net.datagram import DatagramPort
+from strew.net.limits import Buckets
+from strew.net.port import Port
+from strew.net.sealing import DatagramFault
 from strew.protocol.messages import Ban, Banned
 from strew.security.trust.policy import RefusalKind
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import in_detached_thread
 from strew.telemetry.protocol import ChunkSource
-from strew.transfer.datagram import DatagramPort
-from strew.transfer.limits import Buckets
-from strew.transfer.port import Port
-from strew.transfer.sealing import DatagramFault
 
 if TYPE_CHECKING:
     from strew.tracker.service import Tracker

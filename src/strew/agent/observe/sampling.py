@@ -20,6 +20,8 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.logs import Logger
+from strew.net.limits import Buckets
+from strew.net.port import Port
 from strew.node import Node
 from strew.node.participation import Participation
 from strew.protocol.messages import PeerId, swarm_key_of
@@ -36,8 +38,6 @@ from strew.telemetry.protocol import (
 )
 from strew.telemetry.timeline import LinkStates
 from strew.telemetry.transfer_stats import SAMPLE_EVERY_S, Throughput, TransferStats
-from strew.transfer.limits import Buckets
-from strew.transfer.port import Port
 
 TRANSFER_STATS_MAX: Final = 64
 """Artifacts whose statistics are kept, some 30 kB each; the oldest that has ended is dropped."""

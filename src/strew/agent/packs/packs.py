@@ -14,6 +14,8 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
+from strew.net.limits import ByteRate
+from strew.net.peer import PeerLink
 from strew.packing.bases import Base, RecentRanges
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
 from strew.packing.packer import Earlier, Packer, WideCompressor
@@ -21,8 +23,6 @@ from strew.packing.records import Dictionary
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.packing import BASES_MAX, REFUSED_MAX, OfferedBase, PackMode, Unpacks
 from strew.store.cache.records import RecordFiles
-from strew.transfer.limits import ByteRate
-from strew.transfer.peer import PeerLink
 
 _log = Logger(__name__)
 

@@ -24,6 +24,8 @@ from strew.agent.packs.speed import LinkSpeeds
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import StrewError
+from strew.net.limits import ByteRate
+from strew.net.peer import PeerLink
 from strew.packing.packer import Earlier, Effort, Packer
 from strew.packing.records import recipe_of
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
@@ -34,8 +36,6 @@ from strew.store.disk import DiskStore
 from strew.store.system.cores import available_cores
 from strew.swarm.runs import DELAY_S, SLOW_RUN_S
 from strew.tasks import in_thread
-from strew.transfer.limits import ByteRate
-from strew.transfer.peer import PeerLink
 
 THREADS_MAX = 4
 """The threads that pack. Each has a chunk, its range of the base and its record in memory."""

@@ -12,11 +12,11 @@ from collections import deque
 from collections.abc import Mapping
 from itertools import islice
 
+from strew.net.limits import ByteRate
+from strew.net.paths import is_own_address
+from strew.net.peer import PeerLink
 from strew.packing.packer import QUICK, Effort, thorough_at
 from strew.protocol.messages import PeerId
-from strew.transfer.limits import ByteRate
-from strew.transfer.paths import is_own_address
-from strew.transfer.peer import PeerLink
 
 QUICK_BYTES_PER_S, THOROUGH_BYTES_PER_S = 50e6, 16e6
 """Each effort is used on links up to this rate for each core. A core makes quick patches at about

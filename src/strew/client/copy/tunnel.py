@@ -100,7 +100,7 @@ class _Streams:
 
 class SenderEnd:
     """Connects the streams of one host to the node at `node`, and enters them in its `tunnels`
-    (strew.transfer.port)."""
+    (strew.net.port)."""
 
     def __init__(
         self, session: "Session", node: Address, tunnels: dict[tuple[str, int], float]
@@ -147,7 +147,7 @@ class HostEnd:
 
     def __init__(self, out: Listener) -> None:
         self.tunnels: dict[tuple[str, int], float] = {}
-        """Its address with its shortest round trip, for strew.transfer.port."""
+        """Its address with its shortest round trip, for strew.net.port."""
         self._out = out
         self._loop = asyncio.get_running_loop()
         self._streams = _Streams(self._send)

@@ -35,10 +35,10 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import ProtocolError, UnavailableError
+from strew.net.paths import is_own_address
 from strew.protocol.messages import Dial
 from strew.settings.settings import Settings
 from strew.tasks import Tasks
-from strew.transfer.paths import is_own_address
 
 STALLED_S: Final = 2.0
 """Time without a chunk until a host that is cut off opens its tunnel. It is a second more each time

@@ -44,6 +44,8 @@ from strew.content.reference import Address, Name
 from strew.errors import IntegrityError, NotFoundError, PeerError, UnavailableError
 from strew.fleet import FleetKey
 from strew.limits.backoff import Backoff
+from strew.net.listening import ALL_V4, ALL_V6
+from strew.net.paths import connected, small_socket
 from strew.security.access.confinement import Confinement
 from strew.security.certificates.authority import ISSUED_FOR_MAX_S, Authority
 from strew.security.certificates.files import write_private, write_public
@@ -51,8 +53,6 @@ from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import Tasks, in_thread
-from strew.transfer.listening import ALL_V4, ALL_V6
-from strew.transfer.paths import connected, small_socket
 
 NAME: Final = Name("shared", "latest")
 """The only name of the fleet. Its machines follow it, so the origin plans with them at once."""

@@ -35,6 +35,7 @@ from strew.content.paths import broken_name_rule
 from strew.content.reference import LOCALHOST, Address
 from strew.errors import InputChangedError, UsageError, quoted
 from strew.fleet import SECRET_BYTES, FleetKey
+from strew.net.listening import ALL_V4, ALL_V6
 from strew.protocol.prefetches import is_image_address
 from strew.security.access.confinement import Confinement
 from strew.security.vault import Vault
@@ -42,7 +43,6 @@ from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.system.textfile import expanded
 from strew.tasks import in_thread
-from strew.transfer.listening import ALL_V4, ALL_V6
 
 ANY_PORT: Final = Address(ALL_V4, 0)
 

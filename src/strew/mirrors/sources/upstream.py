@@ -33,8 +33,8 @@ from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableErro
 from strew.mirrors.sources.authorities import context_for
 from strew.mirrors.sources.proxy import Proxy, proxy_for
 from strew.mirrors.sources.recent import Recent
+from strew.net.window import SourceWindows
 from strew.tasks import in_thread
-from strew.transfer.window import SourceWindows
 
 REDIRECTS_MAX = 10
 

@@ -23,7 +23,7 @@ from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, Patience, Sou
 from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer, Unchanged
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import Follows, unreadable, url_from
-from strew.transfer.window import SourceWindows
+from strew.net.window import SourceWindows
 
 DESCRIBING = (
     hdrs.AGE,

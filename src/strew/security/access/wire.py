@@ -1,6 +1,6 @@
 """How the sender of each peer message and datagram must be authenticated.
 
-Messages that are not in these tables are ignored. strew.transfer checks them before it passes a
+Messages that are not in these tables are ignored. strew.net checks them before it passes a
 message on. HTTP has its own table, strew.security.access.routes.
 """
 
@@ -23,11 +23,11 @@ class Proof(Enum):
 
     NOTHING_YET = "nothing yet"
     """None: the message is part of the handshake, in which both sides answer each other's nonce
-    with an HMAC (strew.transfer.handshake)."""
+    with an HMAC (strew.net.handshake)."""
     LINK = "link"
     """The connection has finished the handshake and belongs to a link."""
     SEALED = "sealed"
-    """The datagram is encrypted with a key derived from the fleet key (strew.transfer.sealing)."""
+    """The datagram is encrypted with a key derived from the fleet key (strew.net.sealing)."""
     SEALED_OR_OPEN = "sealed or open"
     """The datagram is encrypted, or plain with `--dht-open`. Such messages are only hints: an
     address is trusted after it has returned what was sent to it (strew.discovery.dht)."""

@@ -1,0 +1,365 @@
+"""A link to a peer: a control connection for messages and a data connection for chunks.
+
+With one connection for both, requests would wait behind payload in this node's own send queue. Two
+connections were 4 % faster (1.24 instead of 1.29 times the theoretical minimum).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import socket
+from collections.abc import Callable, Container
+from typing import Protocol
+
+from strew.errors import ProtocolError
+from strew.net.data import DataConnection
+from strew.net.limits import LOST_AFTER_S, Buckets, CongestionControl, keep_alive
+from strew.net.paths import (
+    PASSED_BYTES,
+    RETRIES_MIN,
+    arrived_bytes,
+    delivery_rate,
+    loses_large,
+    min_rtt_s,
+    sent_on,
+)
+from strew.net.payload_loops import DataLoop, PayloadLoops
+from strew.net.receiving import SliceBuffer
+from strew.net.sending import RateLimits
+from strew.net.turns import Outgoing, Piece, ReadableChunk
+from strew.node.sites import EVEN_MAX_S
+from strew.protocol.codec import (
+    CONTROL_FRAME_BYTES_MAX,
+    ChunkHeader,
+    FrameReader,
+    Hello,
+    decode,
+    encode,
+)
+from strew.protocol.messages import PeerFault, PeerId, Wire
+from strew.security.access.wire import on_link
+
+CONTROL_BACKLOG_BYTES_MAX = 4 << 20
+"""Messages that may wait for a peer. One that does not read them is disconnected above this."""
+
+RTT_FELL_RATIO, RTT_SHORT_S = 0.8, 0.001
+"""A round trip is reported again when it has fallen to this share, unless it was shorter than this
+time already."""
+
+TUNNEL_RTT_MIN_S = 2 * EVEN_MAX_S
+"""The round trip that a link through a tunnel has at least. That makes it far, so one machine
+fetches through it for its whole site."""
+
+
+class LinkOwner(Protocol):
+    """Gets the events of links. `chunk_begins`, `on_slice` and `chunk_broken` are called on the
+    event loop of the data connection (`PeerLink.data_loop`), the others on the main loop."""
+
+    def link_up(self, link: PeerLink) -> None: ...
+
+    def round_trip_fell(self, link: PeerLink) -> None: ...
+
+    def link_lost(self, link: PeerLink, reason: str, fault: PeerFault) -> None: ...
+
+    def on_message(self, link: PeerLink, message: Wire) -> None: ...
+
+    def chunk_begins(self, link: PeerLink, header: ChunkHeader) -> bool: ...
+
+    def on_slice(self, link: PeerLink, header: ChunkHeader, buffer: SliceBuffer) -> None: ...
+
+    def chunk_broken(self, link: PeerLink, header: ChunkHeader) -> None: ...
+
+    def chunk_sent(self, link: PeerLink, header: ChunkHeader, done: bool) -> None: ...
+
+
+class ControlEncoder:
+    """Encodes messages. One that goes to several peers in a row is encoded once."""
+
+    def __init__(self) -> None:
+        self._message: Wire | None = None
+        self._bytes = b""
+
+    def encode(self, message: Wire) -> bytes:
+        if message is not self._message:
+            self._bytes = encode(message)
+            self._message = message
+        return self._bytes
+
+
+class ControlConnection(asyncio.Protocol):
+    """Sends and receives messages. Those sent in one iteration of the event loop leave in one
+    write."""
+
+    def __init__(self, link: PeerLink, loops: PayloadLoops) -> None:
+        self._link = link
+        self._loops = loops
+        self._loop = asyncio.get_running_loop()
+        self._reader = FrameReader(CONTROL_FRAME_BYTES_MAX)
+        self._transport: asyncio.Transport | None = None
+        self._out: list[bytes] = []
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._link.lose(f"control connection: {exc}" if exc else "peer closed the connection")
+
+    def data_received(self, data: bytes) -> None:
+        # A peer requests the next chunk when one begins to arrive. It would be refused if the node
+        # did not know yet that the one before was sent.
+        self._loops.catch_up()
+        try:
+            for kind, body in self._reader.feed(data):
+                message = decode(kind, body)
+                if message is not None and on_link(message) and not self._link.closed:
+                    self._link.owner.on_message(self._link, message)
+        except ProtocolError as error:
+            self._link.lose(error.message, PeerFault.BREACH)
+
+    def send(self, data: bytes) -> None:
+        if not self._out:
+            self._loop.call_soon(self._flush)
+        self._out.append(data)
+
+    def _flush(self) -> None:
+        out, self._out = self._out, []
+        if self._transport is None or self._transport.is_closing():
+            return
+        self._transport.write(b"".join(out))
+        if self._transport.get_write_buffer_size() > CONTROL_BACKLOG_BYTES_MAX:
+            self._link.lose("peer is not reading its messages", PeerFault.TOO_SLOW)
+
+    def close(self) -> None:
+        if self._transport is not None:
+            self._flush()
+            self._transport.close()
+
+
+class PeerLink:
+    """Both connections to a peer. `close` and `lose` end both."""
+
+    def __init__(
+        self,
+        hello: Hello,
+        host: str,
+        dialled: bool,
+        owner: LinkOwner,
+        encoder: ControlEncoder,
+        on_close: Callable[[PeerLink], None],
+    ) -> None:
+        self.peer = PeerId(hello.node)
+        self.epoch = hello.epoch
+        self.zone = hello.zone
+        self.takes_runs = hello.takes_runs
+        self.host = host
+        self.port = hello.port
+        self.dialled = dialled
+        self.since_s = asyncio.get_running_loop().time()
+        self.owner = owner
+        self.closed = False
+        self.is_filling = False
+        self.rtt_s = 0.0
+        """The shortest round trip, as last reported to the owner; 0 if the kernel tells none."""
+        self.tunnel_rtt_s: float | None = None
+        """Set before `attach` if it leads through a tunnel, of which the kernel sees only the
+        beginning."""
+        self.rate_limit: float | None = None
+        """The limit of this link for all chunks that are sent, in bytes/s."""
+        self._is_far = False
+        self._congestion_control: CongestionControl | None = None
+        self._encoder = encoder
+        self._on_close = on_close
+        self._control: ControlConnection | None = None
+        self._data: DataConnection | None = None
+        self.sockets: tuple[socket.socket, socket.socket] | None = None
+        """Sockets of the control and the data connection."""
+        self._passes_large = False
+        """Large packets reach the peer, so `loses_large` need not look again."""
+
+    def attach(
+        self,
+        control: tuple[asyncio.Transport, bytes],
+        data: tuple[asyncio.Transport, bytes],
+        loops: PayloadLoops,
+        buckets: Buckets,
+    ) -> None:
+        """Take over both transports, each with data that was received with its handshake.
+        Raises OSError."""
+        transport, rest = control
+        # The control connection is always read, so its keep-alive detects a lost machine for both.
+        keep_alive(transport.get_extra_info("socket"), LOST_AFTER_S)
+        keep_alive(data[0].get_extra_info("socket"))
+        self._control = ControlConnection(self, loops)
+        self._data = DataConnection(self, loops, buckets)
+        self.rtt_s = min(min_rtt_s(end.get_extra_info("socket")) for end, _ in (control, data))
+        if self.tunnel_rtt_s is not None:
+            self.rtt_s = max(self.tunnel_rtt_s, TUNNEL_RTT_MIN_S)
+        self.sockets = (transport.get_extra_info("socket"), self._data.open(data[0], self.rtt_s))
+        self._congestion_control = CongestionControl(self.sockets[1])
+        transport.set_protocol(self._control)
+        self._control.connection_made(transport)
+        transport.resume_reading()
+        self.owner.link_up(self)
+        if rest:
+            self._control.data_received(rest)
+        if not self.closed:
+            self._data.start(data[1])
+
+    @property
+    def is_far(self) -> bool:
+        """Whether the peer is in another site; set by the owner."""
+        return self._is_far
+
+    @is_far.setter
+    def is_far(self, is_far: bool) -> None:
+        self._is_far = is_far
+        if self._data is not None and self._congestion_control is not None and not self.closed:
+            self._data.set_far(is_far)
+            self._congestion_control.choose(is_far=is_far)
+
+    @property
+    def data_loop(self) -> DataLoop:
+        """Event loop of the data connection, after `attach`. It changes between chunks only."""
+        assert self._data is not None
+        return self._data.data_loop
+
+    @property
+    def received_bytes(self) -> int:
+        """Bytes received on the data connection."""
+        return self._data.received_bytes if self._data is not None else 0
+
+    @property
+    def sent_bytes(self) -> int:
+        """Payload bytes that were handed to the kernel."""
+        return self._data.sent_bytes if self._data is not None else 0
+
+    @property
+    def delivery_rate(self) -> int:
+        """The kernel's last measure of the data connection's rate in bytes/s, or 0."""
+        return delivery_rate(self.sockets[1]) if self.sockets and not self.closed else 0
+
+    def measure_round_trip(self) -> None:
+        """To be called repeatedly: the first packets of a link may have waited in a queue."""
+        is_final = self.rtt_s < RTT_SHORT_S or self.tunnel_rtt_s is not None
+        if is_final or self.sockets is None or self.closed:
+            return
+        rtt_s = min(map(min_rtt_s, self.sockets))
+        if 0.0 < rtt_s < RTT_FELL_RATIO * self.rtt_s:
+            self.rtt_s = rtt_s
+            self.owner.round_trip_fell(self)
+
+    def loses_large(self) -> bool:
+        """Whether the path loses large packets, while small ones arrive. To be called
+        repeatedly."""
+        if self._passes_large or self.sockets is None or self.closed or not self.sent_bytes:
+            return False
+        control, data = self.sockets
+        sent = sent_on(data)
+        if sent is None or sent.acked_bytes >= PASSED_BYTES:
+            self._passes_large = True
+            return False
+        if sent.retries < RETRIES_MIN:
+            return False
+        control_sent = sent_on(control)
+        if control_sent is None or loses_large(control_sent, sent):
+            return control_sent is not None
+        # A keep-alive probe makes the peer answer, if nothing was sent on the control connection.
+        control.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
+        return False
+
+    # --- sending ---------------------------------------------------------------------------------
+
+    def send(self, message: Wire) -> None:
+        if self._control is not None and not self.closed:
+            self._control.send(self._encoder.encode(message))
+
+    def send_chunk(self, header: ChunkHeader, opener: Callable[[], ReadableChunk]) -> None:
+        self.send_pieces(header, [Piece(header.total, opener)])
+
+    def send_pieces(self, header: ChunkHeader, pieces: list[Piece]) -> None:
+        if self._data is not None and not self.closed:
+            self._data.send(Outgoing(header, pieces))
+
+    def cancel_chunk(self, swarm: int, index: int) -> None:
+        if self._data is not None and not self.closed:
+            self._data.cancel(swarm, index)
+
+    # --- pacing (strew.net.pacing) ----------------------------------------------------------
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether a chunk is being sent."""
+        return self._data is not None and self._data.is_sending
+
+    @property
+    def sending_rate(self) -> float:
+        """See `ChunkSender.sending_rate`."""
+        return self._data.sending_rate if self._data is not None else math.inf
+
+    @property
+    def is_receiving(self) -> bool:
+        """Whether a chunk is being received."""
+        return self._data is not None and self._data.is_receiving
+
+    @property
+    def arrived_bytes(self) -> int:
+        """Bytes that have reached this machine on the data connection, read or not."""
+        return arrived_bytes(self.sockets[1]) if self.sockets and not self.closed else 0
+
+    def set_background(self, swarms: Container[int]) -> None:
+        """These are the keys of background swarms, live."""
+        if self._data is not None and not self.closed:
+            self._data.set_background(swarms)
+
+    def interleave(self, *, is_distant: bool) -> None:
+        """The peer accepts the slices of several chunks in turn."""
+        if self._data is not None and not self.closed:
+            self._data.interleave(is_distant=is_distant)
+
+    def set_rates(self, rates: RateLimits) -> None:
+        """Limit the rate at which chunks are sent."""
+        self.rate_limit = rates.any_chunk
+        if self._data is not None and not self.closed:
+            self._data.set_rates(rates)
+
+    def hold_back(self, until_s: float) -> None:
+        """Until then the peer is slow on purpose, and must not be closed for that."""
+        if self._data is not None:
+            self._data.hold_back(until_s)
+
+    # --- events of the data connection (DataOwner) -----------------------------------------------
+
+    def chunk_begins(self, header: ChunkHeader) -> bool:
+        return self.owner.chunk_begins(self, header)
+
+    def on_slice(self, header: ChunkHeader, buffer: SliceBuffer) -> None:
+        self.owner.on_slice(self, header, buffer)
+
+    def chunk_broken(self, header: ChunkHeader) -> None:
+        self.owner.chunk_broken(self, header)
+
+    def chunk_sent(self, header: ChunkHeader, done: bool) -> None:
+        if not self.closed:
+            self.owner.chunk_sent(self, header, done)
+
+    # --- closing ---------------------------------------------------------------------------------
+
+    def close(self) -> None:
+        """Close both connections without telling the owner."""
+        if self.closed:
+            return
+        self.closed = True
+        self._on_close(self)
+        if self._data is not None:
+            self._data.close()
+        if self._control is not None:
+            self._control.close()
+
+    def lose(self, reason: str, fault: PeerFault = PeerFault.NONE) -> None:
+        """Close both connections and tell the owner why."""
+        if self.closed:
+            return
+        self.close()
+        self.owner.link_lost(self, reason, fault)

@@ -1,0 +1,486 @@
+"""The node's TCP port: peer connections and HTTP on one listening socket, and dialling of peers.
+
+The first byte of a connection tells its protocol: zero is the peer protocol, anything else HTTP.
+Two nodes are connected by a *link*, which is a control connection and a data connection. It is up
+when the handshakes of both have succeeded. If two nodes dial each other at once, the link that the
+node with the lower id dialled is kept.
+
+With `PortSecurity` (profile strict) all connections use TLS, and the first byte inside TLS decides.
+The node id that a peer claims must then match its certificate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import ssl
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Protocol
+
+from strew.errors import StrewError, UnavailableError
+from strew.fleet import FleetKey
+from strew.logs import Logger
+from strew.net.accepting import Acceptor
+from strew.net.clients import ClientConnections
+from strew.net.handshake import Handshake
+from strew.net.handshaking import HANDSHAKE_S, HandshakeProtocol
+from strew.net.limits import Buckets, ByteRate
+from strew.net.listening import stream_sockets
+from strew.net.paths import (
+    Paths,
+    close_stale_sockets,
+    connected,
+    has_our_address,
+    is_own_address,
+    min_rtt_s,
+    small_socket,
+)
+from strew.net.payload_loops import PayloadLoops, Threads
+from strew.net.peer import ControlEncoder, LinkOwner, PeerLink
+from strew.net.secured import FIRST_BYTE, SecuredTransport
+from strew.net.web import WebConnection
+from strew.protocol.codec import PREFACE, Hello
+from strew.protocol.messages import PROTOCOL_VERSION, PeerId
+from strew.tasks import Tasks
+
+DIAL_S = 5.0
+"""Timeout for a dial, with both handshakes. The kernel's timeout for lost SYNs is over a minute."""
+
+DIAL_ROUND_TRIPS = 8
+"""A dial that has reached its peer gets so many round trips more: TCP, TLS and the handshake take
+three, and a lost packet or a crossing dial as many again."""
+
+PEER_CONNECTIONS_MAX = 16
+"""Connections of one node that finished their handshake and wait for the second one of their link.
+Lower: dials that cross or follow each other quickly are refused; higher: one member can take more
+of the port's connections."""
+
+BACKLOG = 512
+
+PATH_CHECK_S = 1.0
+"""Interval between checks whether the links lose large packets."""
+
+_log = Logger(__name__)
+
+HttpFactory = Callable[[], asyncio.Protocol]
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """What this node says about itself in a handshake. `epoch` is new at each start."""
+
+    node: PeerId
+    zone: str = ""
+    epoch: str = field(default_factory=lambda: secrets.token_hex(8))
+
+
+class PortSecurity(Protocol):
+    """TLS settings of profile strict. Read them for each connection: renewals replace the
+    contexts."""
+
+    @property
+    def server(self) -> ssl.SSLContext: ...
+
+    @property
+    def met(self) -> ssl.SSLContext:
+        """For dialling. It does not compare the address with the certificate."""
+
+    @property
+    def plain_answer(self) -> bytes:
+        """The response to plain HTTP."""
+
+
+class Sniffer(asyncio.Protocol):
+    """Detects the protocol of an accepted connection by its first byte, and hands it over.
+
+    With `inside_tls` it does the same for the decrypted stream, which is not counted again.
+    """
+
+    def __init__(self, port: Port, *, inside_tls: bool = False) -> None:
+        self._port = port
+        self._inside_tls = inside_tls
+        self._transport: asyncio.Transport | None = None
+        self._timer: asyncio.TimerHandle | None = None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        assert isinstance(transport, asyncio.Transport)
+        self._transport = transport
+        if not self._inside_tls and not self._port.clients.admit(transport):
+            transport.abort()
+            return
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(HANDSHAKE_S, transport.abort)
+
+    def data_received(self, data: bytes) -> None:
+        assert self._transport is not None
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._port.security is not None and not self._inside_tls:
+            self._start_tls(data, self._port.security)
+            return
+        protocol = self._port.protocol_for(data[:1] == PREFACE[:1])
+        self._transport.set_protocol(protocol)
+        protocol.connection_made(self._transport)
+        protocol.data_received(data)
+
+    def _start_tls(self, data: bytes, security: PortSecurity) -> None:
+        """Without TLS the connection is closed. Plain HTTP gets a response that says why."""
+        assert self._transport is not None
+        if data[0] == FIRST_BYTE:
+            inside = Sniffer(self._port, inside_tls=True)
+            secured = SecuredTransport(security.server, inside, server_side=True)
+            self._transport.set_protocol(secured)
+            secured.connection_made(self._transport)
+            secured.feed(data)
+            return
+        if data[0] != PREFACE[0]:
+            self._transport.write(security.plain_answer)
+        self._transport.close()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+
+class Port:
+    """Listens, dials, and keeps the links to other nodes."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        key: FleetKey,
+        owner: LinkOwner,
+        buckets: Buckets,
+        security: PortSecurity | None = None,
+        threads: Threads | None = None,
+    ) -> None:
+        """`threads` are for data connections."""
+        self.security = security
+        self._identity = identity
+        self._key = key
+        self._owner = owner
+        self._buckets = buckets
+        self.exempts_own_machine = False
+        """Whether new links to processes of this machine have no upload limit."""
+        self.tunnels: dict[tuple[str, int], float] = {}
+        """The addresses on this machine at which a tunnel to another one begins, each with its
+        round trip in seconds, or 0."""
+        self._loops = PayloadLoops(threads or Threads(), buckets)
+        self._encoder = ControlEncoder()
+        self._http: HttpFactory | None = None
+        self._acceptor: Acceptor | None = None
+        self.clients = ClientConnections()
+        self._half_open: dict[tuple[str, str], tuple[Hello, asyncio.Transport, bytes]] = {}
+        """The first connection of each link whose second is missing, by node and session."""
+        self._dials: dict[str, asyncio.Future[PeerLink]] = {}
+        """Dials in progress, by session."""
+        self._dials_by_address: dict[tuple[str, int], asyncio.Future[PeerLink]] = {}
+        self.links: dict[PeerId, PeerLink] = {}
+        self.port = 0
+        self._paths = Paths()
+        self._path_timer: asyncio.TimerHandle | None = None
+        self._tasks = Tasks()
+        self.on_failed_handshake: Callable[[str, StrewError], None] | None = None
+        """Called with the address of an incoming peer connection that sent a Hello and then failed
+        to prove the fleet key, and with the error. A peer with another fleet key closes the
+        connection itself, as the dialling side is the first to see that the keys differ."""
+
+    @property
+    def buffers_wanted(self) -> bool:
+        """Whether a data connection waits for a receive buffer: the disk is slower than the
+        network."""
+        return self._loops.wanted
+
+    async def listen(
+        self, host: str, port: int, http: HttpFactory, *, clients: ClientConnections | None = None
+    ) -> None:
+        """Accept connections on host:port, as many as `clients` admits. Port 0 takes a free one;
+        see `port` afterwards. Raises UnavailableError if the address cannot be used now,
+        ConfigurationError if it never can."""
+        self._http = http
+        if clients is not None:
+            self.clients = clients
+        sockets = await stream_sockets(host, port, BACKLOG)
+        self.port = sockets[0].getsockname()[1]
+        self._acceptor = Acceptor(
+            sockets,
+            lambda: Sniffer(self),
+            self._has_link_to,
+            lambda: self.clients.make_room(),
+            self._tasks,
+        )
+        self._check_paths()
+
+    def _has_link_to(self, host: str) -> bool:
+        return any(link.host == host for link in self.links.values())
+
+    def protocol_for(self, is_peer: bool) -> asyncio.Protocol:
+        """The protocol for an accepted connection."""
+        if not is_peer:
+            assert self._http is not None
+            return WebConnection(self._http(), self._set_busy)
+        handshake = Handshake(self._key, self._hello("", "control", b""), self._answer)
+
+        def failed(error: StrewError) -> None:
+            if handshake.peer is not None and self.on_failed_handshake is not None:
+                self.on_failed_handshake(protocol.host, error)
+
+        protocol = HandshakeProtocol(handshake, False, self._established, failed, self._own_dial)
+        return protocol
+
+    def _set_busy(self, transport: asyncio.Transport, is_busy: bool) -> None:
+        """An HTTP request begins or ends on a connection."""
+        if is_busy:
+            self.clients.request_started(_raw(transport))
+        else:
+            self.clients.request_finished(_raw(transport))
+
+    def _hello(self, session: str, channel: str, nonce: bytes) -> Hello:
+        me = self._identity
+        return Hello(
+            PROTOCOL_VERSION,
+            me.node,
+            me.epoch,
+            session,
+            channel,
+            self.port,
+            me.zone,
+            nonce,
+            signed_http=True,
+            takes_runs=True,
+        )
+
+    def _answer(self, theirs: Hello) -> Hello:
+        return self._hello(theirs.session, theirs.channel, secrets.token_bytes(32))
+
+    # --- dialling --------------------------------------------------------------------------------
+
+    async def dial(self, host: str, port: int) -> PeerLink:
+        """Open a link to the node at host:port.
+
+        UnavailableError: no answer in time, or no connection. DeniedError: another fleet key.
+        ProtocolError: not a strew node, or another protocol version.
+        """
+        session = secrets.token_hex(8)
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[PeerLink] = loop.create_future()
+        self._dials[session] = self._dials_by_address[host, port] = future
+        began_s = loop.time()
+        timeout = asyncio.timeout_at(began_s + DIAL_S)
+
+        def reached(rtt_s: float) -> None:
+            if not (future.done() or timeout.expired()):
+                timeout.reschedule(began_s + DIAL_S + DIAL_ROUND_TRIPS * rtt_s)
+
+        async with Tasks() as tasks:
+            for channel in ("control", "data"):
+                tasks.start(self._dial_one(host, port, session, channel, future, reached))
+            try:
+                async with timeout:
+                    return await future
+            except TimeoutError:
+                within_s = loop.time() - began_s
+                raise UnavailableError(
+                    f"{host}:{port} did not answer within {within_s:.0f} s"
+                ) from None
+            finally:
+                del self._dials[session]
+                if self._dials_by_address.get((host, port)) is future:
+                    del self._dials_by_address[host, port]
+                future.cancel()
+                for key in [key for key in self._half_open if key[1] == session]:
+                    self._half_open.pop(key)[1].abort()
+
+    async def _dial_one(
+        self,
+        host: str,
+        port: int,
+        session: str,
+        channel: str,
+        future: asyncio.Future[PeerLink],
+        reached: Callable[[float], None],
+    ) -> None:
+        """Open one connection of a link. If that fails, `future` gets the error. `reached` gets the
+        round trip as soon as TCP has connected."""
+        hello = self._hello(session, channel, secrets.token_bytes(32))
+
+        def failed(error: StrewError) -> None:
+            if not future.done():
+                future.set_exception(error)
+
+        protocol: asyncio.BaseProtocol
+        protocol = HandshakeProtocol(Handshake(self._key, hello), True, self._established, failed)
+        loop = asyncio.get_running_loop()
+        is_data = channel == "data"
+        socket_for = partial(self._paths.socket_for, now=loop.time()) if is_data else small_socket
+        try:
+            secured = None
+            if self.security is not None:
+                protocol = secured = SecuredTransport(
+                    self.security.met, protocol, server_side=False
+                )
+            sock = await connected(host, port, socket_for)
+            reached(min_rtt_s(sock))
+            transport, _ = await loop.create_connection(lambda: protocol, sock=sock)
+            future.add_done_callback(partial(_close_if_failed, secured or transport))
+        except (ValueError, OverflowError):  # addresses come from other nodes
+            failed(UnavailableError(f"{host!r}:{port} is not an address"))
+        except Exception as error:
+            reason = getattr(error, "strerror", None) or error
+            failed(UnavailableError(f"{host}:{port}: {reason}"))
+            if not isinstance(error, OSError):
+                raise
+
+    def _own_dial(self, host: str, theirs: Hello) -> asyncio.Future[PeerLink] | None:
+        """This node's dial to a peer that connects at the same time, if this node's link is the one
+        to be kept. RFC 4271, section 6.8, resolves collisions of BGP connections in the same
+        way."""
+        if self._identity.node >= theirs.node:
+            return None
+        return self._dials_by_address.get((host, theirs.port))
+
+    def _check_paths(self) -> None:
+        """Replace links that lose large packets by links with small segments, and measure round
+        trips."""
+        loop = asyncio.get_running_loop()
+        self._path_timer = loop.call_later(PATH_CHECK_S, self._check_paths)
+        for link in list(self.links.values()):
+            link.measure_round_trip()
+        for link in [link for link in self.links.values() if link.loses_large()]:
+            if not self._paths.are_narrow(link.host, loop.time()):
+                _log.warning(
+                    "large packets are lost (path MTU): using a smaller segment size",
+                    host=link.host,
+                )
+            self._paths.note(link.host, loop.time())
+            link.lose(f"large packets are lost on the way to {link.host}")
+            if link.port:  # the peer may not notice the problem, and would dial with large segments
+                self._tasks.start(self._redial(link.host, link.port))
+
+    async def _redial(self, host: str, port: int) -> None:
+        with contextlib.suppress(StrewError):  # the node dials lost peers again anyway
+            await self.dial(host, port)
+
+    def lose_dead_addresses(self) -> None:
+        """Close connections from addresses that this machine no longer has. The kernel would go on
+        retransmitting on them for minutes."""
+        for link in list(self.links.values()):
+            if link.sockets is not None and not has_our_address(link.sockets[0]):
+                link.lose("the address of this machine changed")
+        close_stale_sockets()
+
+    def set_rates(self, up_bytes_per_s: float | None, down_bytes_per_s: float | None) -> None:
+        """Change the limits, also for chunks that are under way; None is unlimited."""
+        self._buckets.up.set_rate(up_bytes_per_s)
+        self._buckets.down.set_rate(down_bytes_per_s)
+        self._loops.download_limit_changed()
+
+    # --- pairing ---------------------------------------------------------------------------------
+
+    def _buckets_for(self, link: PeerLink) -> Buckets:
+        if not (self.exempts_own_machine and is_own_address(link.host)):
+            return self._buckets
+        return Buckets(ByteRate(None, asyncio.get_running_loop().time), self._buckets.down)
+
+    def _established(
+        self, hello: Hello, transport: asyncio.Transport, rest: bytes, dialled: bool
+    ) -> None:
+        """A connection has finished its handshake. The second one of a dial completes the link."""
+        key = (hello.node, hello.session)
+        other = self._half_open.pop(key, None)
+        if other is None:
+            waiting = sum(node == hello.node for node, _ in self._half_open)
+            if waiting + 2 >= PEER_CONNECTIONS_MAX:
+                transport.abort()
+                return
+            self._half_open[key] = (hello, transport, rest)
+            asyncio.get_running_loop().call_later(HANDSHAKE_S, self._expire, key, transport)
+            return
+        if other[0].channel == hello.channel or other[0].epoch != hello.epoch:
+            transport.abort()
+            other[1].abort()
+            return
+        ends = {other[0].channel: (other[1], other[2]), hello.channel: (transport, rest)}
+        host, port, *_ = transport.get_extra_info("peername")
+        link = PeerLink(hello, host, dialled, self._owner, self._encoder, self._link_closed)
+        link.tunnel_rtt_s = self.tunnels.get((host, port))
+        future = self._dials.get(hello.session) if dialled else None
+        if not self._replaces(link):
+            for end, _ in ends.values():
+                end.abort()
+            link = self.links[link.peer]
+        else:
+            self.links[link.peer] = link
+            for end, _ in ends.values():
+                self.clients.remove(_raw(end))
+            try:
+                link.attach(ends["control"], ends["data"], self._loops, self._buckets_for(link))
+            except Exception as error:
+                for end, _ in ends.values():
+                    end.abort()
+                link.close()
+                if future is not None and not future.done():
+                    reason = getattr(error, "strerror", None) or error
+                    future.set_exception(UnavailableError(f"{host}: {reason}"))
+                # An OSError is normal: the peer is gone already, or file descriptors are used up.
+                if not isinstance(error, OSError):
+                    raise
+        if future is not None and not future.done():
+            future.set_result(link)
+
+    def _expire(self, key: tuple[str, str], transport: asyncio.Transport) -> None:
+        """The second connection of a link did not come in time."""
+        half = self._half_open.get(key)
+        if half is not None and half[1] is transport:
+            del self._half_open[key]
+            transport.abort()
+
+    def _replaces(self, new: PeerLink) -> bool:
+        """Whether to keep a new link; if so, an existing one to the same peer is closed."""
+        old = self.links.get(new.peer)
+        if old is None:
+            return True
+        me = self._identity.node
+        dial_s = DIAL_S + DIAL_ROUND_TRIPS * old.rtt_s
+        is_recent = asyncio.get_running_loop().time() < old.since_s + dial_s
+        crossed = is_recent and old.epoch == new.epoch and old.dialled != new.dialled
+        if crossed and (me < new.peer) != new.dialled:
+            return False
+        old.lose("replaced by a newer link")
+        return True
+
+    def _link_closed(self, link: PeerLink) -> None:
+        if self.links.get(link.peer) is link:
+            del self.links[link.peer]
+
+    async def close(self) -> None:
+        """Stop listening and close all links, without telling their owner."""
+        if self._acceptor is not None:
+            self._acceptor.close()
+        if self._path_timer is not None:
+            self._path_timer.cancel()
+        for link in list(self.links.values()):
+            link.close()
+        for _, transport, _ in self._half_open.values():
+            transport.abort()
+        self._half_open.clear()
+        self.clients.clear()
+        try:
+            await self._tasks.aclose()
+        finally:
+            await self._loops.close()
+
+
+def _close_if_failed(transport: asyncio.Transport, dial: asyncio.Future[PeerLink]) -> None:
+    """Close a connection whose dial has ended without a link. One that TLS is closing is left to
+    it: the peer must get the alert."""
+    if (dial.cancelled() or dial.exception() is not None) and not transport.is_closing():
+        transport.abort()
+
+
+def _raw(transport: asyncio.Transport) -> asyncio.Transport:
+    """The TCP transport below TLS, which is the one that `ClientConnections` counts."""
+    return transport.raw if isinstance(transport, SecuredTransport) else transport

@@ -1,0 +1,398 @@
+"""Sends chunks on a data connection with sendfile(2), in the order of strew.net.turns.
+
+The socket is used directly, while the connection's transport goes on reading from it. asyncio's own
+sendfile pauses reading: two peers that send to each other would then wait forever.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import math
+import os
+import select
+import socket
+from collections.abc import Callable, Container
+from typing import NamedTuple
+
+from strew.errors import NotFoundError
+from strew.logs import Logger
+from strew.net.limits import PACED_QUANTUM_BYTES_MIN, Buckets, ByteRate
+from strew.net.linux import TCP_NOTSENT_LOWAT
+from strew.net.turns import Outgoing, SendQueue, Slicing
+from strew.protocol.codec import (
+    INTERLEAVED_MAX,
+    SLICE_BYTES_MAX,
+    TYPE_BREAK,
+    TYPE_CHUNK,
+    ChunkHeader,
+    pack_chunk_header,
+)
+
+_log = Logger(__name__)
+
+TURN_BYTES_MAX = SLICE_BYTES_MAX
+"""Maximum number of bytes sent in one iteration of the event loop."""
+
+UNSENT_BYTES_MAX = 16 << 10
+"""TCP_NOTSENT_LOWAT at the end of a chunk. The kernel reports the socket as writable again when
+less than half of this is unsent."""
+
+UNREADABLE_PAUSE_S = 0.5
+"""A chunk that cannot be opened, as when the process has no descriptor left, is reported after this
+time."""
+
+_UNSENT_BYTES_ANY = (1 << 31) - 1
+
+_READ_ERRORS = (errno.EIO, errno.ESTALE)
+"""Errors of sendfile(2) that come from the file and not from the socket."""
+
+
+class RateLimits(NamedTuple):
+    """The limits of one connection in bytes/s, besides that of the node; None is unlimited."""
+
+    any_chunk: float | None = None
+    background: float | None = None
+    """For the chunks of background swarms, while no other chunk waits behind them."""
+
+
+class ChunkSender:
+    """Sends queued chunks and reports each with `sent(header, is_complete)`.
+
+    A chunk counts as sent when its last byte was handed to the kernel and the socket is writable
+    again. So the next decision is never far ahead of the network. `is_complete` is False for a
+    chunk that could not be read completely.
+    """
+
+    def __init__(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        sock: socket.socket,
+        buckets: Buckets,
+        sent: Callable[[ChunkHeader, bool], None],
+        lost: Callable[[str], None],
+    ) -> None:
+        self._loop = loop
+        self.socket = socket.socket(fileno=os.dup(sock.fileno()))
+        """Its own descriptor, open until `close`."""
+        self.socket.setblocking(False)
+        self._fd = self.socket.fileno()
+        self._poll = select.poll()
+        self._poll.register(self._fd, select.POLLOUT)
+        self._bucket = buckets.up
+        self._sent = sent
+        self._lost = lost
+        self._rates = RateLimits()
+        self._pace = ByteRate(None, loop.time, PACED_QUANTUM_BYTES_MIN)
+        self._unsent_bytes_max = 0
+        self._queue = SendQueue()
+        self._current: Outgoing | None = None
+        """The chunk of which a slice is being sent."""
+        self._begun: dict[int, Outgoing] = {}
+        """The unfinished chunks, by swarm."""
+        self._slicing: Slicing | None = None
+        """None while the peer takes only one chunk at a time."""
+        self._short_slice_bytes: int | None = None
+        self._slice_left = 0
+        self._pending = b""
+        """A header, or the rest of a chunk that was broken off, still to be sent."""
+        self._broken = False
+        self._last_failure = ""
+        self._leaving: ChunkHeader | None = None
+        """The chunk that was handed to the kernel and is not reported yet."""
+        self._writing = False
+        self._pumping = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._closed = False
+        self.payload_bytes = 0
+
+    def put(self, outgoing: Outgoing) -> None:
+        """Queue a chunk."""
+        self._queue.put(outgoing)
+        if self._current is None and self._leaving is None and self._timer is None:
+            self._pump()
+        else:
+            self._review_pace()
+
+    def set_background(self, swarms: Container[int]) -> None:
+        """These are the keys of background swarms, live."""
+        self._queue.background = swarms
+
+    def interleave(self, *, is_distant: bool) -> None:
+        """The peer accepts the slices of several chunks in turn."""
+        if self._slicing is None:
+            self._slicing = Slicing(is_distant=is_distant)
+
+    def set_rates(self, rates: RateLimits) -> None:
+        """Change the limits, also for the chunk that is being sent."""
+        self._rates = rates
+        self._review_pace()
+
+    @property
+    def is_sending(self) -> bool:
+        """Whether a chunk is being sent. Any thread may ask."""
+        return bool(self._begun) or self._leaving is not None
+
+    @property
+    def sending_rate(self) -> float:
+        """The bytes/s at which data has left lately; infinity if that is not measured. Any thread
+        may ask."""
+        return self._slicing.bytes_per_s if self._slicing is not None else math.inf
+
+    def _review_pace(self) -> None:
+        """Do not sleep on at a rate that no longer applies."""
+        is_asleep = self._timer is not None and not self._pumping
+        if is_asleep and self._rate_now() != self._pace.rate_bytes_per_s:
+            assert self._timer is not None
+            self._timer.cancel()
+            self._pump()
+
+    def _rate_now(self) -> float | None:
+        """The limit for the current chunk."""
+        rate, background = self._rates
+        current, queue = self._current, self._queue
+        if background is None or current is None or current.header.swarm not in queue.background:
+            return rate
+        return rate if queue.has_foreground else min(background, rate or background)
+
+    def cancel(self, swarm: int, index: int) -> bool:
+        """Remove a chunk from the queue and report it as not sent; False if it is not queued."""
+        outgoing = self._queue.cancel(swarm, index)
+        if outgoing is not None:
+            self._loop.call_soon(self._sent, outgoing.header, False)
+        return outgoing is not None
+
+    def leave_loop(self) -> None:
+        """Stop sending, also in the middle of a chunk, until `enter_loop`."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._writing:
+            self._loop.remove_writer(self._fd)
+        self._timer, self._writing = None, False
+
+    def enter_loop(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Continue on the running loop."""
+        self._loop = loop
+        self._pump()
+
+    def close(self) -> None:
+        """Stop, and report nothing more."""
+        if self._closed:
+            return
+        self._closed = True
+        self._queue.clear()
+        self.leave_loop()
+        self.socket.close()
+        while self._begun:
+            self._begun.popitem()[1].close()
+
+    # --- sending ---------------------------------------------------------------------------------
+
+    def _pump(self) -> None:
+        """Send until the socket is full, the rate limit is reached, or the iteration's share is
+        sent."""
+        if self._pumping or self._closed:
+            return
+        self._timer = None
+        self._pumping = True
+        try:
+            self._pump_turn()
+        except BlockingIOError:
+            self._want_writable(True)
+        except OSError as error:
+            self._lost(f"sending failed: {error.strerror}")
+        finally:
+            self._pumping = False
+
+    def _pump_turn(self) -> None:
+        turn_bytes = 0
+        while True:
+            if self._must_wait():
+                self._want_writable(True)
+                return
+            if self._closed or (self._current is None and not self._next()):
+                break
+            wait_s = self._wait_s()
+            if wait_s > 0:
+                self._want_writable(False)
+                self._timer = self._loop.call_later(wait_s, self._pump)
+                return
+            if turn_bytes >= TURN_BYTES_MAX:
+                self._want_writable(False)
+                self._timer = self._loop.call_later(0, self._pump)
+                return
+            turn_bytes += self._send_some()
+        self._want_writable(False)
+
+    def _wait_s(self) -> float:
+        """Seconds until the limits allow more. A paced or slow connection keeps little in the
+        kernel, where neither a lower rate nor another swarm's turn would apply to it."""
+        pace, rate = self._pace, self._rate_now()
+        if rate != pace.rate_bytes_per_s:
+            pace.set_rate(rate)
+        if rate is not None:
+            self._set_low_watermark(max(UNSENT_BYTES_MAX, 4 * pace.quantum_bytes))
+        elif self._short_slice_bytes is not None:
+            self._set_low_watermark(2 * self._short_slice_bytes)
+        else:
+            self._set_low_watermark(_UNSENT_BYTES_ANY)
+        return pace.wait_s() or self._bucket.wait_s()
+
+    def _must_wait(self) -> bool:
+        """Report the last chunk if it has left. Until then the next one must not begin."""
+        while self._leaving is not None and self._has_left():
+            header, self._leaving = self._leaving, None
+            self._sent(header, True)  # may queue another chunk, or close this sender
+        return self._leaving is not None and not self._closed
+
+    def _has_left(self) -> bool:
+        return bool(self._poll.poll(0))
+
+    def _want_writable(self, wants: bool) -> None:
+        if self._closed:
+            return
+        if wants and not self._writing:
+            self._loop.add_writer(self._fd, self._pump)
+        elif not wants and self._writing:
+            self._loop.remove_writer(self._fd)
+        self._writing = wants
+
+    def _next(self) -> bool:
+        """Begin a slice of the chunk whose turn it is; False if there is none."""
+        slicing = self._slicing
+        if slicing is not None:
+            slicing.measure(self.payload_bytes, self._loop.time())
+        is_full = len(self._begun) >= (1 if slicing is None else INTERLEAVED_MAX)
+        while self._queue:
+            outgoing = self._queue.first(self._begun if is_full else None)
+            error = None if outgoing.done_bytes < outgoing.opened_bytes else self._open(outgoing)
+            if error is None:
+                self._begin_slice(outgoing)
+                return True
+            if outgoing.done_bytes:
+                self._current = outgoing
+                self._break_off(outgoing.header)
+                return True
+            self._queue.remove(outgoing)
+            self._give_up(outgoing.header, error)
+        if slicing is not None:
+            slicing.pause()
+        return False
+
+    def _open(self, outgoing: Outgoing) -> Exception | None:
+        """Open the next piece of a chunk. Returns why that is not possible, whatever the reason."""
+        try:
+            outgoing.open_next()
+        except Exception as error:
+            return error
+        self._begun[outgoing.header.swarm] = outgoing
+        return None
+
+    def _give_up(self, header: ChunkHeader, error: Exception) -> None:
+        """The swarm forgets a chunk that the store has lost, but sends any other again at once."""
+        if isinstance(error, NotFoundError):
+            self._loop.call_soon(self._sent, header, False)
+            return
+        if str(error) != self._last_failure:
+            self._last_failure = str(error)
+            _log.warning("cannot read a chunk for sending", reason=self._last_failure)
+        self._loop.call_later(UNREADABLE_PAUSE_S, self._sent, header, False)
+
+    def _begin_slice(self, outgoing: Outgoing) -> None:
+        header, done_bytes = outgoing.header, outgoing.done_bytes
+        short_bytes = self._slicing.slice_bytes(header) if self._slicing else None
+        self._current, self._short_slice_bytes = outgoing, short_bytes
+        self._slice_left = min(outgoing.opened_bytes - done_bytes, short_bytes or SLICE_BYTES_MAX)
+        self._queue.charge(header.swarm, self._slice_left)
+        self._pending = pack_chunk_header(
+            header._replace(kind=TYPE_CHUNK, offset=done_bytes, slice_bytes=self._slice_left)
+        )
+
+    def _send_some(self) -> int:
+        """Make one or two system calls; returns the number of payload bytes sent."""
+        current = self._current
+        assert current is not None
+        if self._broken:
+            return self._send_broken(current)
+        assert current.reader is not None
+        if current.span >= len(current.reader.spans):
+            self._break_off(current.header)  # the file is shorter than the manifest says
+            return 0
+        fd, offset, length = current.reader.spans[current.span]
+        wanted = min(length - current.span_done_bytes, self._slice_left)
+        for bucket in (self._bucket, self._pace):
+            if bucket.limited:
+                wanted = min(wanted, bucket.quantum_bytes)
+        count = self._move(current.header, fd, offset + current.span_done_bytes, wanted)
+        if count == 0:
+            return 0
+        self._bucket.take(count)
+        self._pace.take(count)
+        self.payload_bytes += count
+        current.span_done_bytes += count
+        current.done_bytes += count
+        self._slice_left -= count
+        if current.span_done_bytes == length:
+            current.span += 1
+            current.span_done_bytes = 0
+        if self._slice_left == 0:
+            self._current = None
+            if current.done_bytes == current.header.total:
+                self._finish(current)
+        return count
+
+    def _move(self, header: ChunkHeader, fd: int, offset: int, wanted: int) -> int:
+        """Send the rest of the header, then payload; returns payload bytes. Raises
+        BlockingIOError."""
+        if self._pending:  # MSG_MORE: on its own it would wake the receiver
+            count = self.socket.send(self._pending, socket.MSG_MORE)
+            self._pending = self._pending[count:]
+            if self._pending:
+                return 0
+        try:
+            count = os.sendfile(self._fd, fd, offset, wanted)
+        except OSError as error:
+            if error.errno not in _READ_ERRORS:
+                raise
+            count = 0
+        if count == 0:
+            self._break_off(header)
+        return count
+
+    def _send_broken(self, outgoing: Outgoing) -> int:
+        """Send the rest of a chunk that was broken off; returns payload bytes, which is 0."""
+        count = self._send_bytes(self._pending)
+        self._pending = self._pending[count:]
+        if not self._pending:
+            self._broken, self._slice_left = False, 0
+            self._end(outgoing)
+            self._loop.call_soon(self._sent, outgoing.header, False)
+        return 0
+
+    def _send_bytes(self, data: bytes) -> int:
+        return self.socket.send(data)
+
+    def _end(self, outgoing: Outgoing) -> None:
+        self._current = None
+        self._queue.remove(outgoing)
+        self._begun.pop(outgoing.header.swarm).close()
+
+    def _finish(self, outgoing: Outgoing) -> None:
+        self._end(outgoing)
+        self._leaving = outgoing.header
+        self._set_low_watermark(UNSENT_BYTES_MAX)
+
+    def _set_low_watermark(self, unsent_bytes: int) -> None:
+        if unsent_bytes != self._unsent_bytes_max:
+            self._unsent_bytes_max = unsent_bytes
+            self.socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, unsent_bytes)
+
+    def _break_off(self, header: ChunkHeader) -> None:
+        """The file became shorter, or cannot be read: fill the announced slice with zeros, which
+        costs less than a new connection, and send a BREAK. After the last slice there must be none,
+        as the chunk is complete; the receiver sees a wrong digest."""
+        self._pending += bytes(self._slice_left)
+        assert self._current is not None
+        if self._current.done_bytes + self._slice_left < header.total:
+            self._pending += pack_chunk_header(header._replace(kind=TYPE_BREAK, slice_bytes=0))
+        self._broken = True

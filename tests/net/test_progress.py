@@ -1,0 +1,91 @@
+"""Which connections count as too slow, and which only wait or share a slow link."""
+
+from __future__ import annotations
+
+import pytest
+
+from strew.net.progress import (
+    IDLE_BUFFERS_RATIO,
+    LATE_S,
+    PROGRESS_BYTES_MIN,
+    Receiver,
+    StallCheck,
+)
+
+QUICK = 10 * PROGRESS_BYTES_MIN
+
+
+class End:
+    """The receiving side of a connection with an incomplete chunk."""
+
+    def __init__(self) -> None:
+        self.arrived_bytes = 0
+        self.is_under_way = True
+
+    def close_as_too_slow(self) -> None:
+        raise AssertionError("a check closes nothing by itself")
+
+
+def slow_ones(*moved_bytes: int, fair: float | None = None, wanted: bool = False) -> list[int]:
+    """Positions of the connections that are too slow, given the bytes received on each."""
+    progress = StallCheck(fair)
+    ends = [End() for _ in moved_bytes]
+    for end in ends:
+        progress._seen[end] = -1  # as `watch`, which arms a timer
+    assert progress.too_slow(0.0) == []
+    for end, count in zip(ends, moved_bytes, strict=True):
+        end.arrived_bytes += count
+    progress.buffers_wanted = wanted
+    found: list[Receiver] = progress.too_slow(0.0)
+    return [place for place, end in enumerate(ends) if end in found]
+
+
+def test_a_stalled_connection_beside_a_fast_one_is_too_slow() -> None:
+    assert slow_ones(QUICK, 5) == [1]
+
+
+def test_a_slow_connection_with_some_progress_is_not() -> None:
+    assert slow_ones(QUICK, PROGRESS_BYTES_MIN // IDLE_BUFFERS_RATIO) == []
+
+
+def test_if_all_are_slow_the_own_link_may_be_the_cause() -> None:
+    assert slow_ones(5, 5, 5000) == []
+
+
+def test_without_free_buffers_all_slow_connections_are_found() -> None:
+    assert slow_ones(5, 5, PROGRESS_BYTES_MIN, wanted=True) == [0, 1]
+
+
+def test_a_download_limit_lowers_the_minimum() -> None:
+    fair = 2000.0  # bytes/s each; a period is 5 s
+    assert slow_ones(6000, 4000, fair=fair, wanted=True) == [1]
+
+
+@pytest.mark.parametrize("when", ["then", "now"])
+def test_a_connection_that_this_node_does_not_read_is_not_too_slow(when: str) -> None:
+    progress, end, quick = StallCheck(), End(), End()
+    progress._seen = {end: -1, quick: -1}
+    end.is_under_way = when != "then"
+    progress.too_slow(0.0)
+    quick.arrived_bytes = QUICK
+    end.is_under_way = when != "now"
+    assert progress.too_slow(0.0) == []
+
+
+def test_a_late_check_finds_nothing() -> None:
+    progress, end, quick = StallCheck(), End(), End()
+    progress._seen = {end: -1, quick: -1}
+    progress.too_slow(0.0)
+    quick.arrived_bytes = QUICK
+    assert progress.too_slow(2 * LATE_S) == []
+
+
+def test_the_interval_in_which_a_limit_ends_is_judged_by_that_limit() -> None:
+    progress, end = StallCheck(), End()
+    progress._seen[end] = 0
+    progress.set_share(1.0)
+    progress.set_share(None)
+    for slow in ([], [end]):
+        end.arrived_bytes += PROGRESS_BYTES_MIN // 2
+        progress.buffers_wanted = True
+        assert progress.too_slow(0.0) == slow
