@@ -35,7 +35,7 @@ TEST_ARGS ?=
 # The pure packages (docs/architecture.md), without the tests there that open sockets or start strew.
 QUICK_TESTS ?= tests/content tests/protocol tests/limits tests/telemetry tests/swarm \
 	tests/discovery tests/node tests/security/access tests/security/trust tests/settings \
-	tests/test_errors.py tests/test_fleet.py tests/test_style.py \
+	tests/test_errors.py tests/test_fleet_key.py tests/test_style.py \
 	--ignore tests/discovery/dht/test_libtorrent.py --ignore tests/security/access/test_reading.py \
 	--ignore tests/security/access/test_routes.py --ignore tests/security/access/test_wire.py
 # The summary lists skipped tests with their reasons, then failures and errors.

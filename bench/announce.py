@@ -34,7 +34,7 @@ from strew.content.chunker import AVERAGE_BYTES_MAX, AVERAGE_BYTES_MIN, ChunkerP
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import Announce, Holding, encode
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.protocol.messages import PeerId
 from strew_experiments.demo.measure import cpu_s
 

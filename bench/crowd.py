@@ -34,7 +34,7 @@ from strew.content.reference import parse_name
 from strew.discovery.announce.announcer import JITTER_RATIO
 from strew.discovery.announce.protocol import Handout, encode
 from strew.errors import StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication
 from strew.settings.quantity import parse_rate, parse_size
 from strew.telemetry.protocol import TelemetryWanted, encode_telemetry

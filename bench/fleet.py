@@ -15,7 +15,7 @@ from strew.agent.trust.securing import Security, Tls
 from strew.api.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, parse_name
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication
 from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
 from strew.security.certificates.credentials import TlsFiles

@@ -16,7 +16,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.settings.quantity import parse_rate
 from strew.store.ingest.scanning import size_of
 from strew_experiments.lab.config import LabConfig

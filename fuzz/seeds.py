@@ -22,7 +22,7 @@ from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.dht import krpc
 from strew.discovery.dht.contact import Contact, Key, NodeId
 from strew.discovery.gossip import protocol as gossip
-from strew.fleet import FleetKey, Role
+from strew.fleet_key import FleetKey, Role
 from strew.packing import records
 from strew.protocol import codec
 from strew.protocol.gateways import Enrol, Gateway

@@ -54,7 +54,7 @@ from strew.errors import (
     StrewError,
     UsageError,
 )
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.net.handshake import Handshake
 from strew.net.sealing import DATAGRAM_BYTES_MAX, DatagramFault, Seal
 from strew.packing import records

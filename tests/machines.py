@@ -18,7 +18,7 @@ from typing import Any, Self
 
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.store.target.parts import claims_path
 from tests.cli.processes import Done, Running, environment, run, until
 

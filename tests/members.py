@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.fleet import SECRET_BYTES, FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from tests.cli.processes import Done, call, until
 from tests.machines import Api, Flags, Fleet, Machine, remove
 from tests.trees import same_bytes

@@ -11,7 +11,7 @@ from strew.api.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file
 from tests.postgres import PASSWORD, server

@@ -20,7 +20,7 @@ NAMES_FORBIDDEN = {"util", "utils", "helper", "helpers", "common", "manager", "b
 
 CORES = (
     "errors.py",
-    "fleet.py",
+    "fleet_key.py",
     "limits",
     "content",
     "protocol",

@@ -14,7 +14,7 @@ from strew.discovery.dht import krpc
 from strew.discovery.dht.contact import NodeId, key_of
 from strew.discovery.gossip import protocol
 from strew.discovery.gossip.protocol import Member, Ping
-from strew.fleet import SECRET_BYTES, FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.datagram import Label
 from strew.net.sealing import SEAL_BYTES, Seal
 from strew.protocol.messages import PeerId

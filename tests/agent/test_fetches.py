@@ -23,7 +23,7 @@ from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import NotFoundError, UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.lifecycle.holds import HoldKind
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.publication import Publication

@@ -13,7 +13,7 @@ from strew.agent.trust.trusting import LOOK_EVERY_S, Trusting, open_trusting, tr
 from strew.content.digest import artifact_id_of
 from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, DiskError, IntegrityError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication
 from strew.security.key_files import new_signing_key, publisher_key
 from strew.security.trust import dsse

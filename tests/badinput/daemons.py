@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from strew.content.manifest import Manifest
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from tests.cli.processes import Running, until
 from tests.machines import Fleet, Machine
 

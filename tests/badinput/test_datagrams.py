@@ -15,7 +15,7 @@ import pytest
 
 from strew.discovery.dht import bencode
 from strew.discovery.gossip.protocol import Entries, Member, MemberState, Ping, Tidings, encode
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.net.datagram import Label
 from strew.net.sealing import Seal
 from strew.protocol.messages import PeerId

@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from strew.content.reference import Address
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from tests.cli.processes import Running, environment, until
 
 REFERENCE = "crowd:v1"

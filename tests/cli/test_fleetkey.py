@@ -12,7 +12,7 @@ from strew.client.fleetkey import KEY_FILE, fleet_key, keep_key, serving_key
 from strew.client.units import Unit
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DiskError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.settings.config import load
 from strew.settings.settings import Settings
 

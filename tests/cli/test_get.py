@@ -12,7 +12,7 @@ from strew.client.get import Get, _target
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import UnavailableError, UsageError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.settings.config import load
 from strew.store.disk import DiskStore
 

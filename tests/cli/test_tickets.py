@@ -15,7 +15,7 @@ import strew
 from strew.client.tickets.ticket import PREFIX, Ticket, parse_ticket, read_reference
 from strew.content.digest import ArtifactId
 from strew.errors import UsageError, quoted, without_credentials
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from tests.cli.processes import Running, call, environment, run, until
 
 TICKET = Ticket(

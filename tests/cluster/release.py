@@ -11,7 +11,7 @@ from typing import Any
 
 import yaml
 
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from tests.cluster.cluster import IDLE_IMAGE, REGISTRY, WITHIN_S, Cluster, eventually
 from tests.cluster.hosts import Host
 from tests.cluster.images import ROOT

@@ -18,7 +18,7 @@ from typing import Any, Self
 import pytest
 
 from strew.errors import ConfigurationError, UsageError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.security.certificates.credentials import TlsFiles
 from strew.security.key_files import read_signing_key
 from strew.settings.keys import KEYS

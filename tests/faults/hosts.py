@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from strew.content.digest import ArtifactId
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
 from strew_experiments.lab.network import BRIDGE, SWITCH, Bench, Host, open_bench

@@ -23,7 +23,7 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import Announce, Holding
 from strew.errors import StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.protocol.codec import SLICE_BYTES_MAX, TYPE_CHUNK, ChunkHeader, pack_chunk_header
 from strew.protocol.messages import (
     BadChunk,

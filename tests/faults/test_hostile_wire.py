@@ -16,7 +16,7 @@ import pytest
 
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
-from strew.fleet import SECRET_BYTES, FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.port import PEER_CONNECTIONS_MAX
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,

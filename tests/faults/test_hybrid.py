@@ -15,7 +15,7 @@ from aiohttp import web
 
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import Handout, Peer, decode_announce, encode
-from strew.fleet import SECRET_BYTES, FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.node.peers import FAILURES_MAX
 from strew.security.access.signing import REPLAY_NONCE
 from strew_experiments.lab import namespaces

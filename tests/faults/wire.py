@@ -12,7 +12,7 @@ import secrets
 from collections.abc import Awaitable, Callable
 
 from strew.errors import StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.net.handshake import Handshake
 from strew.protocol.codec import (
     CONTROL_FRAME_BYTES_MAX,

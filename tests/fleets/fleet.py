@@ -17,7 +17,7 @@ from typing import Any
 
 from strew import clocks
 from strew.errors import StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
 from strew.security.certificates.files import write_private, write_public
 from strew.security.key_files import new_signing_key

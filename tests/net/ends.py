@@ -15,7 +15,7 @@ from typing import IO
 
 import pytest
 
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.net import handshaking
 from strew.net import port as port_module
 from strew.net.limits import Buckets

@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from strew.errors import ProtocolError, UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.net import datagram as datagram_module
 from strew.net.datagram import (
     AT_ONCE_MAX,

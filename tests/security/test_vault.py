@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from strew.errors import ConfigurationError, DiskError
-from strew.fleet import Role
+from strew.fleet_key import Role
 from strew.security.access.tokens import Fault, Grant, id_of
 from strew.security.vault import ADMIN_FILE, TOKENS_FILE, Vault, read_token
 

@@ -15,7 +15,7 @@ from strew.content.digest import digest_of
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.tracker.clock import SteadyClock
 from strew.tracker.service import NameKeys, Tracker
 from strew.tracker.state import MemoryState, StateStore

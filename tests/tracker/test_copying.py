@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, DiskError, NotFoundError, UsageError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.security.access.tokens import Grant
 from strew.security.audit import AuditLog
 from strew.security.key_files import publisher_key

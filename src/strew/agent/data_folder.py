@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from strew.agent.trust.trusting import Trusting
 from strew.api.gate import Guard, host_rule
 from strew.errors import DatabaseAwayError, DiskError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.security.audit import AuditLog

@@ -88,7 +88,7 @@ from strew.discovery.announce.protocol import FOLLOWS_MAX
 from strew.discovery.gossip.gossip import Evicted
 from strew.discovery.gossip.protocol import FOLLOWS_ALL
 from strew.errors import StrewError, UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.net.clients import (
     CLIENTS_MAX,
     CLIENTS_PER_HOST_MAX,

@@ -82,7 +82,7 @@ from strew.discovery.announce.protocol import (
 )
 from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
 from strew.errors import IntegrityError, NotFoundError, ProtocolError, UnavailableError
-from strew.fleet import FleetKey, Role, bearer_of
+from strew.fleet_key import FleetKey, Role, bearer_of
 from strew.net.paths import small_socket
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature

@@ -24,7 +24,7 @@ from strew.api.values import DATABASE
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import ProtocolError, StrewError, UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.protocol.addresses import is_dialable
 from strew.security.certificates.refusals import refusal
 

@@ -28,7 +28,7 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError, StrewError, UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.net.limits import ByteRate
 from strew.net.secured import SecuredTransport
 from strew.net.secured_sending import WRITE_BYTES

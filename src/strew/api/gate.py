@@ -34,7 +34,7 @@ from strew.errors import (
     UsageError,
     see_manual,
 )
-from strew.fleet import FleetKey, Role, bearer_of, same_text
+from strew.fleet_key import FleetKey, Role, bearer_of, same_text
 from strew.logs import Logger
 from strew.net.web import WebConnection
 from strew.protocol.history import HISTORY

@@ -5,7 +5,7 @@ import os
 
 from strew.content.digest import ArtifactId
 from strew.content.listing import encoded
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 
 HEADER = "Strew-Place"
 """The absolute path, percent-encoded, a space, and the proof."""

@@ -28,7 +28,7 @@ from strew import clocks
 from strew.api.problem import error_of_answer
 from strew.content.reference import Address
 from strew.errors import DeniedError, ProtocolError, UnavailableError
-from strew.fleet import FleetKey, bearer_of
+from strew.fleet_key import FleetKey, bearer_of
 from strew.limits.bounded import BoundedMap
 from strew.security.access.readers import TOKEN_SALT, derive
 from strew.security.access.signing import (

@@ -16,7 +16,7 @@ from strew.api.responses import json_response
 from strew.api.values import ALONE, EvictionReport, EvictionRequest, TokenReport, TokenRequest
 from strew.discovery.announce.protocol import decoded
 from strew.errors import DeniedError, ProtocolError, UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.access.budgets import Budgets
 from strew.security.access.joining import (

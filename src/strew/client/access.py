@@ -16,7 +16,7 @@ from strew.client.fleetkey import fleet_key
 from strew.client.this_machine import nodes_here
 from strew.content.reference import Address, Reference
 from strew.errors import ConfigurationError, StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.settings.settings import Settings
 
 

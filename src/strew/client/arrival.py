@@ -30,7 +30,7 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Reference
 from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import InputChangedError, NotFoundError, UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MergeRules

@@ -25,7 +25,7 @@ from strew.client.text import short_id
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Link, Name, Reference
 from strew.errors import ConfigurationError, DeadlineExceededError, IntegrityError, UsageError
-from strew.fleet import SECRET_BYTES, FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.paths import small_socket
 from strew.protocol.publication import Publication
 from strew.settings.config import Configuration

@@ -30,7 +30,7 @@ from strew.client.datafolders import (
 )
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DiskError, StrewError
-from strew.fleet import SECRET_BYTES, FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.settings.config import Precedence, config_folder
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole

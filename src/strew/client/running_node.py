@@ -18,7 +18,7 @@ import msgspec
 from strew.agent import control
 from strew.content.reference import Address
 from strew.errors import StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.settings.config import Configuration, load
 from strew.settings.settings import Settings
 from strew.tasks import Tasks

@@ -14,7 +14,7 @@ from strew.client.fleetkey import KEY_FILE, read_key
 from strew.content.digest import ArtifactId
 from strew.content.reference import LOCALHOST, NODE_PORT, Address
 from strew.errors import StrewError
-from strew.fleet import FleetKey, same_text
+from strew.fleet_key import FleetKey, same_text
 
 NODES_MAX = 8
 """Processes that are asked; only machines for tests have more than two."""

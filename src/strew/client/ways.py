@@ -26,7 +26,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import LOCALHOST, Address
 from strew.errors import IntegrityError, StrewError, UnavailableError
-from strew.fleet import SECRET_BYTES, FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.protocol.messages import ChunksFound, swarm_key_of
 from strew.settings.settings import Settings
 from strew.tasks import Tasks, in_thread

@@ -26,7 +26,7 @@ from strew.api.gate import Handler
 from strew.api.responses import condition_status
 from strew.discovery.announce.protocol import decoded
 from strew.errors import DeniedError, NotFoundError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.security.access.links import LINK, SessionAnswer, SessionRequest, is_open, session_token
 
 PAGE: Final = "index.html"

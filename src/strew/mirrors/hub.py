@@ -29,7 +29,7 @@ from strew.errors import (
     StrewError,
     UsageError,
 )
-from strew.fleet import bearer_of
+from strew.fleet_key import bearer_of
 from strew.mirrors.serving.sending import refusal_of, response_to
 from strew.mirrors.sources.repositories import (
     KINDS,

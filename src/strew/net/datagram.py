@@ -34,7 +34,7 @@ from enum import IntEnum
 from typing import Any, Generic, TypeVar
 
 from strew.errors import ProtocolError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.limits.token_bucket import TokenBucket
 from strew.net.listening import ALL_V4, ALL_V6, V4_MAPPED, datagram_socket, is_mapped

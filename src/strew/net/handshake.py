@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from strew.errors import DeniedError, ProtocolError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.protocol.codec import (
     HANDSHAKE_FRAME_BYTES_MAX,
     PREFACE,

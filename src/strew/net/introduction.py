@@ -8,7 +8,7 @@ import secrets
 
 from strew.content.reference import Address
 from strew.errors import UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.net.handshake import Handshake
 from strew.net.paths import connected, small_socket
 from strew.protocol.codec import Hello

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Protocol
 
 from strew.errors import StrewError, UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.net.accepting import Acceptor
 from strew.net.clients import ClientConnections

@@ -28,7 +28,7 @@ from enum import StrEnum
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.limits.token_bucket import TokenBucket
 

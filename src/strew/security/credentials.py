@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from strew import clocks
-from strew.fleet import LETTER, FleetKey, Role, bearer_of
+from strew.fleet_key import LETTER, FleetKey, Role, bearer_of
 from strew.security.access.links import SESSION, is_open
 from strew.security.access.readers import derive, salt_of
 from strew.security.access.signing import SIGNATURE, Freshness, Nonces, Signed, read, seal

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from strew.errors import ConfigurationError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.settings.config import FLEET_KEY_FILE
 from strew.settings.setting import parse_database
 from strew.telemetry.recording import Recording, decode_recording, encode_recording

@@ -70,7 +70,7 @@ from strew.errors import (
     StrewError,
     UnavailableError,
 )
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.protocol.history import is_history
 from strew.protocol.messages import PeerId

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from strew.errors import ConfigurationError, DatabaseAwayError, DiskError, NotFoundError, StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.access.tokens import Record, Tokens
 from strew.security.audit import AuditLog

@@ -20,7 +20,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import UnavailableError
-from strew.fleet import SECRET_BYTES, FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.settings.quantity import exact_rate
 from strew.store.disk import DiskStore
 from strew.tasks import Step, Tasks, stoppable, together

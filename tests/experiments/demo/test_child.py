@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from strew.errors import PartialError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew_experiments.demo.child import Child, start_child
 
 KEY = FleetKey(bytes(32))

@@ -9,7 +9,7 @@ import pytest
 
 from strew.api.client import NodeClient
 from strew.content.reference import Address
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew_experiments.demo.child import start_child
 from strew_experiments.demo.fleet import open_fleet, until_node_has_links, until_tracker_knows
 

@@ -18,7 +18,7 @@ from strew.api.connection import ClientTls
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, parse_name
 from strew.errors import DeniedError
-from strew.fleet import FleetKey, Role
+from strew.fleet_key import FleetKey, Role
 from strew.security.access.readers import DOWNLOADING, derive, salt_of
 from strew.security.access.routes import ROUTES, Pass
 from strew.security.access.signing import REPLAY_NONCE, RequestKey, sign

@@ -22,7 +22,7 @@ from strew.api import gate
 from strew.api.gate import Guard
 from strew.content.reference import Address
 from strew.dashboard import assets
-from strew.fleet import FleetKey, Role
+from strew.fleet_key import FleetKey, Role
 from strew.mirrors.service import Mirrors
 from strew.security import vault as vaults
 from strew.security.access.links import link_token, session_token

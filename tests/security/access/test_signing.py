@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from strew.errors import DeniedError
-from strew.fleet import FleetKey, Role
+from strew.fleet_key import FleetKey, Role
 from strew.security.access import signing
 from strew.security.access.signing import (
     NONCE_S,

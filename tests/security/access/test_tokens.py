@@ -9,7 +9,7 @@ import pytest
 
 from strew.discovery.announce.patterns import follows
 from strew.errors import DeniedError, NotFoundError, UsageError
-from strew.fleet import TOKEN_CHARS_MAX, FleetKey, Role
+from strew.fleet_key import TOKEN_CHARS_MAX, FleetKey, Role
 from strew.security.access import tokens as tokens_module
 from strew.security.access.tokens import (
     DAY_S,

@@ -3,7 +3,7 @@
 import pytest
 
 from strew.errors import ConfigurationError, UsageError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.security.trust.keys import PublicKey, SigningKey, is_key_id, member_key
 from tests.security.trust.makers import ALICE, BOB
 

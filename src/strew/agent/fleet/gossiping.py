@@ -28,7 +28,7 @@ from strew.discovery.gossip.exchange import (
     ExchangeRequested,
 )
 from strew.errors import ProtocolError, StrewError, UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.net.datagram import DatagramPort, Kind, Label

@@ -17,7 +17,7 @@ from strew.agent.driver import Driver
 from strew.api.client import NodeClient
 from strew.discovery.announce.announcer import SPREAD_MAX_S
 from strew.errors import NotFoundError, StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.access.readers import Readers, salt_of
 from strew.security.access.tokens import Tokens

@@ -23,7 +23,7 @@ from strew.agent.packs.sending import PackedSending
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError, StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.net.limits import Buckets
 from strew.net.pacing import Pacer

@@ -26,7 +26,7 @@ from strew.agent.trust.trusting import Trusting
 from strew.api.values import EvictionReport, EvictionRequest
 from strew.discovery.announce.naming import next_version
 from strew.errors import ConfigurationError, DeniedError, UsageError, see_manual
-from strew.fleet import SECRET_BYTES, FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.logs import Logger
 from strew.node import PublishedHere
 from strew.protocol.messages import PeerId

@@ -16,7 +16,7 @@ from pathlib import Path
 from strew import clocks
 from strew.content.digest import ArtifactId
 from strew.errors import ConfigurationError, IntegrityError, StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.protocol.publication import Publication, Signature, is_withdrawn

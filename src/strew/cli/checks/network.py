@@ -25,7 +25,7 @@ from strew.client.connection import connected_to
 from strew.client.fleetkey import fleet_key
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.settings.settings import Settings
 from strew.version import rank
 

@@ -32,7 +32,7 @@ from strew.errors import (
     UsageError,
     quoted,
 )
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.security.certificates.authority import peer_of
 from strew.security.certificates.files import public_bytes
 from strew.settings.config import Configuration

@@ -55,7 +55,7 @@ from strew.client.fleetkey import KEY_FILE, serving_key
 from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
 from strew.errors import StrewError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.mirrors.service import Mirrors
 from strew.security.access.links import LINK_S, link_token, session_token
 from strew.security.key_files import PUBLISHER_FILE, publisher_key

@@ -40,7 +40,7 @@ from strew.content.manifest import Manifest
 from strew.content.paths import printable
 from strew.content.reference import Address, Link, Name, Reference
 from strew.errors import DiskError, NotFoundError, UsageError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.protocol.prefetches import image_size_in
 from strew.settings.quantity import format_size
 from strew.settings.settings import Settings

@@ -15,7 +15,7 @@ from strew.errors import (
     UnavailableError,
     UsageError,
 )
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.security.access.joining import Welcome
 from strew.security.trust_file import Policy, TrustFile, parse_anchor
 from strew.security.vault import ADMIN_FILE, read_token

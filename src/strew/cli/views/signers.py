@@ -9,7 +9,7 @@ from strew.agent.trust.trusting import Trusting
 from strew.api.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.errors import IntegrityError, NotFoundError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.protocol.publication import Publication, Signature
 from strew.security.trust.keys import KeyId, member_key
 

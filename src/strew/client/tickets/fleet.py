@@ -42,7 +42,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name
 from strew.errors import IntegrityError, NotFoundError, PeerError, UnavailableError
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
 from strew.net.listening import ALL_V4, ALL_V6
 from strew.net.paths import connected, small_socket

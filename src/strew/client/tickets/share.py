@@ -34,7 +34,7 @@ from strew.content.manifest import Manifest
 from strew.content.paths import broken_name_rule
 from strew.content.reference import LOCALHOST, Address
 from strew.errors import InputChangedError, UsageError, quoted
-from strew.fleet import SECRET_BYTES, FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.listening import ALL_V4, ALL_V6
 from strew.protocol.prefetches import is_image_address
 from strew.security.access.confinement import Confinement

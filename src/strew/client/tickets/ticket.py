@@ -28,7 +28,7 @@ import msgspec
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.reference import TICKET_PREFIX, TICKET_START, Address, is_ticket
 from strew.errors import UsageError, quoted
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.store.system.textfile import decode_text
 
 PREFIX: Final = TICKET_PREFIX

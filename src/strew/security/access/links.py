@@ -10,7 +10,7 @@ from typing import Annotated
 
 import msgspec
 
-from strew.fleet import TOKEN_CHARS_MAX, FleetKey, same_text
+from strew.fleet_key import TOKEN_CHARS_MAX, FleetKey, same_text
 
 LINK_S = 86_400.0
 """How long a printed address opens the dashboard. Lower: it has expired before someone scrolls back

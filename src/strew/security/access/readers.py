@@ -16,7 +16,7 @@ from typing import Annotated, Final
 import msgspec
 
 from strew.content.pattern import matches
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 from strew.security.access.reading import Limit
 from strew.security.access.tokens import TOKENS_MAX, Record
 

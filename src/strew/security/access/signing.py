@@ -30,7 +30,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from strew.errors import DeniedError
-from strew.fleet import LETTER, FleetKey, Role
+from strew.fleet_key import LETTER, FleetKey, Role
 from strew.security.access.tokens import id_of, verifier_of
 
 REPLAY_NONCE: Final = "Replay-Nonce"

@@ -24,7 +24,7 @@ import msgspec
 from strew.content.pattern import any_matches
 from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import DeniedError, NotFoundError, UsageError, quoted
-from strew.fleet import Role
+from strew.fleet_key import Role
 from strew.protocol.publication import PATTERN_CHARS_MAX
 
 TokenRole = Literal["publish", "admin", "read", "join"]

@@ -18,7 +18,7 @@ from cryptography.exceptions import InternalError, InvalidSignature, Unsupported
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from strew.errors import ConfigurationError, UsageError, quoted
-from strew.fleet import FleetKey
+from strew.fleet_key import FleetKey
 
 KeyId = NewType("KeyId", str)
 """16 lower case hex digits, for finding a key. Not a proof."""

@@ -9,7 +9,7 @@ from pathlib import Path
 from urllib.parse import quote
 
 from strew.content.reference import Address
-from strew.fleet import SECRET_BYTES, FleetKey
+from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.settings.settings import TRACKER_PORT
 from strew.tasks import stoppable
 from strew_experiments.demo.child import start_child

@@ -3,7 +3,7 @@
 import pytest
 
 from strew.errors import ConfigurationError
-from strew.fleet import FleetKey, Role, bearer_of
+from strew.fleet_key import FleetKey, Role, bearer_of
 from tests.discovery.announce.makers import artifact_id
 
 KEY = FleetKey(bytes(range(32)))
