@@ -16,7 +16,7 @@ from strew.content.digest import ArtifactId
 from strew.discovery.gossip.protocol import Named
 from strew.node import Remembered
 from strew.protocol.releases import number_of
-from strew.settings.command import HookCommand
+from strew.settings.hook import Hook
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 
 pytestmark = pytest.mark.virtual
@@ -113,7 +113,7 @@ async def test_a_restart_in_a_wave_does_not_go_back(tmp_path: Path, end: str) ->
 
 async def test_the_command_gets_the_tag_that_a_version_has_lost(tmp_path: Path) -> None:
     into, log = tmp_path / "into", tmp_path / "tags"
-    run = (HookCommand("*", f"echo $STREW_TAG >> {log}"),)
+    run = (Hook("*", f"echo $STREW_TAG >> {log}"),)
     async with (
         member(tmp_path / "origin") as origin,
         member(tmp_path / "node", origin, into=into, layout="releases", run=run),

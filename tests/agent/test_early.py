@@ -37,7 +37,7 @@ from strew.security.trust.keys import SigningKey
 from strew.security.trust.notice import Notice, encode_notice
 from strew.security.trust.policy import Anchor
 from strew.security.trust.signing import Signatory
-from strew.settings.command import parse_command
+from strew.settings.hook import parse_hook
 from strew.store.disk import DiskStore
 from strew.store.reuse import borrowing
 from strew.store.system.posix import no_room_error
@@ -141,7 +141,7 @@ async def test_machines_download_during_the_upload_and_install_only_by_the_name(
     tmp_path: Path, has_tracker: bool
 ) -> None:
     first, second, log = version(tmp_path, 1), version(tmp_path, 2), tmp_path / "log"
-    run = (parse_command(f"echo $STREW_TAG >> {log}"),)
+    run = (parse_hook(f"echo $STREW_TAG >> {log}"),)
     async with AsyncExitStack() as running:
         origin = await running.enter_async_context(
             serving(tmp_path / "origin") if has_tracker else member(tmp_path / "origin")

@@ -1,4 +1,4 @@
-"""The states of the command that a node runs after it installed a version."""
+"""The states of the hook that a node runs after it installed a version."""
 
 import os
 import signal
@@ -9,22 +9,22 @@ import pytest
 from structlog.testing import capture_logs
 
 from strew.agent.install import hooks
-from strew.settings.command import HookCommand
+from strew.settings.hook import Hook
 from strew.tasks import in_thread
 from tests.agent.gossiping_fleet import content, member, publish, until, write
 from tests.agent.test_holds import Stalling
 
 
 def running(into: Path, line: str) -> dict[str, Any]:
-    """The settings of a node with this command."""
-    return {"into": into, "run": (HookCommand("*:*", line),)}
+    """The settings of a node with this hook."""
+    return {"into": into, "run": (Hook("*:*", line),)}
 
 
 def ended_text(data: Path) -> str:
     return content(data / hooks.HOOKS_FILE).decode()
 
 
-async def test_a_command_that_a_signal_without_a_name_ends_has_failed(tmp_path: Path) -> None:
+async def test_a_hook_that_a_signal_without_a_name_ends_has_failed(tmp_path: Path) -> None:
     number, data = signal.SIGRTMIN + 3, tmp_path / "node"
     async with (
         member(tmp_path / "origin") as origin,
@@ -50,10 +50,10 @@ async def test_the_timeout_also_ends_a_program_that_ignores_sigterm(
         await until(lambda: not content(Path(f"/proc/{int(content(pid))}/cmdline")))
 
 
-async def test_the_command_runs_for_a_version_that_returns_after_an_interrupted_one(
+async def test_the_hook_runs_for_a_version_that_returns_after_an_interrupted_one(
     tmp_path: Path,
 ) -> None:
-    """The interrupted command may have started its own version already."""
+    """The interrupted hook may have started its own version already."""
     log, data = tmp_path / "log", tmp_path / "node"
     line = f'cat "$STREW_PATH" >> "{log}"; grep -q 1 "$STREW_PATH" || sleep 100'
     settings = running(tmp_path / "into", line)
@@ -65,12 +65,12 @@ async def test_the_command_runs_for_a_version_that_returns_after_an_interrupted_
             publish(origin, write(tmp_path / "2/app", b"2"), "app:now")
             await until(lambda: content(log) == b"12")
         publish(origin, first, "app:now")
-        (tmp_path / "into/app").unlink()  # or the command of version 2 would run again first
+        (tmp_path / "into/app").unlink()  # or the hook of version 2 would run again first
         async with member(data, origin, **settings):
             await until(lambda: content(log) == b"121")
 
 
-async def test_a_node_that_stops_ends_its_command_and_what_that_started(tmp_path: Path) -> None:
+async def test_a_node_that_stops_ends_its_hook_and_what_that_started(tmp_path: Path) -> None:
     pids = tmp_path / "pids"
     settings = running(tmp_path / "into", f'sleep 100 & echo $$ $! > "{pids}"; wait')
     async with member(tmp_path / "origin") as origin:
@@ -101,7 +101,7 @@ async def test_a_node_that_stops_during_a_timeout_ends_a_program_that_ignores_si
     await until(lambda: not content(program / "cmdline"))
 
 
-async def test_a_command_that_is_cut_short_again_and_again_has_failed(tmp_path: Path) -> None:
+async def test_a_hook_that_is_cut_short_again_and_again_has_failed(tmp_path: Path) -> None:
     """As one that restarts its own node. A new push gives it new starts."""
     log, data = tmp_path / "log", tmp_path / "node"
     settings = running(tmp_path / "into", f'printf x >> "{log}"; sleep 100')
@@ -132,7 +132,7 @@ async def test_a_failure_is_reported_by_its_cause_and_not_by_the_advice_after_it
 
 
 @pytest.mark.parametrize("is_served", [True, False])
-async def test_a_command_that_ends_while_its_version_is_replaced_leaves_no_trace(
+async def test_a_hook_that_ends_while_its_version_is_replaced_leaves_no_trace(
     tmp_path: Path, is_served: bool
 ) -> None:
     """The store has replaced the version, and the event loop has not heard of that yet. Another

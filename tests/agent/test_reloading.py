@@ -14,7 +14,7 @@ from strew.agent.process import Process
 from strew.agent.trust.trusting import trusting_of
 from strew.errors import ConfigurationError
 from strew.security.trust.policy import Anchor
-from strew.settings.command import parse_command
+from strew.settings.hook import parse_hook
 from strew.settings.timetable import parse_rate_or_timetable
 from tests.agent.gossiping_fleet import KEY, content, matching, member, publish, until, write
 from tests.agent.test_fetches import settings_in
@@ -199,7 +199,7 @@ async def test_trust_labels_and_commands_change(tmp_path: Path) -> None:
         change(node, trust=(Anchor(origin.trusting.trust.own[0]),))
         await until(lambda: releases_of(node) == [("1", "done")])
 
-        change(node, run=(parse_command(f"touch {mark}; false"),))
+        change(node, run=(parse_hook(f"touch {mark}; false"),))
         await until(lambda: releases_of(node) == [("1", "failed")])
         assert mark.exists() and node.node is not None
 
@@ -244,7 +244,7 @@ async def test_a_download_is_cancelled_when_its_key_is_no_longer_trusted(tmp_pat
 @pytest.mark.real
 async def test_a_hook_is_ended_after_a_timeout_that_was_changed_alone(tmp_path: Path) -> None:
     """The hook is another program, so this needs the real clock."""
-    into, run = tmp_path / "files", (parse_command("sleep 5"),)
+    into, run = tmp_path / "files", (parse_hook("sleep 5"),)
     async with (
         member(tmp_path / "origin") as origin,
         member(tmp_path / "node", origin, into=into, run=run) as node,

@@ -36,7 +36,7 @@ FAILED_MAX: Final = 20
 
 
 class ReleaseMachine(msgspec.Struct, frozen=True, kw_only=True):
-    """A machine whose command failed after an activation, with its last line."""
+    """A machine whose hook failed after an activation, with its last line."""
 
     id: PeerText
     address: str
@@ -46,7 +46,7 @@ class ReleaseMachine(msgspec.Struct, frozen=True, kw_only=True):
 class ReleaseWave(msgspec.Struct, frozen=True, kw_only=True):
     """The machines on which one name decides what is active. `reference` is that name, `version`
     the tag of its artifact. Of `machines`, `done`, `running` and `failed` have activated it; the
-    last two count those whose command has not succeeded."""
+    last two count those whose hook has not succeeded."""
 
     reference: ReferenceText
     wave: str

@@ -19,7 +19,7 @@ from strew.client.readiness import Readiness, Wave
 from strew.client.rollback import roll_back
 from strew.client.rollout import Rollout, require_staging
 from strew.client.text import counted
-from strew.client.wave_progress import WaveProgress, command_results, releases_of
+from strew.client.wave_progress import WaveProgress, hook_results, releases_of
 from strew.client.waves import Share, WaveRule, is_in_wave
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
@@ -218,7 +218,7 @@ class _Waves:
             wave, present.holders, request.quorum, request.max_failed
         )
         members = [node for node in present.nodes if is_in_wave(node, wave.tag)]
-        failed, done = command_results(members, self._name.name, self._artifact)
+        failed, done = hook_results(members, self._name.name, self._artifact)
         before = await rollout.history()
         record = await self._record(wave.tag, before, again=failed > 0)
         await rollout.save_activation(replace(before, trial=True), self._out)
@@ -243,7 +243,7 @@ class _Waves:
 
     async def _record(self, tag: str, history: History, *, again: bool) -> Publication:
         """The record that activates the version on a wave: that of an earlier run if it still
-        counts, else a new one. With `again` it is always new, so that failed commands run again."""
+        counts, else a new one. With `again` it is always new, so that failed hooks run again."""
         rollout = self._rollout
         known = await rollout.pointers()
         record = in_force(known, tag, self._artifact)

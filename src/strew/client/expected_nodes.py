@@ -130,7 +130,7 @@ class ExpectedNodes(Roster[ExpectedNode]):
         had_all = node.state == "waiting" and node.done_s is not None  # now it has a newer version
         is_complete = node.state == "seeding" or had_all
         expected.is_done |= is_complete and self._is_fresh(node, now)
-        expected.is_done &= node.state != "failed"  # its command runs after the download
+        expected.is_done &= node.state != "failed"  # its hook runs after the download
 
     def fail(self, peer: PeerId, why: str) -> None:
         """Count a node as failed that has the files, but could not activate them."""

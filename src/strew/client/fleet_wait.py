@@ -82,7 +82,7 @@ class FleetWait:
                 "still fetch: a tracker of an earlier build does not count those in narrower zones"
             )
         if activation is not None and not self._replaced:
-            # before the counts: a machine whose command fails does not have it
+            # before the counts: a machine whose hook fails does not have it
             self._is_activating = True
             holders = {peer for peer, machine in nodes.machines.items() if machine.is_done}
             activated = await activation.wait(holders, out)

@@ -51,7 +51,7 @@ disconnect; nodes try to reconnect every 30 s."""
 
 START_S: Final = 60.0
 """A machine that does not begin to download or to activate, has no connections, or lacks chunks
-that no node has. Commands of --run have their own timeout."""
+that no node has. Hooks of --run have their own timeout."""
 
 STALLED_S: Final = 300.0
 """Any other machine that receives nothing. Lower: one that waits for a slow origin has failed."""

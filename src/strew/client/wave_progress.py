@@ -55,7 +55,7 @@ class WaveProgress(Roster[WaveMachine]):
     """Follows the machines that are to activate a version by `record`, or by a later one.
 
     `nodes` are waited for. Other machines of the wave `tag`, which were slow or away, count from
-    when their command has ended. `withdrawn` is the highest version of the pointers that were
+    when their hook has ended. `withdrawn` is the highest version of the pointers that were
     withdrawn for this activation. Machines that were `given_up` just before get no time."""
 
     def __init__(
@@ -190,8 +190,8 @@ def releases_of(node: NodeReport, name: str) -> list[Release]:
     return [release for release in releases if release.name == name]
 
 
-def command_results(nodes: Iterable[NodeReport], name: str, artifact: str) -> tuple[int, int]:
-    """On how many machines the command of a version of NAME has failed, and on how many it has
+def hook_results(nodes: Iterable[NodeReport], name: str, artifact: str) -> tuple[int, int]:
+    """On how many machines the hook of a version of NAME has failed, and on how many it has
     succeeded."""
     states = [
         release.state

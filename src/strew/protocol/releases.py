@@ -56,7 +56,7 @@ ReleaseState = Literal["running", "done", "failed"]
 
 HOOK_FAILED = "its command "
 """How the reason of a failed node begins if it has the files, and its hook has failed. Released
-trackers and commands recognise such a reason by these words. Users see it `reworded`."""
+trackers and hooks recognise such a reason by these words. Users see it `reworded`."""
 
 LabelText = Annotated[str, msgspec.Meta(pattern=LABEL_PATTERN, max_length=64)]
 
@@ -114,7 +114,7 @@ class DeploymentChanged(Event, frozen=True, gc=False):
 
 
 def reworded(reason: str) -> str:
-    """A node's reason as users see it: a hook is called a hook, and not a command."""
+    """A node's reason as users see it: a hook is called a hook, and not a hook."""
     if reason.startswith(HOOK_FAILED):
         return f"its hook {reason.removeprefix(HOOK_FAILED)}"
     return reason

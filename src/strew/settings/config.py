@@ -294,15 +294,15 @@ def _add(layer: dict[str, _Given], path: Path, where: str, key: str, value: obje
     if known in layer:
         raise ConfigurationError(f"{origin}: set twice", hint=f"also as {layer[known].origin}")
     if setting.unit == "command":
-        value = _command_lines(value)
+        value = _hook_lines(value)
     parts = value if isinstance(value, list) and setting.many else [value]
     layer[known] = _Given(tuple(_text_of(setting, part, origin) for part in parts), origin)
 
 
-def _command_lines(value: object) -> object:
-    """A command may be a list of its words, or a table of commands by pattern of names."""
+def _hook_lines(value: object) -> object:
+    """A hook may be a list of its words, or a table of hooks by pattern of names."""
     if isinstance(value, dict):
-        lines = {pattern: _command_lines(command) for pattern, command in value.items()}
+        lines = {pattern: _hook_lines(hook) for pattern, hook in value.items()}
         return [
             f"{pattern}: {line}" if isinstance(line, str) else line
             for pattern, line in lines.items()

@@ -20,7 +20,7 @@ from strew.protocol.releases import LABELS_MAX
 from strew.security.access.tokens import parse_token
 from strew.security.trust.policy import Anchor
 from strew.security.trust_file import parse_anchor
-from strew.settings.command import HookCommand, parse_command
+from strew.settings.hook import Hook, parse_hook
 from strew.settings.networks import BACKGROUND, PACK, SITE_RATE
 from strew.settings.quantity import (
     MIB,
@@ -181,10 +181,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         ),
     ]
     run: Annotated[
-        tuple[HookCommand, ...],
+        tuple[Hook, ...],
         Setting(
             "run",
-            parse_command,
+            parse_hook,
             "hook: a program to run after a new version was installed; it gets "
             "STREW_NAME, STREW_TAG, STREW_PATH, STREW_ARTIFACT and STREW_PREVIOUS",
             unit="command",

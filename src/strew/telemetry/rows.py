@@ -167,7 +167,7 @@ class Row:
             return self.state
         if not self.follows or self.left_s is None or now - self.left_s > LEFT_COUNTED_S:
             return None
-        if self.left_as == "seeding":  # all chunks are not enough: its command may not have ended
+        if self.left_as == "seeding":  # all chunks are not enough: its hook may not have ended
             return "seeding"
         if superseded(self):
             return None

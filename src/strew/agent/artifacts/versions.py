@@ -9,7 +9,7 @@ that were in use successfully. Whatever the settings are, these versions are kep
     the one to which `strew rollback` leads, and the last earlier one that has succeeded, if a
         version was ever activated or `keep` is 2 or more
     those that undoing the rollout of an activated version needs, until that has proved itself
-    the last one whose command succeeded, or that was installed where no command is set
+    the last one whose hook succeeded, or that was installed where no hook is set
 
 A version that is published or activated again counts as newest.
 """
@@ -126,7 +126,7 @@ class Versions:
         return {version.artifact for versions in self._by_name.values() for version in versions}
 
     def succeeded(self, name: str, artifact: str) -> None:
-        """A version of a NAME is in use somewhere, and its command succeeded if there is one."""
+        """A version of a NAME is in use somewhere, and its hook succeeded if there is one."""
         good = self._good.setdefault(name, set())
         if artifact not in good:
             good.add(artifact)

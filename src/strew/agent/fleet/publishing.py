@@ -125,7 +125,7 @@ class GossipPublisher:
 
     def give_name(self, reference: str, manifest: Manifest, upload_s: float = 0.0) -> Publication:
         """Sign and spread a record. A name that is published again gets a new one: nodes then run a
-        failed command again, and keep this version as the newest. For `upload_s` see
+        failed hook again, and keep this version as the newest. For `upload_s` see
         PublishRequest."""
         signatory, now_s = self._trusting.signatory, clocks.unix_s()
         draft = self._draft(reference, manifest, now_s)

@@ -225,7 +225,7 @@ class Follower:
             return False
         replaced = self._hooks.at(publication.name)
         if replaced is not None and replaced != publication.artifact:
-            self._swarms.withdraw_report(replaced)  # of its command, or of edited files
+            self._swarms.withdraw_report(replaced)  # of its hook, or of edited files
         named = self._names.index().of_artifact(publication.artifact)
         version = version_in(name_of(publication.reference), named) or publication
         pushed = [

@@ -1,21 +1,21 @@
-"""Runs the command of this node's settings after a new version of a followed name was installed.
+"""Runs the hook of this node's settings after a new version of a followed name was installed.
 
 What is run comes from the settings alone, never from the network. Each place, the file or NAME that
 versions replace, is in one of these states:
 
     state     entered when                                   left when
-    waiting   a version is in place whose command has not    no other command of this NAME runs:
+    waiting   a version is in place whose hook has not       no other hook of this NAME runs:
               ended                                          running
-    running   its turn has come                              the command ends: done or failed; the
+    running   its turn has come                              the hook ends: done or failed; the
                                                              process is stopped: waiting
-    done      the command succeeded                          another version is in place: waiting
+    done      the hook succeeded                             another version is in place: waiting
     failed    it returned another code than 0, was ended     the same version is pushed or activated
               by a signal or the timeout, cannot be run, or  again, or another one is in place:
               was cut short STARTS_MAX times                 waiting
 
-The last command that ended is saved for each place. So a restart continues in the same state, and a
-command that was running then runs again; if the version before is back by then, its command runs.
-Nothing else runs a failed command again. Starts are counted on disk, because a command that
+The last hook that ended is saved for each place. So a restart continues in the same state, and a
+hook that was running then runs again; if the version before is back by then, its hook runs.
+Nothing else runs a failed hook again. Starts are counted on disk, because a hook that
 restarts its own node never ends.
 """
 
@@ -54,7 +54,7 @@ from strew.protocol.releases import (
     ReleaseState,
     reworded,
 )
-from strew.settings.command import SHELL, HookCommand, command_for
+from strew.settings.hook import SHELL, Hook, hook_for
 from strew.settings.settings import Settings
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
@@ -63,8 +63,8 @@ HOOKS_FILE = "hooks.json"
 STARTS_FILE = "hook-starts.json"
 
 STARTS_MAX = 2
-"""How often a command is started without ending. Lower: one power cut makes it fail; higher: a
-command that restarts its node does so more often."""
+"""How often a hook is started without ending. Lower: one power cut makes it fail; higher: a
+hook that restarts its node does so more often."""
 
 OUTPUT_BYTES_MAX = 16 << 10
 """The end of the output that is written to the log."""
@@ -77,7 +77,7 @@ REPORT_WITHIN_S = 0.2
 machines busy that have not switched yet; higher: 'strew activate' ends later."""
 
 STOP_WITHIN_S = 5.0
-"""Time between SIGTERM and SIGKILL for a command that takes too long."""
+"""Time between SIGTERM and SIGKILL for a hook that takes too long."""
 
 STOP_CHECK_S = 0.05
 
@@ -88,9 +88,9 @@ _log = Logger(__name__)
 
 
 class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The last command that ended at a place. `problem` is empty if it succeeded, `line` is the
+    """The last hook that ended at a place. `problem` is empty if it succeeded, `line` is the
     gist of its output. `version` and `published_s` are those of the record for which it ran; 0 if
-    an earlier release saved this. `is_outdated`: the command of another version has begun since."""
+    an earlier release saved this. `is_outdated`: the hook of another version has begun since."""
 
     artifact: ArtifactText
     problem: str = ""
@@ -100,7 +100,7 @@ class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
     is_outdated: bool = False
 
     def is_over(self, record: Publication) -> bool:
-        """Whether no command has to run for this record: it succeeded for the artifact, or failed
+        """Whether no hook has to run for this record: it succeeded for the artifact, or failed
         and nobody has pushed or activated that again since. A tracker that only renews signatures
         keeps the time of publication."""
         if self.artifact != record.artifact or self.is_outdated:
@@ -110,7 +110,7 @@ class Ended(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Started(msgspec.Struct, frozen=True):
-    """A command that was started `times` times and has not ended. `result` is what is reported if
+    """A hook that was started `times` times and has not ended. `result` is what is reported if
     it is not started again."""
 
     result: Ended
@@ -119,8 +119,8 @@ class Started(msgspec.Struct, frozen=True):
 
 class Installed(NamedTuple):
     """A version in its place. `name` is that of the version, `record` the newest that puts it
-    there, `pushed` the one for which the command runs. `notes` are the store's messages about it:
-    the store may have replaced the version by the time its command ends."""
+    there, `pushed` the one for which the hook runs. `notes` are the store's messages about it:
+    the store may have replaced the version by the time its hook ends."""
 
     name: Name
     record: Publication
@@ -134,8 +134,8 @@ class Installed(NamedTuple):
 
 
 class Hooks:
-    """Runs the user's command for each installed version, at most one at a time for each NAME. It
-    reports to the fleet what is installed, also without commands, and how each command ended.
+    """Runs the user's hook for each installed version, at most one at a time for each NAME. It
+    reports to the fleet what is installed, also without hooks, and how each hook ended.
     `notes` gives the store's messages about an installed artifact."""
 
     def __init__(
@@ -145,7 +145,7 @@ class Hooks:
         metrics: AgentMetrics,
         notes: Callable[[ArtifactId], tuple[str, ...]],
     ) -> None:
-        self._commands: tuple[HookCommand, ...] = settings.run
+        self._hooks: tuple[Hook, ...] = settings.run
         self._timeout_s = settings.run_timeout_s
         path = settings.data / HOOKS_FILE if settings.data is not None else None
         self._file = SavedFile(path, dict[str, Ended])
@@ -155,40 +155,40 @@ class Hooks:
         self._metrics = metrics
         self._notes = notes
         self.on_success: Callable[[str, ArtifactId], None] = lambda name, artifact: None
-        """Called with NAME and version when a command succeeded, or none is set."""
+        """Called with NAME and version when a hook succeeded, or none is set."""
         self.deployment = Deployment(layout=settings.layout, labels=settings.label)
         self._releases: dict[str, Release] = {}
         """By place, the last one last."""
         self._installed: dict[str, Installed] = {}
         """What each place has."""
         self._due: dict[str, Installed] = {}
-        """By place, what is installed and whose command has not ended."""
+        """By place, what is installed and whose hook has not ended."""
         self._running: set[str] = set()
         self._withdrawn: set[str] = set()
-        """Places that were forgotten while their command ran. Its end must not count for a file
+        """Places that were forgotten while their hook ran. Its end must not count for a file
         that comes back."""
         self._turns: dict[str, asyncio.Lock] = {}
         """By NAME: it may have several places."""
         self._reports_soon = False
         self._ended: dict[str, Ended] = {}
-        if self._commands:
+        if self._hooks:
             self._ended = self._file.load() or {}
-        metrics.commands_failed.set_function(self._count_failed)
+        metrics.hooks_failed.set_function(self._count_failed)
 
     def apply(self, settings: Settings) -> None:
-        """Take over new commands and labels. As after a restart, a command runs for each installed
+        """Take over new hooks and labels. As after a restart, a hook runs for each installed
         version for which none has ended."""
         self._timeout_s = settings.run_timeout_s
         if settings.follow or settings.label != self.deployment.labels:
             self.deployment = msgspec.structs.replace(self.deployment, labels=settings.label)
             self._driver.tell(DeploymentChanged(self.deployment, urgent=True))
-        if settings.run == self._commands:
+        if settings.run == self._hooks:
             return
-        if not (self._commands or self._ended):
+        if not (self._hooks or self._ended):
             self._ended = self._file.load() or {}
-        self._commands = settings.run
+        self._hooks = settings.run
         for place, (name, record, path, pushed, _) in list(self._installed.items()):
-            if self._releases[place].state == "failed" and not command_for(settings.run, str(name)):
+            if self._releases[place].state == "failed" and not hook_for(settings.run, str(name)):
                 self._tell(record, "seeding", "")
             self.installed(place, name, record, path, pushed=pushed, urgent=True)
 
@@ -207,14 +207,14 @@ class Hooks:
         pushed: Publication | None = None,
         urgent: bool = False,
     ) -> bool:
-        """A version is in place: run the command for it, unless one has ended for it already.
+        """A version is in place: run the hook for it, unless one has ended for it already.
         `pushed`: see Installed; by default it is `record`.
 
         Returns whether this reports the state of the artifact to the fleet. If not, `urgent` says
         whether to report at once that it is installed."""
         installed = Installed(name, record, path, pushed or record, self._notes(record.artifact))
         self._installed[place] = installed
-        if not command_for(self._commands, str(name)):
+        if not hook_for(self._hooks, str(name)):
             self.on_success(name.name, installed.artifact)
             self._report(place, installed, "done", urgent=urgent)
             return False
@@ -243,8 +243,8 @@ class Hooks:
         return True
 
     def pushed(self, place: str, record: Publication) -> None:
-        """A name was published. If its version is in place already and its command has failed, the
-        command runs again."""
+        """A name was published. If its version is in place already and its hook has failed, the
+        hook runs again."""
         installed = self._installed.get(place)
         if (
             installed is not None
@@ -259,7 +259,7 @@ class Hooks:
         self._report(place, Installed(name, record, Path(), record), "failed", reason, urgent=True)
 
     async def _run(self, place: str) -> None:
-        """Run the command for what is at a place, and again if that was replaced, or pushed again
+        """Run the hook for what is at a place, and again if that was replaced, or pushed again
         after a failure, meanwhile."""
         try:
             while (waiting := self._due.get(place)) is not None:
@@ -273,7 +273,7 @@ class Hooks:
                     self._ended[place] = ended
                 self._started.pop(place, None)
                 await in_thread(self._save_end)
-                self._metrics.command_ended("failed" if ended.problem else "done")
+                self._metrics.hook_ended("failed" if ended.problem else "done")
                 now = self._due.get(place)
                 if now is not None and place not in self._withdrawn and ended.is_over(now.pushed):
                     del self._due[place]
@@ -285,7 +285,7 @@ class Hooks:
             self._withdrawn.discard(place)
 
     async def _count_start(self, place: str, installed: Installed) -> Ended | None:
-        """Save that a command starts. Returns its failure instead if it was cut short too often."""
+        """Save that a hook starts. Returns its failure instead if it was cut short too often."""
         started, times = self._started.get(place), 0
         if started is not None and started.result.is_over(installed.pushed):
             times = started.times
@@ -303,7 +303,7 @@ class Hooks:
         return None
 
     def _save_end(self) -> None:
-        """Save that a command has ended. Its starts count until that is on disk."""
+        """Save that a hook has ended. Its starts count until that is on disk."""
         if self._file.save(self._ended):
             self._starts_file.save(self._started)
 
@@ -326,11 +326,11 @@ class Hooks:
                 self._withdrawn.add(place)
 
     def _count_failed(self) -> int:
-        """For how many places the last command failed."""
-        return sum(bool(ended.problem) for ended in self._ended.values()) if self._commands else 0
+        """For how many places the last hook failed."""
+        return sum(bool(ended.problem) for ended in self._ended.values()) if self._hooks else 0
 
     def _finish(self, place: str, installed: Installed, ended: Ended) -> None:
-        """Report the result of a command."""
+        """Report the result of a hook."""
         if ended.problem:
             self._report(place, installed, "failed", reworded(_failure_text(ended)))
             self._tell(installed.record, "failed", _failure_text(ended))
@@ -341,7 +341,7 @@ class Hooks:
         self._tell(installed.record, "seeding", "; ".join(filter(None, notes)))
 
     def _report_replaced(self, installed: Installed, ended: Ended) -> None:
-        """Report the result of a command whose version was replaced while it ran."""
+        """Report the result of a hook whose version was replaced while it ran."""
         release = _release(installed, "failed" if ended.problem else "done")
         others = [
             other
@@ -391,9 +391,9 @@ class Hooks:
         self._driver.tell(DeploymentChanged(self.deployment, urgent=True))
 
     async def _execute(self, place: str, installed: Installed) -> Ended:
-        """Run one command to its end, or end it after the timeout. When this is cancelled, the
-        command is ended too."""
-        command = command_for(self._commands, str(installed.name))
+        """Run one hook to its end, or end it after the timeout. When this is cancelled, the
+        hook is ended too."""
+        hook = hook_for(self._hooks, str(installed.name))
         before = self._ended.get(place)
         if before is not None and before.artifact != installed.artifact:
             self._ended[place] = msgspec.structs.replace(before, is_outdated=True)
@@ -405,7 +405,7 @@ class Hooks:
             "STREW_ARTIFACT": installed.artifact,
             "STREW_PREVIOUS": before.artifact if before is not None else "",
         }
-        fields = {"reference": str(installed.name), "command": command}
+        fields = {"reference": str(installed.name), "command": hook}
         _log.info("command started", **fields)
         lines: list[str] = []
         try:
@@ -414,7 +414,7 @@ class Hooks:
                 process = await asyncio.create_subprocess_exec(
                     SHELL,
                     "-c",
-                    command,
+                    hook,
                     stdin=asyncio.subprocess.DEVNULL,
                     stdout=output,
                     stderr=output,
@@ -436,8 +436,8 @@ class Hooks:
         return ended
 
     async def _wait(self, process: asyncio.subprocess.Process) -> str:
-        """Wait for a command, and return its problem, if it has one. After a timeout or a
-        cancellation, the command and all that it started are ended."""
+        """Wait for a hook, and return its problem, if it has one. After a timeout or a
+        cancellation, the hook and all that it started are ended."""
         code: int | None = None
         try:
             async with asyncio.timeout(self._timeout_s):
@@ -476,20 +476,20 @@ def _for_record(ended: Ended, record: Publication) -> Ended:
 
 
 def _failure_text(ended: Ended) -> str:
-    """The result of a command in one line."""
+    """The result of a hook in one line."""
     if not ended.problem:
         return ended.line
     return HOOK_FAILED + ended.problem + (f": {ended.line}" if ended.line else "")
 
 
 def _gist(lines: list[str], *, has_failed: bool) -> str:
-    """The last line of a command's output; after a failure, the last that may name the cause."""
+    """The last line of a hook's output; after a failure, the last that may name the cause."""
     causes = [line for line in lines if not (has_failed and _POINTS_ELSEWHERE.match(line))]
     return (causes or lines or [""])[-1]
 
 
 def _signal(process: asyncio.subprocess.Process, number: int) -> bool:
-    """Send a signal to a command and all that it started. Returns False if none of these processes
+    """Send a signal to a hook and all that it started. Returns False if none of these processes
     is left, or only those of other users, as after sudo."""
     try:
         os.killpg(process.pid, number)
@@ -506,8 +506,8 @@ def _signal_name(number: int) -> str:
 
 
 def _last_lines(output: IO[bytes]) -> list[str]:
-    """The end of what a command printed, without empty lines."""
-    fd = output.fileno()  # whose position belongs to the command, and to what it left running
+    """The end of what a hook printed, without empty lines."""
+    fd = output.fileno()  # whose position belongs to the hook, and to what it left running
     start = max(0, os.fstat(fd).st_size - OUTPUT_BYTES_MAX)
     text = os.pread(fd, OUTPUT_BYTES_MAX, start).decode(errors="replace")
     return [line.rstrip() for line in text.splitlines() if line.strip()]

@@ -107,15 +107,15 @@ class AgentMetrics:
         )
         for kind in get_args(RefusalKind):
             self._refused_names.labels(kind)
-        self._commands = Counter(
+        self._hooks_ended = Counter(
             "strew_commands_ended",
             "Hooks that ended after an installation, by result",
             ["result"],
             registry=registry,
         )
         for result in ("done", "failed"):
-            self._commands.labels(result)
-        self.commands_failed = Gauge(
+            self._hooks_ended.labels(result)
+        self.hooks_failed = Gauge(
             "strew_commands_failed",
             "Installed names whose last hook failed",
             registry=registry,
@@ -183,9 +183,9 @@ class AgentMetrics:
         strew.security.trust.policy.Refusal."""
         self._refused_names.labels(kind).inc()
 
-    def command_ended(self, result: str) -> None:
-        """Count a command that ended after an installation."""
-        self._commands.labels(result).inc()
+    def hook_ended(self, result: str) -> None:
+        """Count a hook that ended after an installation."""
+        self._hooks_ended.labels(result).inc()
 
     def transfer_ended(self, transfer: Transfer) -> None:
         """Count a fetch that ended."""

@@ -129,7 +129,7 @@ def version_to_sign(
 
 def publish(event: PublishAsked, view: RegistryView, now: float, signatory: Signer) -> Decision:
     """Decide on a PublishAsked. The same artifact under the same name again is a new version, too:
-    nodes run its command again, and it becomes the current one."""
+    nodes run its hook again, and it becomes the current one."""
     facts = view.facts(event.artifact)
     if facts is None:
         return Decision(_unknown(event.artifact))

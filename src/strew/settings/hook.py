@@ -1,4 +1,4 @@
-"""Commands that a node runs after it installed a new version, from its own settings."""
+"""Hooks that a node runs after it installed a new version, from its own settings."""
 
 import re
 from typing import NamedTuple
@@ -8,7 +8,7 @@ from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import UsageError, quoted
 
 _WITH_PATTERN = re.compile(r"([^\s:]+(?::[^\s:]+)?):\s+(\S.*)", re.DOTALL)
-"""`app:*: systemctl reload app`: a pattern of names, then its command."""
+"""`app:*: systemctl reload app`: a pattern of names, then a command line."""
 
 
 SHELL = "/bin/sh"
@@ -17,7 +17,7 @@ _PLACE = re.compile(r"^\S*sh: (-c: )?(line )?[0-9]+: (syntax error: )?", re.IGNO
 """What a shell puts before an error."""
 
 
-class HookCommand(NamedTuple):
+class Hook(NamedTuple):
     """A command line for the shell, and the pattern of the names it is for."""
 
     pattern: str
@@ -27,7 +27,7 @@ class HookCommand(NamedTuple):
         return self.line if self.pattern == "*:*" else f"{self.pattern}: {self.line}"
 
 
-def parse_command(text: str) -> HookCommand:
+def parse_hook(text: str) -> Hook:
     """A command line for all followed names, or `PATTERN: LINE` for some. Raises UsageError."""
     found = _WITH_PATTERN.fullmatch(text)
     pattern, line = found.groups() if found is not None else ("*", text)
@@ -37,13 +37,13 @@ def parse_command(text: str) -> HookCommand:
     wrong = _syntax_error(line)
     if wrong:
         raise UsageError(f"{quoted(text)} is not a valid hook: {wrong}", hint=hint)
-    return HookCommand(parse_pattern(pattern), line)
+    return Hook(parse_pattern(pattern), line)
 
 
-def command_for(commands: tuple[HookCommand, ...], reference: str) -> str:
+def hook_for(hooks: tuple[Hook, ...], reference: str) -> str:
     """The command line for a name; empty if there is none. The first pattern that matches
     counts."""
-    return next((command.line for command in commands if matches(command.pattern, reference)), "")
+    return next((hook.line for hook in hooks if matches(hook.pattern, reference)), "")
 
 
 def _syntax_error(line: str) -> str:

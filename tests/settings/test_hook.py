@@ -1,30 +1,30 @@
-"""Commands in the settings of a node: on the command line, as a list of words, and by name."""
+"""Hooks in the settings of a node: on the command line, as a list of words, and by name."""
 
 from pathlib import Path
 
 import pytest
 
 from strew.errors import ConfigurationError, UsageError
-from strew.settings.command import command_for, parse_command
 from strew.settings.config import load
+from strew.settings.hook import hook_for, parse_hook
 
 
-def test_a_command_is_for_all_names_or_for_some() -> None:
-    commands = (parse_command("web:*: systemctl reload web"), parse_command("date > /tmp/a:b"))
-    assert command_for(commands, "web:1.0") == "systemctl reload web"
-    assert command_for(commands, "app:1.0") == "date > /tmp/a:b"
-    assert command_for(commands[:1], "app:1.0") == ""
+def test_a_hook_is_for_all_names_or_for_some() -> None:
+    hooks = (parse_hook("web:*: systemctl reload web"), parse_hook("date > /tmp/a:b"))
+    assert hook_for(hooks, "web:1.0") == "systemctl reload web"
+    assert hook_for(hooks, "app:1.0") == "date > /tmp/a:b"
+    assert hook_for(hooks[:1], "app:1.0") == ""
 
 
 @pytest.mark.parametrize("text", ["app:*: reload  # don't wait", "cat <<E\nit's\nE"])
 def test_a_line_is_taken_as_the_shell_takes_it(text: str) -> None:
-    assert text.endswith(parse_command(text).line)
+    assert text.endswith(parse_hook(text).line)
 
 
 @pytest.mark.parametrize("text", ["", "  ", "echo 'it", "a b:c: d'"])
 def test_what_no_shell_would_run_is_refused(text: str) -> None:
     with pytest.raises(UsageError):
-        parse_command(text)
+        parse_hook(text)
 
 
 @pytest.mark.parametrize(
@@ -49,7 +49,7 @@ def test_the_file_takes_a_line_a_list_or_a_table(
     assert [command.line for command in found] == lines
 
 
-def test_what_is_no_command_is_refused(tmp_path: Path) -> None:
+def test_what_is_no_hook_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "config.toml"
     for written in ("run = 5.5e400", "run = [true]", "run = [['a']]", "run = {app = {b = 1}}"):
         file.write_text(written)
