@@ -19,7 +19,7 @@ from strew.library import file, operations
 from strew.library.calls import Operation, awaitable
 from strew.library.file import AsyncFile, File
 from strew.library.options import Options, StrPath
-from strew.library.sharing import share, sharing
+from strew.library.tickets import share, sharing
 
 __all__ = [
     "AsyncFile",

@@ -2,8 +2,8 @@
 
 from strew.library import file, operations
 from strew.library.calls import blocking
-from strew.library.sharing import share as share
-from strew.library.sharing import sharing as sharing
+from strew.library.tickets import share as share
+from strew.library.tickets import sharing as sharing
 
 activate = blocking(operations.activate)
 get = blocking(operations.get)

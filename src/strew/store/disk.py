@@ -58,8 +58,8 @@ from strew.store.system.private import (
 from strew.store.system.room import KeepFree, Room
 from strew.store.target import hidden, parts, repair, shape, swap, user_files
 from strew.store.target.changes import Changes
+from strew.store.target.hard_links import FileLinker
 from strew.store.target.mark import Mark
-from strew.store.target.sharing import FileLinker
 from strew.store.values import ChunkWriter, Kind, ProgressCallback, StoredArtifact
 
 
@@ -752,12 +752,12 @@ class DiskStore:
         else:
             durable = kind == "held" and not manifest.is_provisional
             catalogue.manifest_files.add(manifest, durable=durable)
-        sharing = self._sharing_for(manifest, root, kind)
-        with contextlib.nullcontext() if sharing is None else contextlib.closing(sharing):
-            is_old_in_place = sharing is not None and sharing.is_old_in_place()
+        linker = self._linker_for(manifest, root, kind)
+        with contextlib.nullcontext() if linker is None else contextlib.closing(linker):
+            is_old_in_place = linker is not None and linker.is_old_in_place()
             if not is_old_in_place and self._adopt(manifest, root, kind):
                 return None
-            if conversion is not None and (moved := conversion.move(root, kind, sharing)):
+            if conversion is not None and (moved := conversion.move(root, kind, linker)):
                 return moved
             row = catalogue.index.get(artifact)
             if row is not None and row.state == "partial" and row.root != root:
@@ -768,13 +768,13 @@ class DiskStore:
             if manifest.is_provisional:  # first: no later download would find its `.part`
                 catalogue.save_download(manifest, kind, root)
             try:
-                return catalogue.open_part(manifest, root, kind, sharing)
+                return catalogue.open_part(manifest, root, kind, linker)
             except DiskError:  # perhaps no space, which abandoned downloads may occupy
                 if not catalogue.drop_replaced(root, artifact):
                     raise
-                return catalogue.open_part(manifest, root, kind, sharing)
+                return catalogue.open_part(manifest, root, kind, linker)
 
-    def _sharing_for(self, manifest: Manifest, root: str, kind: Kind) -> FileLinker | None:
+    def _linker_for(self, manifest: Manifest, root: str, kind: Kind) -> FileLinker | None:
         """Share files with the version that is replaced, or with the last of that name in the
         store."""
         if not manifest.is_tree or manifest.is_provisional or self._catalogue.is_in_cache(root):

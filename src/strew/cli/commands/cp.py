@@ -21,7 +21,7 @@ from strew.cli.inputs.flags import (
     flag,
 )
 from strew.cli.inputs.merging import CAREFULLY, MergeFlags, switch
-from strew.cli.inputs.sharing import AS_IT_IS, SOURCE, ShareFlags
+from strew.cli.inputs.share_flags import AS_IT_IS, SOURCE, ShareFlags
 from strew.cli.signals import end_with_terminal, interruptible
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output

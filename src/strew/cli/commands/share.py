@@ -6,7 +6,7 @@ from typing import Annotated
 
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import ClientFlags, ConfigFlags, RateFlags, configuration
-from strew.cli.inputs.sharing import AS_IT_IS, SOURCE, ShareFlags
+from strew.cli.inputs.share_flags import AS_IT_IS, SOURCE, ShareFlags
 from strew.cli.signals import EXIT_BY_SIGNAL, end_with_terminal, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output

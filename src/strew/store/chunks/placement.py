@@ -75,7 +75,7 @@ class Placement:
         self.root = root
         self.is_tree = is_tree
         self.shared: array[int] | None = None
-        """Signatures of the files that it shares with another version, see `Sharing`."""
+        """Signatures of the files that it shares with another version, see `Linker`."""
         self.awaited: bytearray | None = None
         """1 for each file of a `.part` that is created when its content comes."""
         self.loans: Loans | None = None

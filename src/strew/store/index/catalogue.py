@@ -47,8 +47,8 @@ from strew.store.system.private import name_of
 from strew.store.system.room import Room
 from strew.store.target import hidden, parts
 from strew.store.target.deletion import Deletion
+from strew.store.target.hard_links import Linker
 from strew.store.target.leftovers import Leftovers
-from strew.store.target.sharing import Sharing
 from strew.store.values import Kind, StoredArtifact
 
 OPEN_CACHED_MAX = 1024
@@ -137,7 +137,7 @@ class Catalogue:
         return copy
 
     def open_part(
-        self, manifest: Manifest, root: str, kind: Kind, sharing: Sharing | None = None
+        self, manifest: Manifest, root: str, kind: Kind, linker: Linker | None = None
     ) -> LocalCopy:
         """Open or resume a `.part`; it is not recorded yet. Chunks claimed by an earlier run are
         verified first, those of files that are shared were."""
@@ -147,9 +147,9 @@ class Catalogue:
                 if (earlier := Loans.load(root, manifest)) is not None:
                     earlier.delete_table()
         part = parts.open_part(
-            self.pool, self.room, manifest, root, sharing, is_cached=self.is_in_cache(root)
+            self.pool, self.room, manifest, root, linker, is_cached=self.is_in_cache(root)
         )
-        return self.open_download(manifest, part, root, kind, sharing)
+        return self.open_download(manifest, part, root, kind, linker)
 
     def open_download(
         self,
@@ -157,16 +157,16 @@ class Catalogue:
         part: parts.Part,
         root: str,
         kind: Kind,
-        sharing: Sharing | None,
+        linker: Linker | None,
         verified: Iterable[int] = (),
     ) -> LocalCopy:
         """The copy in an open `.part`. `verified`: chunks that the caller has compared there."""
         copy = self._open(manifest, part.placement, root, kind, CopyState.FILLING)
         copy.claims, copy.part_inode = part.claims, part.inode
-        if sharing is not None:
-            part.placement.shared = sharing.signatures
-            copy.shares_with = sharing.old_artifact
-            copy.have.update(sharing.chunks())
+        if linker is not None:
+            part.placement.shared = linker.signatures
+            copy.shares_with = linker.old_artifact
+            copy.have.update(linker.chunks())
         copy.have.update(verified := list(verified))
         with contextlib.suppress(OSError):  # a full disk: only the next process would miss them
             for index in verified:

@@ -31,7 +31,7 @@ from strew.store.system.linking import have_same_content
 from strew.store.system.posix import as_disk_errors
 from strew.store.system.room import KeepFree
 from strew.store.target import leftovers, parts, repair
-from strew.store.target.sharing import Sharing, chunks_without, link_same
+from strew.store.target.hard_links import Linker, chunks_without, link_same
 from strew.store.values import Kind
 
 
@@ -140,11 +140,11 @@ class MergingStore(DiskStore):
             raise messages.with_way_on(error, plan) from None
 
     def _open_part(self, survey: Survey) -> LocalCopy:
-        manifest, sharing = survey.manifest, None
+        manifest, linker = survey.manifest, None
         if manifest.is_tree and any(survey.contents):
-            sharing = _Linker(survey)
+            linker = _SurveyLinker(survey)
         try:
-            return self._catalogue.open_part(manifest, self._place.anchor, "installed", sharing)
+            return self._catalogue.open_part(manifest, self._place.anchor, "installed", linker)
         finally:
             survey.placement.close_files()
 
@@ -196,7 +196,7 @@ class MergingStore(DiskStore):
         return any(not kind_at(part) for part in found)
 
 
-class _Linker(Sharing):
+class _SurveyLinker(Linker):
     """Links the files of a target that may have the right content into a `.part`."""
 
     old_artifact = None

@@ -18,7 +18,7 @@ from strew.store.chunks.states import CopyState
 from strew.store.index import collection
 from strew.store.index.catalogue import Catalogue
 from strew.store.target import parts
-from strew.store.target.sharing import Sharing
+from strew.store.target.hard_links import Linker
 from strew.store.values import Kind
 
 
@@ -57,7 +57,7 @@ class Conversion:
             return written
         return [index for index, good in compare(provisional.placement, final, written) if good]
 
-    def move(self, root: str, kind: Kind, sharing: Sharing | None) -> LocalCopy | None:
+    def move(self, root: str, kind: Kind, linker: Linker | None) -> LocalCopy | None:
         """Make the provisional `.part` that of a download to `root`; None if it cannot be. Raises
         OSError if the moved `.part` cannot be opened."""
         catalogue, provisional, final = self._catalogue, self._provisional, self._final
@@ -71,8 +71,8 @@ class Conversion:
         if not parts.move_part(provisional, root, final.id):
             return None
         self.is_moved = True
-        part = parts.take_over(catalogue.pool, provisional, final, root, sharing)
-        return catalogue.open_download(final, part, root, kind, sharing, self._verified)
+        part = parts.take_over(catalogue.pool, provisional, final, root, linker)
+        return catalogue.open_download(final, part, root, kind, linker, self._verified)
 
     def release_space(self) -> None:
         """Give up the space for the provisional artifact's missing chunks, which never come."""

@@ -40,8 +40,8 @@ from strew.store.system.posix import (
 )
 from strew.store.system.room import Room
 from strew.store.target import hidden, shape
+from strew.store.target.hard_links import Linker
 from strew.store.target.mark import Mark
-from strew.store.target.sharing import Sharing
 
 _OWNER_FILE = 0o600
 
@@ -70,11 +70,11 @@ def open_part(
     room: Room,
     manifest: Manifest,
     root: str,
-    sharing: Sharing | None = None,
+    linker: Linker | None = None,
     *,
     is_cached: bool = False,
 ) -> Part:
-    """Create or resume the `.part` of a download to `root`, with the files of `sharing`. A file
+    """Create or resume the `.part` of a download to `root`, with the files of `linker`. A file
     that `is_cached` takes its space at once also in memory, because many are admitted by what is
     free.
 
@@ -86,7 +86,7 @@ def open_part(
     awaited = placement.awaited = bytearray(len(manifest.entries)) if manifest.is_tree else None
 
     def is_written(index: int) -> bool:
-        return sharing is None or not sharing.expects(index) or bool(awaited and awaited[index])
+        return linker is None or not linker.expects(index) or bool(awaited and awaited[index])
 
     fresh = True
     try:
@@ -98,9 +98,9 @@ def open_part(
             )
             with placement.admitting(manifest, is_written, is_new=fresh):
                 if fresh:
-                    shared_bytes = sharing.size_bytes if sharing is not None else 0
+                    shared_bytes = linker.size_bytes if linker is not None else 0
                     _require_room(root, manifest.size_bytes - shared_bytes)
-                loaded = _open_in(folder_fd, name, claims, manifest, sharing, awaited, is_cached)
+                loaded = _open_in(folder_fd, name, claims, manifest, linker, awaited, is_cached)
                 on_error.callback(loaded[1].close)
             on_error.pop_all()
     except BlockingIOError:
@@ -148,9 +148,9 @@ def move_part(download: LocalCopy, root: str, artifact: ArtifactId) -> bool:
 
 
 def take_over(
-    pool: FilePool, moved: LocalCopy, manifest: Manifest, root: str, sharing: Sharing | None
+    pool: FilePool, moved: LocalCopy, manifest: Manifest, root: str, linker: Linker | None
 ) -> Part:
-    """Open a `.part` after `move_part`, and replace files by those of `sharing`. Its list of chunks
+    """Open a `.part` after `move_part`, and replace files by those of `linker`. Its list of chunks
     is created last: a folder without one is begun anew. Raises OSError if the `.part` cannot be
     changed."""
     placement = Placement(pool, moved.placement.root, manifest.is_tree)
@@ -158,14 +158,14 @@ def take_over(
     placement.promise, moved.placement.promise = moved.placement.promise, None
 
     def has_file(index: int, entry: Entry, parent_fd: int) -> bool:
-        assert sharing is not None and awaited is not None
-        if sharing.link(index, entry, parent_fd, replaces=True):
+        assert linker is not None and awaited is not None
+        if linker.link(index, entry, parent_fd, replaces=True):
             awaited[index] = 0
         return True
 
     count = manifest.chunk_count
     with folder_of(placement.root) as (folder_fd, name):
-        if sharing is not None:
+        if linker is not None:
             with opened_folder(folder_fd, name) as root_fd:
                 shape.create_files(root_fd, manifest, has_file)
         claims = ClaimList.create(
@@ -209,7 +209,7 @@ def _open_in(
     name: str,
     claims: str,
     manifest: Manifest,
-    sharing: Sharing | None,
+    linker: Linker | None,
     awaited: bytearray | None,
     is_cached: bool,
 ) -> tuple[int, ClaimList, bytes]:
@@ -229,7 +229,7 @@ def _open_in(
             inode, _, resumed = _make_tree(folder_fd, name, manifest)
 
         def has_file(index: int, entry: Entry, parent_fd: int) -> bool:
-            if sharing is not None and sharing.link(index, entry, parent_fd):
+            if linker is not None and linker.link(index, entry, parent_fd):
                 return True
             if awaited is None or resumed or not shape.is_created_late(entry):
                 return False

@@ -30,7 +30,7 @@ time: comparing one with what arrives is cheaper than creating one."""
 _NEW_NAME = ".strew-link"
 
 
-class Sharing(Protocol):
+class Linker(Protocol):
     """Links files that are on this machine into a `.part`.
 
     `signatures`: those of the shared files, and zeros for all others. `old_artifact`: the version
@@ -54,7 +54,7 @@ class Sharing(Protocol):
         """Chunks that are in the shared files."""
 
 
-class FileLinker(Sharing):
+class FileLinker(Linker):
     """Links files of an old version into the folder of a new one; must be closed."""
 
     def __init__(self, old: LocalCopy, new: Manifest) -> None:
