@@ -41,7 +41,7 @@ from strew.node.participation import Participation
 from strew.node.sources import PeerSources
 from strew.protocol.messages import Action, Event, Opened, PeerId, SendDatagram, Tick, swarm_key_of
 from strew.protocol.publication import Publication
-from strew.swarm.slots import UploadSlots
+from strew.swarm.state.slots import UploadSlots
 from strew.swarm.swarm import Swarm
 from strew_experiments.sim.datagrams import Datagrams, Traffic
 from strew_experiments.sim.fleet import ARTIFACT, SimConfig, SimFleet

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from strew.protocol import codec
-from strew.swarm.timing import Timeout
+from strew.swarm.state.timing import Timeout
 
 DOCS = Path(__file__).parents[2] / "docs"
 PROTOCOL = (DOCS / "protocol.md").read_text()

@@ -42,8 +42,8 @@ from strew.protocol.messages import (
     SendChunk,
     Tick,
 )
-from strew.swarm.slots import DETACHED_MAX_RATIO, PIPELINE_MAX, UploadSlots
-from strew.swarm.states import ENTERED_ON, LEFT_ON, ChunkState
+from strew.swarm.state.slots import DETACHED_MAX_RATIO, PIPELINE_MAX, UploadSlots
+from strew.swarm.state.tables import ENTERED_ON, LEFT_ON, ChunkState
 from strew.swarm.swarm import Swarm
 
 LATENCY_S = 0.0005
@@ -201,7 +201,7 @@ class World:
         assert 0 <= slots.detached <= slots.limit * DETACHED_MAX_RATIO
 
     def check_states(self, node: Node, event: Event) -> None:
-        """Chunks change as the tables of strew.swarm.states say."""
+        """Chunks change as the tables of strew.swarm.state.tables say."""
         left = isinstance(event, MessageReceived) and isinstance(event.message, Leave)
         before, node.chunks = node.chunks, chunks_of(node)
         if before == node.chunks:

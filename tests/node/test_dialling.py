@@ -13,8 +13,8 @@ from strew.node.dialling import NAMED_MAX, Dialler
 from strew.node.participation import Participation
 from strew.node.peers import OpenLink
 from strew.protocol.messages import Dial, NeighbourJoined, Opened, PeerId
-from strew.swarm.planner import MEMBERS_MAX
-from strew.swarm.slots import UploadSlots
+from strew.swarm.push.planner import MEMBERS_MAX
+from strew.swarm.state.slots import UploadSlots
 from strew.swarm.swarm import Swarm
 
 KEY = 7

@@ -47,8 +47,8 @@ from strew.protocol.messages import (
     Wire,
 )
 from strew.swarm.haves import INDEXES_MAX
-from strew.swarm.planner import GROUP_MIN, MEMBERS_MAX
-from strew.swarm.upkeep import UNFIT_MAX
+from strew.swarm.push.planner import GROUP_MIN, MEMBERS_MAX
+from strew.swarm.push.upkeep import UNFIT_MAX
 
 key = st.integers(0, (1 << 64) - 1)
 index = st.integers(0, (1 << 32) - 1)

@@ -58,8 +58,8 @@ from strew.protocol.messages import (
     Wire,
 )
 from strew.swarm.layout import FANOUT
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.slots import PUSH_SLOTS_MIN, UploadSlots
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.slots import PUSH_SLOTS_MIN, UploadSlots
 from strew.swarm.swarm import Swarm
 
 KEY = 7

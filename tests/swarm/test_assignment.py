@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from strew.protocol.messages import ChunksFound
-from strew.swarm.assignment import (
+from strew.swarm.layout import FANOUT
+from strew.swarm.push.assignment import (
     BEHIND_MAX,
     CREDIT_IN_ALL,
     FIRST_OWNERS_MAX,
@@ -15,10 +16,9 @@ from strew.swarm.assignment import (
     UNSEEN_MAX,
     WITHHELD_S,
 )
-from strew.swarm.layout import FANOUT
-from strew.swarm.planner import PLAN_PERIOD_S, SETTLE_S
+from strew.swarm.push.planner import PLAN_PERIOD_S, SETTLE_S
+from strew.swarm.state.timing import PASS_ON
 from strew.swarm.swarm import TICK_S
-from strew.swarm.timing import PASS_ON
 from tests.swarm.board import ALL, KEY, Board
 
 

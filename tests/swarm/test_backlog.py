@@ -8,10 +8,10 @@ import pytest
 
 from strew.content.bitfield import Bitfield
 from strew.protocol.messages import PeerId, Role
-from strew.swarm.backlog import LOOKAHEAD_MAX, Backlog
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.slots import UploadSlots
-from strew.swarm.state import SwarmState
+from strew.swarm.push.backlog import LOOKAHEAD_MAX, Backlog
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.slots import UploadSlots
+from strew.swarm.state.state import SwarmState
 
 CHUNKS = 60
 

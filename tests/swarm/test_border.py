@@ -6,7 +6,7 @@ import pytest
 
 from strew.protocol.gateways import Feeders, Fetching, Gateway
 from strew.protocol.messages import Ban, ChunksFound, ChunksWanted, PeerId, Role, SourceFound, Tick
-from strew.swarm.pull import STALL_DEFAULT_S
+from strew.swarm.pull.pull import STALL_DEFAULT_S
 from strew.swarm.sites.importing import REQUESTS_MAX, SMALL_BYTES, START_BYTES, UNTIMED_BYTES
 from strew.swarm.sites.sourcing import FEEDERS_MAX
 from tests.swarm.board import ALL, KEY, Board, containing

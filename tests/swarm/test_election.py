@@ -7,7 +7,6 @@ import pytest
 from strew.content.bitfield import Bitfield
 from strew.protocol.gateways import Enrol, Gateway
 from strew.protocol.messages import PlanMember
-from strew.swarm.neighbour import Neighbour
 from strew.swarm.sites.election import (
     BEAT_S,
     ENROL_EVERY_S,
@@ -22,8 +21,9 @@ from strew.swarm.sites.election import (
     TERM_MAX,
     Election,
 )
-from strew.swarm.slots import UploadSlots
-from strew.swarm.state import SwarmState
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.slots import UploadSlots
+from strew.swarm.state.state import SwarmState
 from tests.swarm.board import CHUNK_BYTES, KEY, member
 
 STEP_S = 0.01

@@ -11,8 +11,8 @@ from strew.protocol.messages import (
     Role,
     SourceFound,
 )
-from strew.swarm.filling import TOGETHER_MIN
-from strew.swarm.slots import SOURCE_PIPELINE_MAX
+from strew.swarm.pull.filling import TOGETHER_MIN
+from strew.swarm.state.slots import SOURCE_PIPELINE_MAX
 from tests.swarm.board import ALL, KEY, Board, containing, plan
 
 BECAME_ORIGIN = BecameOrigin(ArtifactId("blake3:" + "1" * 64))

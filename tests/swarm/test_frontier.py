@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from strew.swarm.frontier import INNER_RATIO, LAG_MAX_RATIO, LAG_RATIO, LAG_SPARE, Frontier
+from strew.swarm.state.frontier import INNER_RATIO, LAG_MAX_RATIO, LAG_RATIO, LAG_SPARE, Frontier
 
 CHUNKS = 1000
 STRIPES = 4

@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 
 from strew.content.bitfield import Bitfield
 from strew.protocol.messages import PeerId
-from strew.swarm.incoming import Incoming
-from strew.swarm.neighbour import Neighbour
+from strew.swarm.state.incoming import Incoming
+from strew.swarm.state.neighbour import Neighbour
 
 CHUNKS = 3
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from strew.protocol.messages import Ban, Role
-from strew.swarm.assignment import HELD_RATIO
-from strew.swarm.pull import IDLE_AFTER_S, REFUSALS_MAX, UNRESTRICTED_S
+from strew.swarm.pull.pull import IDLE_AFTER_S, REFUSALS_MAX, UNRESTRICTED_S
+from strew.swarm.push.assignment import HELD_RATIO
 from tests.swarm.board import ALL, Board
 from tests.swarm.test_assignment import assigned
 

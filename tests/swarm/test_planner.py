@@ -18,8 +18,7 @@ from strew.swarm.layout import (
     STAR_MAX,
     stripes_of,
 )
-from strew.swarm.neighbour import DOUBLINGS_MAX
-from strew.swarm.planner import (
+from strew.swarm.push.planner import (
     GROUP_MIN,
     GROWTH_RATIO,
     HOLES_RATIO,
@@ -29,7 +28,8 @@ from strew.swarm.planner import (
     PlanMembers,
     Suspects,
 )
-from strew.swarm.targets import ABSENT_S
+from strew.swarm.push.targets import ABSENT_S
+from strew.swarm.state.neighbour import DOUBLINGS_MAX
 from tests.swarm.board import member
 
 

@@ -5,16 +5,16 @@ from __future__ import annotations
 import pytest
 
 from strew.protocol.messages import Ban, Role
-from strew.swarm.frontier import LAG_RATIO, LAG_SPARE
 from strew.swarm.layout import STAR_MAX
-from strew.swarm.pull import (
+from strew.swarm.pull.pull import (
     FAR_AHEAD_MAX,
     STALL_DEFAULT_S,
     STALLS_MAX,
 )
-from strew.swarm.serving import NO_OFFER_S, STREAK_MAX
+from strew.swarm.pull.serving import NO_OFFER_S, STREAK_MAX
+from strew.swarm.state.frontier import LAG_RATIO, LAG_SPARE
+from strew.swarm.state.timing import REQUEST, SECOND_REQUEST, TIMED_MIN
 from strew.swarm.swarm import TICK_S
-from strew.swarm.timing import REQUEST, SECOND_REQUEST, TIMED_MIN
 from tests.swarm.board import ALL, Board
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from strew.protocol.messages import ChunkArriving, PeerId, Plan, Role
-from strew.swarm.backlog import LOOKAHEAD_MAX, SLOWEST_RATIO
 from strew.swarm.layout import FANOUT
-from strew.swarm.push import BUSY_MIN
-from strew.swarm.slots import PIPELINE_MAX
-from strew.swarm.state import PUSHING_MAX_S
+from strew.swarm.push.backlog import LOOKAHEAD_MAX, SLOWEST_RATIO
+from strew.swarm.push.push import BUSY_MIN
+from strew.swarm.state.slots import PIPELINE_MAX
+from strew.swarm.state.state import PUSHING_MAX_S
 from tests.swarm.board import KEY, Board, plan
 
 

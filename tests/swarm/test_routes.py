@@ -22,8 +22,8 @@ from strew.swarm.layout import (
     layout,
     stripes_of,
 )
-from strew.swarm.planner import GROUP_MIN
-from strew.swarm.routes import (
+from strew.swarm.push.planner import GROUP_MIN
+from strew.swarm.push.routes import (
     PLAN_STRIPES,
     PLAN_TO_ALL_MAX,
     TARGETS_MAX,

@@ -13,7 +13,7 @@ from strew.protocol.messages import (
 )
 from strew.swarm.misbehaviour import DUPLICATES_MAX
 from strew.swarm.runs import DELAY_S, evened
-from strew.swarm.slots import SOURCE_PIPELINE_MAX
+from strew.swarm.state.slots import SOURCE_PIPELINE_MAX
 from tests.swarm.board import ALL, CHUNK_BYTES, KEY, Board, containing, plan
 
 FOUR_EACH = 4.5 * CHUNK_BYTES / DELAY_S

@@ -18,7 +18,7 @@ from strew.protocol.messages import (
 )
 from strew.swarm.sites.election import SILENT_S, TERM_MAX
 from strew.swarm.sites.ranking import PROBE_MIN_S, Probing
-from strew.swarm.slots import FAR_PIPELINE_MAX
+from strew.swarm.state.slots import FAR_PIPELINE_MAX
 from tests.swarm.board import ALL, KEY, Board, containing, member, plan
 
 RTT_S = 0.1

@@ -7,7 +7,6 @@ import pytest
 from strew.content.availability import Availability
 from strew.content.bitfield import Bitfield, bits_of, indexes_of
 from strew.protocol.gateways import Feeders, Fetching, Gateway
-from strew.swarm.neighbour import Neighbour
 from strew.swarm.sites.ranking import (
     PROBE_MAX_S,
     PROBE_MIN_S,
@@ -19,6 +18,7 @@ from strew.swarm.sites.ranking import (
     span_of,
 )
 from strew.swarm.sites.sourcing import FEEDERS_MAX, IN_ORDER_SITES_MAX, SENDERS_MIN, SPAN_MIN
+from strew.swarm.state.neighbour import Neighbour
 from tests.swarm.board import ALL, KEY, Board, containing
 from tests.swarm.test_border import LARGE_BYTES
 from tests.swarm.test_sites import RTT_S, joins, requests, site

@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from strew.content.bitfield import Bitfield
 from strew.protocol.messages import PeerId, Role
-from strew.swarm.neighbour import PUSH_PAUSE_S, RECENT_SENDS, Neighbour
-from strew.swarm.slots import Slot, UploadSlots
-from strew.swarm.state import PUSHING_ARRIVALS, PUSHING_MAX_S, PUSHING_MIN_S, SwarmState
-from strew.swarm.timing import MEASURE_ROUNDS, SEND, SLOW_SHARES, TIMED_MIN, UNTIMED_S
+from strew.swarm.state.neighbour import PUSH_PAUSE_S, RECENT_SENDS, Neighbour
+from strew.swarm.state.slots import Slot, UploadSlots
+from strew.swarm.state.state import PUSHING_ARRIVALS, PUSHING_MAX_S, PUSHING_MIN_S, SwarmState
+from strew.swarm.state.timing import MEASURE_ROUNDS, SEND, SLOW_SHARES, TIMED_MIN, UNTIMED_S
 
 CHUNKS = 40
 

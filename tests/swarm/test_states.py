@@ -1,4 +1,4 @@
-"""The tables of strew.swarm.states say what a swarm does, and name what exists."""
+"""The tables of strew.swarm.state.tables say what a swarm does, and name what exists."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ from strew.protocol.messages import (
     Role,
     Tick,
 )
-from strew.swarm import states
-from strew.swarm.states import ENTERED_ON, LEFT_ON, ChunkState
+from strew.swarm.state import tables
+from strew.swarm.state.tables import ENTERED_ON, LEFT_ON, ChunkState
 from tests.swarm.board import ALL, KEY, Board
 
 TABLES = {
-    "chunks": states.CHUNK_STATES,
-    "sending": states.SENDING_STATES,
-    "assignment": states.ASSIGNMENT_STATES,
-    "peers": states.PEER_STATES,
-    "neighbours": states.NEIGHBOUR_STATES,
+    "chunks": tables.CHUNK_STATES,
+    "sending": tables.SENDING_STATES,
+    "assignment": tables.ASSIGNMENT_STATES,
+    "peers": tables.PEER_STATES,
+    "neighbours": tables.NEIGHBOUR_STATES,
 }
 
 
@@ -45,7 +45,7 @@ def defined() -> set[str]:
     """The classes of the scheduling code, alone and as `Class.attribute`."""
     found = set()
     top = Path(strew.__file__).parent
-    for path in (*top.glob("swarm/*.py"), *top.glob("node/*.py"), top / "protocol/messages.py"):
+    for path in (*top.glob("swarm/**/*.py"), *top.glob("node/*.py"), top / "protocol/messages.py"):
         for kind in ast.parse(path.read_text()).body:
             if isinstance(kind, ast.ClassDef):
                 members = re.findall(r"(?:self\.|def |^    )(\w+)", ast.unparse(kind), re.MULTILINE)

@@ -11,7 +11,7 @@ from strew.protocol.messages import (
     Role,
 )
 from strew.swarm.misbehaviour import DUPLICATES_CORRECTED, DUPLICATES_MAX
-from strew.swarm.planner import PLAN_PERIOD_S
+from strew.swarm.push.planner import PLAN_PERIOD_S
 from strew.swarm.swarm import TICK_S
 from strew.telemetry.protocol import Downlink, Uplink
 from strew.telemetry.timeline import LinkStates

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from strew.swarm.timing import TIMED_MIN, ChunkTimes
+from strew.swarm.state.timing import TIMED_MIN, ChunkTimes
 
 
 def test_the_pace_starts_as_a_mean_and_then_follows_the_last_chunks() -> None:

@@ -8,23 +8,23 @@ import pytest
 
 from strew.protocol.messages import Gone, PeerId, Plan, Role, Unfit
 from strew.swarm.layout import ENTRIES_MAX, FANOUT, STAR_MAX
-from strew.swarm.planner import (
+from strew.swarm.pull.pull import STALL_DEFAULT_S
+from strew.swarm.push.planner import (
     GATHER_S,
     LEFT_OUT_RATIO,
     LEFT_OUT_S,
     PLAN_PERIOD_S,
     SETTLE_S,
 )
-from strew.swarm.pull import STALL_DEFAULT_S
-from strew.swarm.swarm import TICK_S
-from strew.swarm.targets import ABSENT_S
-from strew.swarm.upkeep import (
+from strew.swarm.push.targets import ABSENT_S
+from strew.swarm.push.upkeep import (
     FAILED_S,
     GONE_MAX,
     REPORTS_KEPT_S,
     UNFIT_MAX,
     UNFIT_REPORTS,
 )
+from strew.swarm.swarm import TICK_S
 from tests.swarm.board import KEY, Board, containing, plan
 
 CROWD = [f"a{n}" for n in range(40)]

@@ -4,7 +4,7 @@ Each incoming chunk uses one of a limited number of buffers (strew.net.receiving
 peers that send a byte now and then would block all others. Every few seconds the progress of each
 connection is checked. A slow one is closed if no buffer is free, or if another connection is
 faster, which shows that this machine's own link is not the cause. For peers that are only a little
-slow, the swarm requests the chunk from another one (strew.swarm.pull).
+slow, the swarm requests the chunk from another one (strew.swarm.pull.pull).
 """
 
 from __future__ import annotations

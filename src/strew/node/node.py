@@ -67,8 +67,8 @@ from strew.protocol.messages import (
 )
 from strew.protocol.publication import Admits, admit_all
 from strew.protocol.zones import canonical
-from strew.swarm.pull import CREDIT_DEFAULT, STALL_DEFAULT_S
-from strew.swarm.slots import SLOTS_DEFAULT, UploadSlots
+from strew.swarm.pull.pull import CREDIT_DEFAULT, STALL_DEFAULT_S
+from strew.swarm.state.slots import SLOTS_DEFAULT, UploadSlots
 from strew.swarm.swarm import Swarm
 
 LINKS_MAX = 512

@@ -10,8 +10,8 @@ from __future__ import annotations
 from strew.content.bitfield import indexes_of
 from strew.protocol.messages import PeerId, Role
 from strew.swarm.haves import TO_SEED_S
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.state import SwarmState
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
 
 CONFIRMED_WITHIN_S = 2 * TO_SEED_S
 """A chunk that was sent must be announced by its receiver within this time, or another one gets

@@ -8,8 +8,8 @@ messages must cost less than the chunks.
 from __future__ import annotations
 
 from strew.protocol.messages import Have
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.state import FEW_CHUNKS, SwarmState
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import FEW_CHUNKS, SwarmState
 
 BATCH_S, BATCH_S_PER_NEIGHBOUR = 0.1, 0.01
 """New chunks are collected for this time, or for this time for each neighbour if that is longer.

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import Ban, Drop, PeerId
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.state import SwarmState
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
 
 BAD_CHUNKS_MAX = 2
 """A peer is banned at its second chunk with a wrong digest."""

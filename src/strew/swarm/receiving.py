@@ -13,18 +13,18 @@ from strew.protocol.messages import (
     PeerId,
     Role,
 )
-from strew.swarm.filling import Filling
 from strew.swarm.haves import Haves
-from strew.swarm.incoming import Incoming
 from strew.swarm.misbehaviour import DUPLICATES_CORRECTED, Misbehaviour
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.planning import Planning
-from strew.swarm.pull import Pull
-from strew.swarm.push import Forwarding
-from strew.swarm.routes import Routes
+from strew.swarm.pull.filling import Filling
+from strew.swarm.pull.pull import Pull
+from strew.swarm.push.push import Forwarding
+from strew.swarm.push.routes import Routes
 from strew.swarm.sites.importing import Importing
-from strew.swarm.state import PUSHING_MAX_S, SwarmState
-from strew.swarm.states import ChunkState
+from strew.swarm.sites.plan_role import Planning
+from strew.swarm.state.incoming import Incoming
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import PUSHING_MAX_S, SwarmState
+from strew.swarm.state.tables import ChunkState
 
 
 class Receiving:

@@ -15,8 +15,8 @@ import math
 from strew.content.bitfield import bits_of_run
 from strew.protocol.codec import CHUNK_BYTES_MAX, RUN_CHUNKS_MAX
 from strew.protocol.messages import PeerId
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.state import SwarmState
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
 
 DELAY_S, DELAY_RATIO = 0.01, 1 / 16
 """Where links are the limit, the last machine is later by the time in which the origin sends a run

@@ -5,20 +5,19 @@ generator.
 
 | module | job |
 |---|---|
-| `push`, `backlog`, `routes` | pass chunks on along the trees of a plan |
-| `targets`, `upkeep` | keep the trees connected, and report gone and slow machines |
-| `assignment`, `planner` | at the origin: send out new chunks, and make the plans |
-| `planning` | who makes the plans of a site: the origin, or its gateway |
-| `sites` | elect that gateway, and exchange chunks with other sites |
+| `push.push`, `push.backlog`, `push.routes` | pass chunks on along the trees of a plan |
+| `push.targets`, `push.upkeep` | keep the trees connected, and report gone and slow machines |
+| `push.assignment`, `push.planner` | at the origin: send out new chunks, and make the plans |
+| `sites` | elect the gateway of a site, and exchange chunks with other sites |
 | `runs` | how many chunks are assigned and passed on as one |
 | `receiving` | tell all of these about incoming chunks |
 | `layout` | the trees, by arithmetic that is the same everywhere |
-| `pull`, `zone_share`, `serving` | request chunks, and serve requests |
-| `filling`, `readers` | request in order: for an origin from its sources, and for programs |
+| `pull.pull`, `pull.zone_share`, `pull.serving` | request chunks, and serve requests |
+| `pull.filling`, `pull.readers` | request in order: for a filling origin, and for programs |
 | `haves`, `handover`, `misbehaviour` | announce chunks, save last copies, ban peers |
-| `state`, `neighbour`, `incoming` | the facts that all of these share |
-| `states` | tables of the states of chunks and peers |
-| `timing` | how long chunks take, and when a peer is slow |
+| `state.state`, `state.neighbour`, `state.incoming` | the facts that all of these share |
+| `state.tables` | tables of the states of chunks and peers |
+| `state.timing` | how long chunks take, and when a peer is slow |
 
 Nothing is sent that is not verified and stored here, and no chunk waits for one neighbour forever.
 """
@@ -72,22 +71,22 @@ from strew.protocol.messages import (
     Tick,
     Unfit,
 )
-from strew.swarm.filling import Filling
 from strew.swarm.handover import HandOver
 from strew.swarm.haves import Haves
-from strew.swarm.incoming import Incoming
 from strew.swarm.misbehaviour import Misbehaviour
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.planning import Planning
-from strew.swarm.pull import CREDIT_DEFAULT, STALL_DEFAULT_S, Pull
-from strew.swarm.push import Forwarding
+from strew.swarm.pull.filling import Filling
+from strew.swarm.pull.pull import CREDIT_DEFAULT, STALL_DEFAULT_S, Pull
+from strew.swarm.pull.serving import Serving
+from strew.swarm.push.push import Forwarding
+from strew.swarm.push.routes import Routes
 from strew.swarm.receiving import Receiving
-from strew.swarm.routes import Routes
-from strew.swarm.serving import Serving
 from strew.swarm.sites.border import Border
 from strew.swarm.sites.inlet import InletWatch
-from strew.swarm.slots import UploadSlots
-from strew.swarm.state import SwarmState
+from strew.swarm.sites.plan_role import Planning
+from strew.swarm.state.incoming import Incoming
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.slots import UploadSlots
+from strew.swarm.state.state import SwarmState
 from strew.telemetry.protocol import Downlink
 from strew.telemetry.timeline import LinkStates
 

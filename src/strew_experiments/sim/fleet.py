@@ -26,7 +26,7 @@ from strew.node import Node, Obtain, Published, PublishedHere
 from strew.node.dialling import NEIGHBOURS_DEFAULT
 from strew.protocol.messages import Completed, Opened, PeerId, SendDatagram, StateChanged
 from strew.protocol.publication import Publication
-from strew.swarm.slots import SLOTS_DEFAULT
+from strew.swarm.state.slots import SLOTS_DEFAULT
 from strew_experiments.sim.datagrams import Datagrams
 from strew_experiments.sim.manifests import Manifests, manifest_bytes_of
 from strew_experiments.sim.network import Host, Network

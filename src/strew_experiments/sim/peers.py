@@ -49,8 +49,8 @@ from strew.protocol.messages import (
     SendChunk,
     Tick,
 )
-from strew.swarm.serving import queue_max
-from strew.swarm.slots import DETACHED_MAX_RATIO, PIPELINE_MAX
+from strew.swarm.pull.serving import queue_max
+from strew.swarm.state.slots import DETACHED_MAX_RATIO, PIPELINE_MAX
 from strew_experiments.sim.network import Flow, Host, Network
 from strew_experiments.sim.processor import Costs, Processor, charge_flow
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from strew.errors import UsageError, quoted
 
 HOSTS_MAX: Final = 10_000
-"""As many as an origin plans with (strew.swarm.planner). More are a mistake in a range."""
+"""As many as an origin plans with (strew.swarm.push.planner). More are a mistake in a range."""
 
 MENTIONS_MAX: Final = 50 * HOSTS_MAX
 """Hosts with their repetitions. It bounds the work for a text that repeats a large range."""

@@ -4,6 +4,7 @@
 |---|---|
 | `border` | the neighbours in other sites, and their messages |
 | `election` | which machine of this site is its gateway |
+| `plan_role` | who makes the plans of this site: the origin, or its gateway |
 | `sourcing`, `ranking` | which far neighbours the gateway asks, and for which chunks |
 | `importing` | how many requests it keeps open, and when they are late |
 | `exporting` | serve the requests of other sites |

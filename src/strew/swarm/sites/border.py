@@ -23,11 +23,11 @@ from strew.protocol.messages import (
     Wire,
 )
 from strew.swarm.haves import Haves
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.planning import Planning
 from strew.swarm.sites.exporting import Exporting
 from strew.swarm.sites.importing import Importing
-from strew.swarm.state import SwarmState
+from strew.swarm.sites.plan_role import Planning
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
 
 
 class Border:

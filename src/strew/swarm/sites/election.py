@@ -21,8 +21,8 @@ from msgspec import structs
 
 from strew.protocol.gateways import Enrol, Gateway
 from strew.protocol.messages import PeerId, PlanMember
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.state import SwarmState
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
 
 LISTEN_S, SPREAD_S = 0.02, 0.2
 """Before its claim a machine listens for that of another, and for a random part of the second time

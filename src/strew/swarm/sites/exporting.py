@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from strew.protocol.messages import Close, Nack, Offer, Role, SendChunk
 from strew.swarm.haves import Haves
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.slots import FAR_PIPELINE_MAX
-from strew.swarm.state import SwarmState
-from strew.swarm.timing import MEMORY
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.slots import FAR_PIPELINE_MAX
+from strew.swarm.state.state import SwarmState
+from strew.swarm.state.timing import MEMORY
 
 IDLE_RATIO = 0.5
 """An origin that pushes nothing for more than this share of the time has room for other sites."""

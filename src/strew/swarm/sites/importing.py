@@ -18,12 +18,12 @@ from dataclasses import dataclass
 from itertools import takewhile
 
 from strew.protocol.messages import Cancel, Request
-from strew.swarm.neighbour import Neighbour
 from strew.swarm.sites.ranking import Choice, Rank
 from strew.swarm.sites.sourcing import Sourcing
-from strew.swarm.slots import FAR_PIPELINE_MAX
-from strew.swarm.state import FEW_CHUNKS, SwarmState
-from strew.swarm.timing import PATIENCE, REQUEST, ChunkTimes
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.slots import FAR_PIPELINE_MAX
+from strew.swarm.state.state import FEW_CHUNKS, SwarmState
+from strew.swarm.state.timing import PATIENCE, REQUEST, ChunkTimes
 
 WINDOW_ROUND_TRIPS, WINDOW_SPARE_S = 2.5, 0.05
 """A sender has requests for this time. Lower: the window grows more slowly than TCP's, and busy

@@ -14,9 +14,9 @@ from statistics import median_high
 
 from strew.protocol.gateways import Inlet, InletIsSlow
 from strew.protocol.messages import PeerId
-from strew.swarm.neighbour import Neighbour
 from strew.swarm.sites.election import Election
-from strew.swarm.state import SwarmState
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
 
 LOOK_EVERY_S = 0.25
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from strew.content.availability import Availability
 from strew.content.bitfield import lowest_index, random_index
 from strew.protocol.zones import shared_levels
-from strew.swarm.neighbour import Neighbour
+from strew.swarm.state.neighbour import Neighbour
 
 PROBE_MIN_S, PROBE_MAX_S = 2.0, 64.0
 """All sites are asked for the first time at least, and twice as long each time that it helped."""

@@ -24,7 +24,6 @@ from strew.content.availability import Availability
 from strew.content.bitfield import bits_of, indexes_of
 from strew.protocol.gateways import Fetching
 from strew.protocol.zones import shared_levels
-from strew.swarm.neighbour import Neighbour
 from strew.swarm.sites.ranking import (
     Choice,
     FarSite,
@@ -36,7 +35,8 @@ from strew.swarm.sites.ranking import (
     share_of,
     span_of,
 )
-from strew.swarm.state import SwarmState
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
 
 SENDERS_MIN, SENDERS_MAX, CHUNKS_PER_SENDER = 8, 24, 32
 """Senders at once: one for so many chunks of the artifact, within these bounds. More spread the

@@ -17,13 +17,13 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from typing import NamedTuple
 
 from strew.protocol.messages import Gone, Meet, PeerId, Plan, PlanMember, Scope, Unfit
-from strew.swarm.assignment import HELD_RATIO, Assignment
 from strew.swarm.layout import ENTRIES_MAX, FANOUT, HUGE_FANOUT, HUGE_MIN, STAR_MAX
-from strew.swarm.neighbour import DOUBLINGS_MAX, Neighbour
-from strew.swarm.routes import Routes
-from strew.swarm.state import SwarmState
-from strew.swarm.targets import ABSENT_S, Targets
-from strew.swarm.upkeep import REPORTS_KEPT_S, UNFIT_MAX, UNFIT_REPORTS
+from strew.swarm.push.assignment import HELD_RATIO, Assignment
+from strew.swarm.push.routes import Routes
+from strew.swarm.push.targets import ABSENT_S, Targets
+from strew.swarm.push.upkeep import REPORTS_KEPT_S, UNFIT_MAX, UNFIT_REPORTS
+from strew.swarm.state.neighbour import DOUBLINGS_MAX, Neighbour
+from strew.swarm.state.state import SwarmState
 
 PLAN_PERIOD_S = 0.3
 """Shortest time between two plans. Lower: more new links. Higher: lost machines delay others

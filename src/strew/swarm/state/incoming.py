@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from strew.swarm.neighbour import Neighbour, by_joining
+from strew.swarm.state.neighbour import Neighbour, by_joining
 
 
 @dataclass(slots=True, eq=False)

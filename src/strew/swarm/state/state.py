@@ -1,9 +1,9 @@
 """What all parts of a swarm share: the state of each chunk, who has it, and what is being sent.
 
 The state of a chunk on this node follows from a few collections of `SwarmState`, listed in
-`strew.swarm.states`. Sets of chunks that every decision combines are integers used as bit sets:
-with 8000 chunks a union takes a tenth of a microsecond. A difference is written `a ^ (a & b)`; `a &
-~b` goes through a negative number and takes four times as long.
+`strew.swarm.state.tables`. Sets of chunks that every decision combines are integers used as bit
+sets: with 8000 chunks a union takes a tenth of a microsecond. A difference is written
+`a ^ (a & b)`; `a & ~b` goes through a negative number and takes four times as long.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from collections.abc import Iterable, Sequence
 from strew.content.availability import Availability
 from strew.content.bitfield import Bitfield, bits_of_run
 from strew.protocol.messages import Action, CancelSend, PeerId, Role, Send, SendChunk, Wire
-from strew.swarm.frontier import Frontier
-from strew.swarm.incoming import Incoming
-from strew.swarm.neighbour import Neighbour, by_joining
-from strew.swarm.slots import Slot, UploadSlots
-from strew.swarm.states import ChunkState
-from strew.swarm.timing import MEMORY, SEND, SLOW_SHARES, UNTIMED_S, ChunkTimes, UplinkRate
+from strew.swarm.state.frontier import Frontier
+from strew.swarm.state.incoming import Incoming
+from strew.swarm.state.neighbour import Neighbour, by_joining
+from strew.swarm.state.slots import Slot, UploadSlots
+from strew.swarm.state.tables import ChunkState
+from strew.swarm.state.timing import MEMORY, SEND, SLOW_SHARES, UNTIMED_S, ChunkTimes, UplinkRate
 
 FEW_CHUNKS = 16
 """An artifact of this many chunks is over in a moment: its messages are not collected."""

@@ -14,12 +14,12 @@ from itertools import islice
 
 from strew.content.bitfield import indexes_of, random_index
 from strew.protocol.messages import Ban, Cancel, Drop, PeerId, Renew, Request
-from strew.swarm.incoming import Delivery
-from strew.swarm.neighbour import Neighbour, by_joining
-from strew.swarm.readers import Readers
-from strew.swarm.state import FEW_CHUNKS, SwarmState
-from strew.swarm.timing import REQUEST, SECOND_REQUEST
-from strew.swarm.zone_share import ZoneShare
+from strew.swarm.pull.readers import Readers
+from strew.swarm.pull.zone_share import ZoneShare
+from strew.swarm.state.incoming import Delivery
+from strew.swarm.state.neighbour import Neighbour, by_joining
+from strew.swarm.state.state import FEW_CHUNKS, SwarmState
+from strew.swarm.state.timing import REQUEST, SECOND_REQUEST
 from strew.telemetry.protocol import Downlink
 
 CREDIT_DEFAULT = 3

@@ -16,11 +16,11 @@ from collections.abc import Iterable
 
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import Gone, PeerId, Plan, Unfit
-from strew.swarm.neighbour import Neighbour, by_joining
-from strew.swarm.push import Forwarding
-from strew.swarm.routes import Routes
-from strew.swarm.state import SwarmState
-from strew.swarm.targets import Targets
+from strew.swarm.push.push import Forwarding
+from strew.swarm.push.routes import Routes
+from strew.swarm.push.targets import Targets
+from strew.swarm.state.neighbour import Neighbour, by_joining
+from strew.swarm.state.state import SwarmState
 
 UNFIT_MAX = 16
 """Machines named in one report."""

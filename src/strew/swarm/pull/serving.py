@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from strew.protocol.messages import Close, Nack, Offer, PeerId, Role
 from strew.swarm.haves import Haves
-from strew.swarm.neighbour import Neighbour, by_joining
 from strew.swarm.runs import can_grow, evened, run_length
-from strew.swarm.slots import FAR_PIPELINE_MAX, PIPELINE_MAX, SOURCE_PIPELINE_MAX, Slot
-from strew.swarm.state import SwarmState
+from strew.swarm.state.neighbour import Neighbour, by_joining
+from strew.swarm.state.slots import FAR_PIPELINE_MAX, PIPELINE_MAX, SOURCE_PIPELINE_MAX, Slot
+from strew.swarm.state.state import SwarmState
 from strew.telemetry.protocol import Uplink
 
 STREAK_MAX = 64

@@ -4,9 +4,9 @@ and notices those that stay absent. The origin does the same for its entries."""
 from __future__ import annotations
 
 from strew.protocol.messages import Meet, PeerId, Plan
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.routes import Routes
-from strew.swarm.state import SwarmState
+from strew.swarm.push.routes import Routes
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
 
 ABSENT_S = 1.0
 """A machine that is to be connected and is not for this long is gone, until it is seen again."""

@@ -14,12 +14,12 @@ a chunk.
 from __future__ import annotations
 
 from strew.protocol.messages import Passed, PeerId, Role
-from strew.swarm.assignment import CREDIT_IN_ALL
-from strew.swarm.backlog import Backlog
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.routes import Routes
+from strew.swarm.push.assignment import CREDIT_IN_ALL
+from strew.swarm.push.backlog import Backlog
+from strew.swarm.push.routes import Routes
 from strew.swarm.runs import split_for
-from strew.swarm.state import SwarmState
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
 
 EARLY_SENDERS_MAX = 8
 """Peers whose chunk arrived before their Join, and to which credit is owed. Usually one origin."""

@@ -8,9 +8,9 @@ away. `pull` watches for what is late, as with any request.
 from __future__ import annotations
 
 from strew.protocol.messages import PeerId, Request
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.slots import SOURCE_PIPELINE_MAX
-from strew.swarm.state import SwarmState
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.slots import SOURCE_PIPELINE_MAX
+from strew.swarm.state.state import SwarmState
 
 TOGETHER_MIN = SOURCE_PIPELINE_MAX // 2
 """Requests wait until there is room for this many, so that a source can answer them with runs."""

@@ -10,8 +10,8 @@ from __future__ import annotations
 from statistics import median
 
 from strew.swarm.sites.ranking import share_of
-from strew.swarm.state import FEW_CHUNKS, SwarmState
-from strew.swarm.timing import PATIENCE
+from strew.swarm.state.state import FEW_CHUNKS, SwarmState
+from strew.swarm.state.timing import PATIENCE
 
 BEHIND_RATIO = 0.5
 """A machine with less than this part of the median machine's chunks has no share."""

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from itertools import islice
 
 from strew.protocol.messages import PeerId, Role
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.slots import PIPELINE_MAX
-from strew.swarm.state import SwarmState
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.slots import PIPELINE_MAX
+from strew.swarm.state.state import SwarmState
 
 LOOKAHEAD_MAX = 16
 """Chunks that are searched for a free receiver; later ones wait. As many more are kept for the last

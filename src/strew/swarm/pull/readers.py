@@ -11,9 +11,9 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from strew.content.bitfield import indexes_of, lowest_index
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.state import SwarmState
-from strew.swarm.timing import REQUEST
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
+from strew.swarm.state.timing import REQUEST
 
 READERS_MAX = 16
 """Places in the file that are preferred at once."""

@@ -5,8 +5,8 @@ never idle, and send nothing twice. The machine that gets a chunk is its *owner*
 An owner has *credit* for a few chunks, which returns when a chunk was sent to most of its
 receivers. Owners without credit, slow ones and full connections are skipped.
 
-The states of a chunk here are in `strew.swarm.states.ASSIGNMENT_STATES`: a chunk that an owner did
-not pass on in time, or lost by leaving, is assigned again.
+The states of a chunk here are in `strew.swarm.state.tables.ASSIGNMENT_STATES`: a chunk that an
+owner did not pass on in time, or lost by leaving, is assigned again.
 
 A filling origin assigns the chunks that it has, and the others as they come. In a star with fast
 links it assigns `runs`, each of which takes the credit of one chunk.
@@ -21,12 +21,12 @@ from collections.abc import Iterable
 from strew.content.bitfield import bits_of, indexes_of
 from strew.protocol.messages import PeerId, Role
 from strew.swarm.haves import TO_SEED_S
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.routes import Routes
+from strew.swarm.push.routes import Routes
 from strew.swarm.runs import assigned_length, can_grow, evened
-from strew.swarm.slots import PIPELINE_MAX
-from strew.swarm.state import SwarmState
-from strew.swarm.timing import MEMORY, PASS_ON
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.slots import PIPELINE_MAX
+from strew.swarm.state.state import SwarmState
+from strew.swarm.state.timing import MEMORY, PASS_ON
 
 ANNOUNCED_S = 0.1
 """A node that becomes the origin or a gateway waits this long before it assigns chunks to a

@@ -8,8 +8,8 @@ from typing import Any
 from strew.content.bitfield import Bitfield
 from strew.protocol.gateways import Gateway
 from strew.protocol.messages import PeerId, PlanMember
-from strew.swarm.slots import Slot
-from strew.swarm.timing import MEMORY, blend
+from strew.swarm.state.slots import Slot
+from strew.swarm.state.timing import MEMORY, blend
 
 RECENT_SENDS = 3
 """A receiver is slow if most of this many pushes were: any link delays some, a slow one nearly

@@ -11,15 +11,15 @@ from collections.abc import Iterable
 
 from strew.protocol.gateways import MemberIsFar
 from strew.protocol.messages import Gone, MembersNamed, PeerId, Plan, Scope, Unfit
-from strew.swarm.assignment import ANNOUNCED_S, Assignment
-from strew.swarm.neighbour import Neighbour
-from strew.swarm.planner import Planner
-from strew.swarm.push import Forwarding
-from strew.swarm.routes import NO_ROUTE, Routes
+from strew.swarm.push.assignment import ANNOUNCED_S, Assignment
+from strew.swarm.push.planner import Planner
+from strew.swarm.push.push import Forwarding
+from strew.swarm.push.routes import NO_ROUTE, Routes
+from strew.swarm.push.targets import Targets
+from strew.swarm.push.upkeep import Upkeep
 from strew.swarm.sites.election import Election, Members
-from strew.swarm.state import SwarmState
-from strew.swarm.targets import Targets
-from strew.swarm.upkeep import Upkeep
+from strew.swarm.state.neighbour import Neighbour
+from strew.swarm.state.state import SwarmState
 
 
 class Planning:

@@ -1,0 +1,1 @@
+"""Chunks that are requested: which ones, from whom, and how requests are served."""

@@ -1,0 +1,1 @@
+"""Chunks that are sent without a request, along the trees of a plan."""
