@@ -29,7 +29,7 @@ from pathlib import Path
 import msgspec
 from blake3 import blake3
 
-from strew.api.values import PublishRequest
+from strew.api.formats.values import PublishRequest
 from strew.content.chunker import AVERAGE_BYTES_MAX, AVERAGE_BYTES_MIN, ChunkerParams
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
@@ -53,7 +53,7 @@ async def serve(folder: Path) -> None:
     """Run a tracker on a free loopback port; prints the port, ends when stdin does."""
     from aiohttp import web
 
-    from strew.api.server import application
+    from strew.api.server.server import application
     from strew.tracker.clock import SteadyClock
     from strew.tracker.service import Tracker
     from strew.tracker.sqlite import SqliteState

@@ -20,7 +20,7 @@ from bench.announce import KEY
 from strew.agent.data_folder import open_tracker, peer_id_in
 from strew.agent.process import Process, open_process
 from strew.agent.trust.trusting import trusting_of
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name

@@ -29,7 +29,7 @@ from blake3 import blake3
 from bench.announce import Asker, Refusal, manifest_of, request
 from bench.playing import FOLLOWS, Player, Playing
 from bench.spread import LINE_S, Broken, Spread, kept
-from strew.api.values import PublishRequest
+from strew.api.formats.values import PublishRequest
 from strew.content.reference import parse_name
 from strew.discovery.announce.announcer import JITTER_RATIO
 from strew.discovery.announce.protocol import Handout, encode

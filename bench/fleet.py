@@ -12,7 +12,7 @@ import aiohttp
 from bench.figures import GB, GIB
 from bench.processes import Process, Processes
 from strew.agent.trust.securing import Security, Tls
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, parse_name
 from strew.fleet_key import FleetKey

@@ -30,7 +30,7 @@ from bench.figures import GIB, MIB, Figure
 from bench.peers import push
 from bench.processes import Process, Processes
 from bench.scratch import Bench, write_noise
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.net.payload_loops import threads_for

@@ -48,7 +48,7 @@ async def serve(folder: Path, url: str) -> None:
     from aiohttp import web
 
     from strew.agent.data_folder import open_tracker
-    from strew.api.server import application
+    from strew.api.server.server import application
 
     structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
     with ExitStack() as stack:

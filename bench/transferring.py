@@ -23,7 +23,7 @@ from bench.announce import KEY, Asker, request, rss_bytes
 from bench.crowd import SPREADS, Crowd
 from bench.spread import LINE_S, Broken, kept, side_by_side
 from bench.trackers import Listener, family, tracker
-from strew.api.values import SwarmReport, SwarmSummary
+from strew.api.formats.values import SwarmReport, SwarmSummary
 from strew_experiments.demo.measure import cpu_s
 from strew_experiments.sim.fleet import SimConfig
 from tests.postgres import Server, server

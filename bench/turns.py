@@ -35,8 +35,8 @@ from aiohttp import web
 from bench import catalogue
 from bench.announce import KEY, manifest_of
 from strew.agent.data_folder import open_tracker
-from strew.api.client import NodeClient
-from strew.api.server import application
+from strew.api.client.client import NodeClient
+from strew.api.server.server import application
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest

@@ -10,8 +10,14 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
-from strew.api.problem import Problem
-from strew.api.values import CheckRequest, FetchRequest, ProbeRequest, PublishRequest, TokenRequest
+from strew.api.formats.problem import Problem
+from strew.api.formats.values import (
+    CheckRequest,
+    FetchRequest,
+    ProbeRequest,
+    PublishRequest,
+    TokenRequest,
+)
 from strew.content.bitfield import Bitfield
 from strew.content.chunker import params_for
 from strew.content.digest import ArtifactId, digest_of

@@ -21,16 +21,16 @@ from cryptography import x509
 
 from fuzz import seeds
 from strew.agent.artifacts.versions import VERSIONS_FILE, Versions
-from strew.api.dialback import decode_probe, probe_datagram
-from strew.api.files import part_asked_for
-from strew.api.problem import error_of_answer
-from strew.api.values import (
+from strew.api.formats.problem import error_of_answer
+from strew.api.formats.values import (
     PADDING_CHARS_MAX,
     CheckRequest,
     FetchRequest,
     PublishRequest,
     TokenRequest,
 )
+from strew.api.handlers.dialback import decode_probe, probe_datagram
+from strew.api.handlers.files import part_asked_for
 from strew.cli.terminal.text import columns_of, rendered
 from strew.cli.views import transfer as transfer_text
 from strew.client.text import clean

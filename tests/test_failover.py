@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from strew.api.connection import Connection
+from strew.api.client.connection import Connection
 from strew.client.fleetkey import KEY_FILE
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file

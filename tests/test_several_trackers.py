@@ -7,7 +7,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError

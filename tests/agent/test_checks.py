@@ -6,8 +6,8 @@ import pytest
 
 from strew.agent.artifacts import space
 from strew.agent.process import Process
-from strew.api.client import NodeClient
-from strew.api.values import CheckRequest
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import CheckRequest
 from strew.content.reference import Address, Name
 from strew.errors import DeniedError, DiskError
 from strew.security.trust.keys import SigningKey

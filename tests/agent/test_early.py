@@ -20,8 +20,8 @@ import pytest
 from strew.agent.artifacts import retention
 from strew.agent.process import Process, open_process
 from strew.agent.requests import notices
-from strew.api.client import NodeClient
-from strew.api.values import NoticeRequest
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NoticeRequest
 from strew.client.naming import publish
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId

@@ -19,7 +19,7 @@ from strew.agent.artifacts.feeding import long_chunk_bytes
 from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.targets import GivenPath
 from strew.agent.process import Process, open_process
-from strew.api.values import NoticeRequest
+from strew.api.formats.values import NoticeRequest
 from strew.client.naming import publish
 from strew.content.digest import ArtifactId
 from strew.content.listing import Entry

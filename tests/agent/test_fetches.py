@@ -16,9 +16,9 @@ from structlog.testing import capture_logs
 from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.targets import Followed
 from strew.agent.process import open_process
-from strew.api.connection import REFERRED
-from strew.api.problem import CONTENT_TYPE, Problem
-from strew.api.values import HELD, PORT
+from strew.api.client.connection import REFERRED
+from strew.api.formats.problem import CONTENT_TYPE, Problem
+from strew.api.formats.values import HELD, PORT
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.content.reference import Address

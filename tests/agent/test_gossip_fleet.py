@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from strew.agent.fleet.publishing import GossipPublisher
-from strew.api.events import EventFeed
-from strew.api.values import SwarmNode, SwarmReport
+from strew.api.formats.values import SwarmNode, SwarmReport
+from strew.api.server.events import EventFeed
 from strew.content.digest import artifact_id_of
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.gossip.protocol import MemberState

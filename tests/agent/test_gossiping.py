@@ -22,7 +22,7 @@ from strew.agent.fleet import gossiping, udp_check
 from strew.agent.fleet.gossiping import Gossiping, next_incarnation, own_host
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.process import PORT_TRIES, Process, open_process
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.reference import Address, parse_name
 from strew.discovery.gossip import exchange
 from strew.discovery.gossip.exchange import Exchange

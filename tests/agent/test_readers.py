@@ -10,7 +10,7 @@ import pytest
 from strew.agent.artifacts import readers
 from strew.agent.artifacts.readers import COPIES_MAX, FINISH_S, IDLE_S, Readers
 from strew.agent.artifacts.retention import CHECK_EVERY_S
-from strew.api.files import PART_WITHIN_S
+from strew.api.handlers.files import PART_WITHIN_S
 from strew.errors import NotFoundError
 from tests.agent.gossiping_fleet import KEY, push, serving, until, write
 

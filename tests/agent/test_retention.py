@@ -11,7 +11,7 @@ import pytest
 
 from strew.agent.artifacts import retention, space
 from strew.agent.process import Process
-from strew.api.values import PublishRequest
+from strew.api.formats.values import PublishRequest
 from strew.content.digest import ArtifactId
 from strew.errors import DiskError, NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind

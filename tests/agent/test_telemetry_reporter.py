@@ -21,7 +21,7 @@ from strew.agent.data_folder import open_tracker
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
 from strew.agent.process import Process, open_process
 from strew.agent.trust.trusting import trusting_of
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Name

@@ -12,7 +12,7 @@ from aiohttp import web
 from strew.agent.fleet import trackers
 from strew.agent.fleet.trackers import JOINED_FILE
 from strew.agent.process import open_process
-from strew.api.problem import CONTENT_TYPE, Problem
+from strew.api.formats.problem import CONTENT_TYPE, Problem
 from strew.discovery.announce.protocol import Announce, Handout
 from strew.protocol.messages import Leaving
 from strew.security.access.signing import REPLAY_NONCE

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from strew.api.arriving import Arriving
+from strew.api.client.arriving import Arriving
 from strew.errors import UnavailableError
 from tests.api.test_redirects import APP
 from tests.tracker.served import KEY, Served, served

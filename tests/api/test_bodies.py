@@ -12,9 +12,9 @@ import pytest
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from strew.api import gate
-from strew.api.bodies import SMALL_BYTES, Room, body_of
-from strew.api.gate import Gate, RequestMetrics
+from strew.api.server import gate
+from strew.api.server.bodies import SMALL_BYTES, Room, body_of
+from strew.api.server.gate import Gate, RequestMetrics
 from strew.content.reference import Address
 from tests.tracker.served import KEY, listening
 

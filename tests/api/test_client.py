@@ -7,8 +7,8 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from strew.api import client as client_module
-from strew.api.client import NodeClient
+from strew.api.client import client as client_module
+from strew.api.client.client import NodeClient
 from strew.content.digest import artifact_id_of
 from strew.content.reference import Name
 from strew.errors import (

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.api.contents import FILES_MAX, VERSIONS_MAX, ContentHandlers
+from strew.api.handlers.contents import FILES_MAX, VERSIONS_MAX, ContentHandlers
 from strew.content.manifest import Manifest
 from strew.protocol.publication import Publication
 from strew.store.disk import DiskStore

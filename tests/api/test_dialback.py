@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from strew import __version__
-from strew.api import dialback as probing
-from strew.api.dialback import PortProber, decode_probe, probe_datagram
-from strew.api.values import PADDING_CHARS_MAX, ProbeRequest
+from strew.api.formats.values import PADDING_CHARS_MAX, ProbeRequest
+from strew.api.handlers import dialback as probing
+from strew.api.handlers.dialback import PortProber, decode_probe, probe_datagram
 from strew.errors import ProtocolError, UnavailableError
 from strew.net.sealing import DATAGRAM_BYTES_MAX
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from strew.api import events as feed_module
-from strew.api.events import KINDS, QUEUE_EVENTS_MAX, EventFeed
+from strew.api.server import events as feed_module
+from strew.api.server.events import KINDS, QUEUE_EVENTS_MAX, EventFeed
 
 ALL = frozenset(KINDS)
 

@@ -7,7 +7,7 @@ import pytest
 
 CHURN = """
 import collections, gc, sys
-from strew.api.turns import rare_full_collections
+from strew.api.server.turns import rare_full_collections
 
 has_cycles, living = sys.argv[1] == "True", collections.deque(maxlen=20_000)
 gc.collect()

@@ -9,8 +9,8 @@ from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 from prometheus_client import CollectorRegistry
 
-from strew.api import gate
-from strew.api.gate import Gate, Guard, RequestMetrics, host_rule
+from strew.api.server import gate
+from strew.api.server.gate import Gate, Guard, RequestMetrics, host_rule
 from strew.discovery.announce.rate_limit import ANNOUNCE_BURST, TRACKER_SLACK
 from strew.errors import UnavailableError
 from strew.security.vault import Vault

@@ -7,9 +7,9 @@ from typing import Any, cast
 import msgspec
 from pytest import MonkeyPatch
 
-from strew.api import members
-from strew.api.members import members_report
-from strew.api.values import MembersReport
+from strew.api.formats.values import MembersReport
+from strew.api.handlers import members
+from strew.api.handlers.members import members_report
 from strew.discovery.gossip.gossip import Gossip
 from strew.discovery.gossip.protocol import Member, Ping
 from strew.net.port import Identity

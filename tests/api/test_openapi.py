@@ -2,7 +2,7 @@
 
 import json
 
-from strew.api.openapi import OPERATIONS, document
+from strew.api.server.openapi import OPERATIONS, document
 from strew.security.access.routes import ROUTES, Pass
 
 

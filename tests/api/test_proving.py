@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.reference import Address
 from strew.errors import DeniedError, ProtocolError
 from tests.agent.test_fetches import KEY

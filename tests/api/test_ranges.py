@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from strew.api.files import ByteRange, part_asked_for
+from strew.api.handlers.files import ByteRange, part_asked_for
 
 SIZE = 1000
 

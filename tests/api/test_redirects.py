@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from strew.api.connection import REFERRED, Referral, referral_in
-from strew.api.values import PORT
+from strew.api.client.connection import REFERRED, Referral, referral_in
+from strew.api.formats.values import PORT
 from strew.content.chunker import params_for
 from strew.content.digest import digest_of
 from strew.content.listing import Entry

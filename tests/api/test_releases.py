@@ -1,7 +1,7 @@
 """What is active where, by names and by what nodes report."""
 
-from strew.api.releases import releases_of
-from strew.api.values import NodeReport
+from strew.api.formats.releases import releases_of
+from strew.api.formats.values import NodeReport
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import TAKEN_BACK_S, Publication
 from strew.protocol.releases import Deployment, Release, ReleaseState, number_of

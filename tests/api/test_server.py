@@ -5,7 +5,7 @@ import logging
 import pytest
 from aiohttp.http_exceptions import BadStatusLine
 
-from strew.api.server import SHOWN_CHARS_MAX, client_faults
+from strew.api.server.server import SHOWN_CHARS_MAX, client_faults
 
 LOGGER = "aiohttp.server"
 

@@ -4,7 +4,7 @@ import asyncio
 import socket
 from pathlib import Path
 
-from strew.api.client import Clients
+from strew.api.client.client import Clients
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import MachineFacts
 from tests.agent.gossiping_fleet import KEY, WITHIN_S, member, publish, write

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from aiohttp import hdrs
 
-from strew.api.targets import Caller, targeting
+from strew.api.handlers.targets import Caller, targeting
 from strew.discovery.announce.protocol import Peer
 from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member, MemberState

@@ -16,11 +16,11 @@ import pytest
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from strew.api import gate
-from strew.api.client import NodeClient
-from strew.api.connection import FeedEvent
-from strew.api.gate import Gate, Guard, RequestMetrics
-from strew.api.tokens import JOINS_PER_MINUTE, TokenHandlers
+from strew.api.client.client import NodeClient
+from strew.api.client.connection import FeedEvent
+from strew.api.handlers.tokens import JOINS_PER_MINUTE, TokenHandlers
+from strew.api.server import gate
+from strew.api.server.gate import Gate, Guard, RequestMetrics
 from strew.content.reference import Address
 from strew.errors import DeniedError, NotFoundError, UnavailableError, UsageError
 from strew.security.access.joining import (

@@ -8,10 +8,10 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import make_mocked_request
 
-from strew.api import events as streaming
-from strew.api import turns as turning
-from strew.api.events import EventFeed, Subscriber
-from strew.api.turns import Turns, encoding, send_json
+from strew.api.server import events as streaming
+from strew.api.server import turns as turning
+from strew.api.server.events import EventFeed, Subscriber
+from strew.api.server.turns import Turns, encoding, send_json
 from strew.telemetry.steps import ROWS, Steps, at_once
 from tests.discovery.announce.makers import peer_id
 from tests.tracker.served import KEY, served

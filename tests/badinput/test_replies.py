@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from strew.agent.data_folder import PEER_ID_FILE
-from strew.api.connection import LISTING_BYTES_MAX
+from strew.api.client.connection import LISTING_BYTES_MAX
 from strew.content.digest import artifact_id_of
 from strew.protocol.publication import Publication
 from strew.security.trust.keys import member_key

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from strew.api.client import NodeClient
-from strew.api.values import (
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import (
     ArtifactReport,
     CheckReport,
     HistoryReport,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strew.api.values import NodeReport
+from strew.api.formats.values import NodeReport
 from strew.cli.terminal.output import Output
 from strew.client.away import finish
 from strew.discovery.announce.protocol import MachineFacts

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from strew.api.client import NodeClient
-from strew.api.values import SwarmNode, SwarmReport, SwarmSummary
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import SwarmNode, SwarmReport, SwarmSummary
 from strew.client.board_stream import board_of, fetch_board, follow_board
 from strew.content.reference import Address
 from strew.errors import NotFoundError

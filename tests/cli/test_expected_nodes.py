@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from strew.api.values import SwarmNode, SwarmReport
+from strew.api.formats.values import SwarmNode, SwarmReport
 from strew.client.addresses import address_of
 from strew.client.expected_nodes import ExpectedNodes
 from strew.client.waiting import (

@@ -9,7 +9,7 @@ import pytest
 from textual.pilot import Pilot
 from textual.widgets import Static
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.cli.top.fullscreen import SORTINGS, ChunkMap, Top, TransferScreen, TransfersScreen
 from strew.cli.top.listing import Listing
 from strew.content.digest import ArtifactId

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from strew.api.values import NodeSnapshot
+from strew.api.formats.values import NodeSnapshot
 from strew.cli.checks.node import check_node, judge
 from strew.content.reference import Address
 from strew.protocol.prefetches import DELETED

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from strew.api.client import NodeClient
-from strew.api.values import NodeReport
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport
 from strew.client import waiting
 from strew.client.rollout import Rollout
 from strew.client.waves import parse_share, parse_waves

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 import strew
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.manifest import Manifest
 from tests.cli.processes import call, environment
 from tests.members import Members, Process, make_file

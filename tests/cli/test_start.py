@@ -96,6 +96,6 @@ def test_a_host_of_a_copy_imports_nothing_of_the_sender(tmp_path: Path) -> None:
     )
     authorities, _, *modules = done.stdout.splitlines()[-1].split()
     unneeded = {"cyclopts", "strew.client.copy.shells", "strew.client.tickets.share", "tomllib"}
-    unneeded |= {"strew.tracker.service", "strew.api.openapi"}
+    unneeded |= {"strew.tracker.service", "strew.api.server.openapi"}
     assert authorities == "0" and "strew.agent.process" in modules
     assert not (unneeded | SERVER) & set(modules)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from strew.api.values import NodeReport, SwarmNode
+from strew.api.formats.values import NodeReport, SwarmNode
 from strew.cli.commands.status import _versions
 from strew.cli.terminal.tables import table
 from strew.cli.terminal.text import columns_of

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 import msgspec
 import pytest
 
-from strew.api.events import EventFeed
-from strew.api.values import SwarmNode
+from strew.api.formats.values import SwarmNode
+from strew.api.server.events import EventFeed
 from strew.content.bitfield import Bitfield
 from strew.content.chunker import params_for
 from strew.content.listing import Entry

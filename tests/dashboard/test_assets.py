@@ -13,7 +13,7 @@ from aiohttp import web
 from playwright.async_api import async_playwright
 from prometheus_client import CollectorRegistry
 
-from strew.api.gate import Gate, RequestMetrics
+from strew.api.server.gate import Gate, RequestMetrics
 from strew.dashboard.assets import PAGE, POLICY, assets, handlers
 from tests.agent.test_fetches import KEY
 from tests.dashboard.browser import WITHIN_MS

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from strew.api.openapi import OPERATIONS, document
+from strew.api.server.openapi import OPERATIONS, document
 from strew.security.access.routes import OCI_WRITES, PUBLISH, READ, ROUTES, Pass, Route
 from tests.docs.generated import with_generated
 

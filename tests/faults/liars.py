@@ -17,7 +17,7 @@ from functools import partial
 
 import aiohttp
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.content.reference import Address

@@ -13,10 +13,8 @@ from types import SimpleNamespace
 from typing import Any
 
 from strew.agent.artifacts.versions import Versions
-from strew.api.client import NodeClient
-from strew.api.events import EventFeed
-from strew.api.history import history_report
-from strew.api.values import (
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import (
     CheckReport,
     HistoryReport,
     HistoryRequest,
@@ -24,6 +22,8 @@ from strew.api.values import (
     NodeSnapshot,
     SwarmReport,
 )
+from strew.api.handlers.history import history_report
+from strew.api.server.events import EventFeed
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.discovery.announce.naming import next_version, withdrawal_of

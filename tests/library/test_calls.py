@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 import strew
-from strew.api.connection import Referral
+from strew.api.client.connection import Referral
 from strew.client import get as getting
 from strew.client import ways
 from strew.client.tree import NoEntryError

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from strew.api.values import SwarmNode
+from strew.api.formats.values import SwarmNode
 from strew.client import holders
 from strew.client.request_window import GAIN, REQUESTS_MIN, RequestWindow
 from strew.content.reference import Address

@@ -16,8 +16,8 @@ import fsspec
 import pytest
 
 import strew
-from strew.api import files
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
+from strew.api.handlers import files
 from strew.client import access, chunk_sources, finding, reading
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
@@ -126,7 +126,7 @@ def test_wrong_bytes_are_refused(far: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_nodes_that_only_serve_files_will_do(far: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strew.api.client.CHUNK", "unknown")
+    monkeypatch.setattr("strew.api.client.client.CHUNK", "unknown")
     with strew.open("model:1", TEXT) as file:
         assert file.read() == b"one\ntwo\n"
 

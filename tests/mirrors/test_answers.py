@@ -20,7 +20,7 @@ from msgspec import structs
 from multidict import CIMultiDict
 from prometheus_client import CollectorRegistry
 
-from strew.api.mirror_values import (
+from strew.api.formats.mirror_values import (
     CompleteContent,
     ContentState,
     ReadingReport,

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.api.mirror_values import SourceRecord
+from strew.api.formats.mirror_values import SourceRecord
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.errors import InputChangedError, UnavailableError

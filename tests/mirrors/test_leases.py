@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from strew.api.mirror_values import (
+from strew.api.formats.mirror_values import (
     FRESH_S,
     CompleteContent,
     ContentState,

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.api.files import ByteRange
+from strew.api.handlers.files import ByteRange
 from strew.mirrors.engine.content import Verdict
 from strew.mirrors.serving.resumes import BETWEEN_RANGES_S, REMEMBERED_S, Resumes
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from strew.api.mirror_values import IMAGE_MIRROR_PATH
+from strew.api.formats.mirror_values import IMAGE_MIRROR_PATH
 from strew.cli.checks.mirror import check_images
 from strew.cli.inputs import local_node
 from strew.cli.views.image_mirror import IDLE_MIRRORS

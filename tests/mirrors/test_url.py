@@ -21,7 +21,7 @@ from unittest.mock import Mock
 import pytest
 from aiohttp import test_utils
 
-from strew.api.problem import HttpRefusal
+from strew.api.formats.problem import HttpRefusal
 from strew.errors import UnavailableError
 from strew.mirrors.service import Mirrors
 from strew.mirrors.serving.body import WITHHELD_BYTES

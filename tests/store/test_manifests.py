@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.api.parsing import parse_manifest
+from strew.api.server.parsing import parse_manifest
 from strew.content.manifest import Manifest
 from strew.errors import IntegrityError, NotFoundError
 from strew.store.index import manifests

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 import aiohttp
 from aiohttp import web
 
-from strew.api.client import NodeClient
-from strew.api.server import HealthHandlers, application
+from strew.api.client.client import NodeClient
+from strew.api.server.server import HealthHandlers, application
 from strew.content.chunker import params_for
 from strew.content.digest import digest_of
 from strew.content.listing import Entry

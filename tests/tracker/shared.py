@@ -9,9 +9,9 @@ import aiohttp
 import pytest
 
 from strew.agent.data_folder import open_tracker
-from strew.api.client import Clients, NodeClient
-from strew.api.gate import Guard
-from strew.api.server import HealthHandlers, application
+from strew.api.client.client import Clients, NodeClient
+from strew.api.server.gate import Guard
+from strew.api.server.server import HealthHandlers, application
 from strew.content.reference import Name
 from strew.discovery.announce.protocol import Holding
 from strew.errors import ConfigurationError, DatabaseAwayError

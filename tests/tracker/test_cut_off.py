@@ -8,9 +8,9 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from strew.api.client import NodeClient
-from strew.api.connection import NoAnswerError
-from strew.api.failover import FailoverClient, TrackerChoice
+from strew.api.client.client import NodeClient
+from strew.api.client.connection import NoAnswerError
+from strew.api.client.failover import FailoverClient, TrackerChoice
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
 from strew.tasks import Tasks

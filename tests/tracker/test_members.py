@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import msgspec
 import pytest
 
-from strew.api.values import SwarmSummary
+from strew.api.formats.values import SwarmSummary
 from strew.content.reference import parse_name
 from strew.discovery.announce.registry import IDLE_INTERVAL_S, LEASE_INTERVALS
 from strew.discovery.gossip.gossip import Evicted

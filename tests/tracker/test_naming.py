@@ -5,7 +5,7 @@ import time
 import msgspec
 import pytest
 
-from strew.api.values import PublishRequest
+from strew.api.formats.values import PublishRequest
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.naming import AHEAD_MAX_S

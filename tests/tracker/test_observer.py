@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from strew.api import turns
-from strew.api.connection import FeedEvent
+from strew.api.client.connection import FeedEvent
+from strew.api.server import turns
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.content.reference import parse_name

@@ -10,7 +10,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from strew.api import events as streaming
+from strew.api.server import events as streaming
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.discovery.announce.protocol import Holding

@@ -19,7 +19,7 @@ import structlog._config
 
 import strew.logs
 from strew.agent import supervision
-from strew.api import parsing
+from strew.api.server import parsing
 from strew.client import finding, reading
 from strew.limits.bounded import BoundedMap
 from strew.net import paths

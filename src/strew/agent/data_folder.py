@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from strew.agent.trust.trusting import Trusting
-from strew.api.gate import Guard, host_rule
+from strew.api.server.gate import Guard, host_rule
 from strew.errors import DatabaseAwayError, DiskError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger

@@ -68,20 +68,20 @@ from strew.agent.requests.transfers import TransferRequests
 from strew.agent.trust.eviction import CertificateEviction, FleetKeyReplacement
 from strew.agent.trust.profile import security_for
 from strew.agent.trust.trusting import Trusting, trusting_of
-from strew.api.client import Clients
-from strew.api.contents import ContentHandlers
-from strew.api.events import EventFeed
-from strew.api.files import FileHandlers
-from strew.api.fleet import FleetHandlers
-from strew.api.gate import Gate, Guard, Handler, RequestMetrics
-from strew.api.history import HistoryHandlers
-from strew.api.names import NameHandlers
-from strew.api.node import NodeHandlers
-from strew.api.progress import ProgressHandlers, ProgressReader
-from strew.api.server import HealthHandlers, application, serving
-from strew.api.tokens import Evict, TokenHandlers
-from strew.api.transfers import TransferHandlers
-from strew.api.turns import LoopTurns
+from strew.api.client.client import Clients
+from strew.api.handlers.contents import ContentHandlers
+from strew.api.handlers.files import FileHandlers
+from strew.api.handlers.fleet import FleetHandlers
+from strew.api.handlers.history import HistoryHandlers
+from strew.api.handlers.names import NameHandlers
+from strew.api.handlers.node import NodeHandlers
+from strew.api.handlers.progress import ProgressHandlers, ProgressReader
+from strew.api.handlers.tokens import Evict, TokenHandlers
+from strew.api.handlers.transfers import TransferHandlers
+from strew.api.server.events import EventFeed
+from strew.api.server.gate import Gate, Guard, Handler, RequestMetrics
+from strew.api.server.server import HealthHandlers, application, serving
+from strew.api.server.turns import LoopTurns
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import SendAnnounce
 from strew.discovery.announce.protocol import FOLLOWS_MAX

@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from msgspec import structs
 
 from strew.agent.trust.profile import security_for
-from strew.api.client import Clients, NodeClient
-from strew.api.values import NodeSnapshot
+from strew.api.client.client import Clients, NodeClient
+from strew.api.formats.values import NodeSnapshot
 from strew.client.connection import connected, trackers_of
 from strew.client.fleetkey import fleet_key
 from strew.client.this_machine import nodes_here

@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from strew import clocks
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.client import waiting
 from strew.client.away import away_from, away_text, finish
 from strew.client.connection import Deadline, Reached, connected

@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import msgspec
 
-from strew.api.values import NodeReport, SwarmNode
+from strew.api.formats.values import NodeReport, SwarmNode
 from strew.client import datafolders
 from strew.client.text import one_line
 from strew.content.reference import Address

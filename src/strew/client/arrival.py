@@ -9,9 +9,9 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from strew.api.client import NodeClient
-from strew.api.places import signature_of
-from strew.api.problem import error_kind
+from strew.api.client.client import NodeClient
+from strew.api.formats.places import signature_of
+from strew.api.formats.problem import error_kind
 from strew.client.access import Access
 from strew.client.connection import (
     Deadline,

@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from strew.api.client import NodeClient
-from strew.api.values import NodeReport
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport
 from strew.client.addresses import address_of, label_of, name_of
 from strew.client.listener import Listener
 from strew.client.text import counted, first_few, one_line

@@ -10,8 +10,8 @@ from functools import partial
 
 import msgspec
 
-from strew.api.client import NodeClient
-from strew.api.values import SwarmNode, SwarmReport
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import SwarmNode, SwarmReport
 from strew.client.waiting import FAILOVER, NO_ANSWER, retrying
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError, ProtocolError

@@ -7,7 +7,7 @@ import asyncio
 import math
 from dataclasses import dataclass
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError
 

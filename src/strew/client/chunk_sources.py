@@ -10,8 +10,8 @@ from functools import cached_property
 from typing import Protocol
 
 from strew import clocks
-from strew.api.client import NodeClient
-from strew.api.connection import NoAnswerError
+from strew.api.client.client import NodeClient
+from strew.api.client.connection import NoAnswerError
 from strew.client.access import Access
 from strew.client.chunk_requests import ChunkRequests
 from strew.client.connection import Found

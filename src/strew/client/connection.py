@@ -17,8 +17,8 @@ import msgspec
 
 from strew import clocks
 from strew.agent.trust.profile import security_for
-from strew.api.client import NodeClient
-from strew.api.failover import FailoverClient, TrackerChoice
+from strew.api.client.client import NodeClient
+from strew.api.client.failover import FailoverClient, TrackerChoice
 from strew.client.datafolders import is_loopback
 from strew.client.fleetkey import fleet_key
 from strew.client.text import short_id
@@ -35,7 +35,7 @@ from strew.tasks import in_thread
 if TYPE_CHECKING:
     from strew.agent.process import Process
     from strew.agent.trust.trusting import Trusting
-    from strew.api.connection import ClientTls
+    from strew.api.client.connection import ClientTls
     from strew.client.listener import Listener
 
 

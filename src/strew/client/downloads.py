@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 
-from strew.api.places import signature_of
+from strew.api.formats.places import signature_of
 from strew.client.state_folder import nearest_folder, short_digest, state_folder
 from strew.client.this_machine import OnDisk
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId, artifact_id_of

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from strew.api.values import SwarmNode, SwarmReport
+from strew.api.formats.values import SwarmNode, SwarmReport
 from strew.client import waiting
 from strew.client.waiting import Machine, Roster, StallTimer
 from strew.protocol.messages import PeerId

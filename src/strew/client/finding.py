@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final, TypeVar
 
-from strew.api.connection import NoAnswerError
+from strew.api.client.connection import NoAnswerError
 from strew.client import waiting
 from strew.client.access import Access
 from strew.client.connection import (

@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from strew.api.client import NodeClient
-from strew.api.values import NodeReport, SwarmNode, SwarmReport, SwarmSummary
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport, SwarmSummary
 from strew.client import waiting
 from strew.client.addresses import address_of
 from strew.client.away import away_from, finish

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from strew import clocks
-from strew.api.client import NodeClient
-from strew.api.values import HistoryReport, HistoryRequest
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import HistoryReport, HistoryRequest
 from strew.client.listener import Listener
 from strew.client.naming import until_accepted
 from strew.client.pointers import pointers_in

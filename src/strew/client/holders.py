@@ -15,7 +15,7 @@ from ipaddress import ip_address
 from typing import NamedTuple
 
 from strew import clocks
-from strew.api.values import SwarmNode
+from strew.api.formats.values import SwarmNode
 from strew.client.datafolders import is_local
 from strew.content.reference import Address
 from strew.net.paths import min_rtt_s

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from strew.api.client import NodeClient
-from strew.api.values import NodeReport
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport
 from strew.client.listener import Listener
 from strew.client.naming import own_signatory, withdraw
 from strew.client.waves import WaveRule

@@ -11,7 +11,7 @@ from strew.errors import StrewError
 from strew.tasks import Step, stoppable
 
 if TYPE_CHECKING:
-    from strew.api.client import NodeClient
+    from strew.api.client.client import NodeClient
     from strew.content.digest import ArtifactId
 
 _T = TypeVar("_T")

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 
 from strew import clocks
-from strew.api.client import NodeClient
-from strew.api.values import UPLOAD_MAX_S
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import UPLOAD_MAX_S
 from strew.client.fleetkey import fleet_key
 from strew.client.listener import Listener
 from strew.client.waiting import NO_ANSWER, retrying

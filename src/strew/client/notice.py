@@ -8,9 +8,9 @@ import math
 from typing import TYPE_CHECKING
 
 from strew import clocks
-from strew.api.client import NodeClient
-from strew.api.failover import MovedError
-from strew.api.values import NoticeRequest, PriorityRequest
+from strew.api.client.client import NodeClient
+from strew.api.client.failover import MovedError
+from strew.api.formats.values import NoticeRequest, PriorityRequest
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Name

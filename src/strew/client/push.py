@@ -14,7 +14,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.client.connection import Deadline, connected
 from strew.client.images import name_for, withdraw_outdated
 from strew.client.last_push import last_push

@@ -8,9 +8,9 @@ from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from strew.api.client import NodeClient
-from strew.api.failover import MovedError, bound
-from strew.api.values import PriorityRequest, SwarmNode
+from strew.api.client.client import NodeClient
+from strew.api.client.failover import MovedError, bound
+from strew.api.formats.values import PriorityRequest, SwarmNode
 from strew.client.history import save_history
 from strew.client.listener import Listener
 from strew.client.naming import PublishedName, keep_published, publish

@@ -6,7 +6,7 @@ This module does no I/O and reads no clock.
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from strew.api.values import NodeReport, SwarmNode, SwarmReport
+from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.client import waiting
 from strew.client.text import counted
 from strew.client.wave_progress import Tolerance

@@ -15,7 +15,7 @@ from functools import cached_property
 from typing import Never
 
 from strew import clocks
-from strew.api.client import Clients, NodeClient
+from strew.api.client.client import Clients, NodeClient
 from strew.client.access import Access
 from strew.client.chunk_sources import (
     HOLDERS_FOR_S,

@@ -8,9 +8,9 @@ import secrets
 from typing import Never
 from urllib.parse import unquote
 
-from strew.api.client import NodeClient
-from strew.api.mirror_values import ImportReport, ImportRequest
-from strew.api.problem import error_kind
+from strew.api.client.client import NodeClient
+from strew.api.formats.mirror_values import ImportReport, ImportRequest
+from strew.api.formats.problem import error_kind
 from strew.client.listener import Listener, TransferListener, TransferState
 from strew.client.text import one_line
 from strew.content.digest import ArtifactId

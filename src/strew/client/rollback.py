@@ -4,7 +4,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.client import waiting
 from strew.client.away import away_from, finish
 from strew.client.connection import Deadline, connected

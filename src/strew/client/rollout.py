@@ -13,8 +13,8 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from strew.api.client import NodeClient
-from strew.api.values import NodeReport, SwarmNode, SwarmReport
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.client import waiting
 from strew.client.addresses import label_of
 from strew.client.connection import Reached

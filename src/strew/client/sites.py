@@ -5,8 +5,8 @@ from contextlib import suppress
 
 import msgspec
 
-from strew.api.client import NodeClient
-from strew.api.values import NodeReport
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport
 from strew.errors import StrewError
 
 ASKED_MAX = 500

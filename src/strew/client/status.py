@@ -6,9 +6,9 @@ from typing import Any
 
 import msgspec
 
-from strew.api.client import NodeClient
-from strew.api.releases import ReleaseReport
-from strew.api.values import NodeReport, SwarmNode, SwarmReport
+from strew.api.client.client import NodeClient
+from strew.api.formats.releases import ReleaseReport
+from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.client.addresses import with_addresses
 from strew.client.away import away_facts, away_from
 from strew.client.board_stream import fetch_board

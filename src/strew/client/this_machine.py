@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from socket import gethostname
 from typing import NamedTuple
 
-from strew.api.client import NodeClient
-from strew.api.places import Signature, place_proof, signature_of
+from strew.api.client.client import NodeClient
+from strew.api.formats.places import Signature, place_proof, signature_of
 from strew.client import units
 from strew.client.datafolders import is_local, listening_processes
 from strew.client.fleetkey import KEY_FILE, read_key

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from strew.api.client import NodeClient
-from strew.api.values import CheckReport, CheckRequest, ProbeRequest, TransferReport
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import CheckReport, CheckRequest, ProbeRequest, TransferReport
 from strew.client import waiting
 from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.fleetkey import fleet_key

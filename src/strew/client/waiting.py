@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from itertools import count
 from typing import Any, Final, Generic, TypeVar
 
-from strew.api.values import NodeReport, SwarmNode
+from strew.api.formats.values import NodeReport, SwarmNode
 from strew.client.addresses import Node, label_of
 from strew.client.text import first_few, one_line
 from strew.errors import NotFoundError, StrewError, UnavailableError

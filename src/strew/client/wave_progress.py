@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from strew.api.values import NodeReport, SwarmNode
+from strew.api.formats.values import NodeReport, SwarmNode
 from strew.client import waiting
 from strew.client.addresses import address_of
 from strew.client.waiting import Machine, Roster, StallTimer

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from itertools import combinations
 from typing import Final, NamedTuple, Self
 
-from strew.api.values import NodeReport
+from strew.api.formats.values import NodeReport
 from strew.errors import UsageError, quoted
 from strew.protocol.releases import CURRENT, NUMBERS, applies_to, number_of
 

@@ -21,9 +21,9 @@ import msgspec
 from aiohttp import hdrs, web
 
 from strew import clocks
-from strew.api.bodies import body_of
-from strew.api.gate import Handler
-from strew.api.responses import condition_status
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import Handler
+from strew.api.server.responses import condition_status
 from strew.discovery.announce.protocol import decoded
 from strew.errors import DeniedError, NotFoundError
 from strew.fleet_key import FleetKey

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, Unpack
 
-from strew.api.places import signature_of
+from strew.api.formats.places import signature_of
 from strew.client.connection import Deadline, connected
 from strew.client.finding import patiently
 from strew.client.reading import FileReading, Located, find_on_disk, locate

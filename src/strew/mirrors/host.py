@@ -19,7 +19,7 @@ from strew.agent.artifacts.streaming import PIECE_BYTES
 from strew.agent.install.images import FetchImage, ImageAttempt
 from strew.agent.observe.image_pulls import ImagePulls
 from strew.agent.process import Process
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.listing import Entry

@@ -17,10 +17,10 @@ from urllib.parse import parse_qs, unquote
 import msgspec
 from aiohttp import hdrs, web
 
-from strew.api.bodies import body_of
-from strew.api.mirror_values import SourceRecord
-from strew.api.problem import HttpRefusal, refusal_of_error
-from strew.api.responses import json_response
+from strew.api.formats.mirror_values import SourceRecord
+from strew.api.formats.problem import HttpRefusal, refusal_of_error
+from strew.api.server.bodies import body_of
+from strew.api.server.responses import json_response
 from strew.errors import (
     DeniedError,
     NotFoundError,

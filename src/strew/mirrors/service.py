@@ -12,10 +12,10 @@ from aiohttp import hdrs, web
 from yarl import URL
 
 from strew import tasks
-from strew.api.gate import Handler, source_of
-from strew.api.mirror_values import SourceRecord
-from strew.api.problem import HttpRefusal
-from strew.api.responses import json_response
+from strew.api.formats.mirror_values import SourceRecord
+from strew.api.formats.problem import HttpRefusal
+from strew.api.server.gate import Handler, source_of
+from strew.api.server.responses import json_response
 from strew.discovery.gossip.protocol import Member
 from strew.errors import (
     DeniedError,

@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from strew.api.client import Clients
+from strew.api.client.client import Clients
 from strew.content.reference import Address
 from strew.logs import Logger
 from strew.protocol.messages import PeerId

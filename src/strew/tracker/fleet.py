@@ -14,13 +14,13 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
-from strew.api.arriving import Arriving
-from strew.api.client import Clients
-from strew.api.members import without_forgotten
-from strew.api.snapshots import AT_ONCE, snapshot_of, with_snapshots
-from strew.api.targets import Caller, targeting
-from strew.api.turns import LoopTurns
-from strew.api.values import ArtifactReport, NodeReport, TargetGroup
+from strew.api.client.arriving import Arriving
+from strew.api.client.client import Clients
+from strew.api.client.snapshots import AT_ONCE, snapshot_of, with_snapshots
+from strew.api.formats.values import ArtifactReport, NodeReport, TargetGroup
+from strew.api.handlers.members import without_forgotten
+from strew.api.handlers.targets import Caller, targeting
+from strew.api.server.turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.content.manifest import CHUNKS_MAX, Manifest
 from strew.content.reference import Address
@@ -123,8 +123,8 @@ class _Departure(NamedTuple):
 
 
 class FleetView:
-    """strew.api.fleet.Fleet. `clock` gives unix seconds; `state` and `recordings` are those of a
-    tracker."""
+    """strew.api.handlers.fleet.Fleet. `clock` gives unix seconds; `state` and `recordings` are
+    those of a tracker."""
 
     def __init__(
         self,

@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-from strew.api.values import NodeReport
+from strew.api.formats.values import NodeReport
 from strew.discovery.announce.records import NodeRecord
 from strew.protocol.messages import PeerId
 from strew.telemetry.site_map import ONE_SITE, SiteLinks, SiteMap, SiteMember, site_map_of

@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from strew import clocks
-from strew.api.values import NodeReport
+from strew.api.formats.values import NodeReport
 from strew.discovery.announce.patterns import follower_of, follows
 from strew.discovery.announce.protocol import MachineFacts
 from strew.discovery.announce.records import NodeRecord

@@ -20,9 +20,9 @@ from typing import Final
 
 import msgspec
 
-from strew.api.events import BOARD, EventFeed
-from strew.api.turns import Turns
-from strew.api.values import MachineView, SwarmReport, SwarmSummary
+from strew.api.formats.values import MachineView, SwarmReport, SwarmSummary
+from strew.api.server.events import BOARD, EventFeed
+from strew.api.server.turns import Turns
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import follower_of
 from strew.discovery.announce.records import NodeRecord

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from strew.api.values import MachineView, NodeReport
+from strew.api.formats.values import MachineView, NodeReport
 from strew.limits.bounded import BoundedMap
 from strew.protocol.messages import PeerId
 from strew.telemetry.board import Board

@@ -20,17 +20,17 @@ import msgspec
 from prometheus_client import CollectorRegistry, Gauge
 
 from strew import clocks
-from strew.api.announces import AnnounceHandlers
-from strew.api.client import Clients
-from strew.api.events import READERS, EventFeed, ReadersChanged
-from strew.api.fleet import FleetHandlers
-from strew.api.gate import Gate, Guard, Handler, RequestMetrics
-from strew.api.history import HistoryHandlers
-from strew.api.names import NameHandlers, OnChange, require_final
-from strew.api.problem import HttpRefusal, refusal_of_decision, untrusted_record
-from strew.api.progress import ProgressHandlers
-from strew.api.turns import Turns, rare_full_collections
-from strew.api.values import ArtifactReport, PublicationEvent, PublishRequest
+from strew.api.client.client import Clients
+from strew.api.formats.problem import HttpRefusal, refusal_of_decision, untrusted_record
+from strew.api.formats.values import ArtifactReport, PublicationEvent, PublishRequest
+from strew.api.handlers.announces import AnnounceHandlers
+from strew.api.handlers.fleet import FleetHandlers
+from strew.api.handlers.history import HistoryHandlers
+from strew.api.handlers.names import NameHandlers, OnChange, require_final
+from strew.api.handlers.progress import ProgressHandlers
+from strew.api.server.events import READERS, EventFeed, ReadersChanged
+from strew.api.server.gate import Gate, Guard, Handler, RequestMetrics
+from strew.api.server.turns import Turns, rare_full_collections
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
@@ -381,7 +381,7 @@ class Tracker:
     # --- announces -------------------------------------------------------------------------------
 
     def _lacking(self, with_database: bool) -> str:
-        """As strew.api.gate.Gate.lacking."""
+        """As strew.api.server.gate.Gate.lacking."""
         is_alone = self._cut_off is not None and self._cut_off.is_alone
         if self._sharing is None or self._sharing.is_up or not (is_alone or with_database):
             return ""

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from statistics import median
 from typing import Final
 
-from strew.api.values import (
+from strew.api.formats.values import (
     ArtifactReport,
     NodeReport,
     SwarmNode,

@@ -8,7 +8,7 @@ from statistics import median
 
 import msgspec
 
-from strew.api.values import NodeSnapshot
+from strew.api.formats.values import NodeSnapshot
 from strew.content.digest import ArtifactId
 from strew.errors import ConfigurationError
 from strew.telemetry.bound import equal_links_s

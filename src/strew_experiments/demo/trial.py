@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from strew.api.values import NodeSnapshot
+from strew.api.formats.values import NodeSnapshot
 from strew.errors import UnavailableError, UsageError
 from strew.settings.quantity import GIB, MIB
 from strew.tasks import Step, stoppable, together

@@ -15,7 +15,7 @@ from typing import Literal
 
 import aiohttp
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.image import as_path
 from strew.content.reference import Address

@@ -7,7 +7,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.reference import Address
 from strew.fleet_key import FleetKey
 from strew_experiments.demo.child import start_child

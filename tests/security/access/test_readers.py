@@ -13,8 +13,8 @@ import msgspec
 import pytest
 
 from strew.agent.fleet.known_readers import READERS_FILE, Saved
-from strew.api.client import NodeClient
-from strew.api.connection import ClientTls
+from strew.api.client.client import NodeClient
+from strew.api.client.connection import ClientTls
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, parse_name
 from strew.errors import DeniedError

@@ -18,8 +18,8 @@ from aiohttp.compression_utils import ZLibDecompressor
 
 from strew.agent.data_folder import open_guard, open_tracker, peer_id_in
 from strew.agent.process import open_process
-from strew.api import gate
-from strew.api.gate import Guard
+from strew.api.server import gate
+from strew.api.server.gate import Guard
 from strew.content.reference import Address
 from strew.dashboard import assets
 from strew.fleet_key import FleetKey, Role
@@ -393,7 +393,7 @@ def test_the_table_names_a_rule_for_every_route() -> None:
 async def test_a_handler_without_a_row_cannot_be_mounted(tmp_path: Path) -> None:
     from prometheus_client import CollectorRegistry
 
-    from strew.api.gate import Gate, RequestMetrics
+    from strew.api.server.gate import Gate, RequestMetrics
 
     async def handler(request: object) -> object:
         raise AssertionError

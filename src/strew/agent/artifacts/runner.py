@@ -22,7 +22,7 @@ from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.targets import Followed, GivenPath
 from strew.agent.artifacts.transfer import STAGES, Transfer, set_result
 from strew.agent.driver import Driver
-from strew.api.arriving import Arriving
+from strew.api.client.arriving import Arriving
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest

@@ -23,7 +23,7 @@ from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.packs.predecessors import Predecessors
-from strew.api.parsing import parse_manifest
+from strew.api.server.parsing import parse_manifest
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest

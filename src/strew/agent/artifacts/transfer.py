@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Literal
 
 from strew.agent.artifacts.targets import Followed
-from strew.api.arriving import Arriving
+from strew.api.client.arriving import Arriving
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import Peer

@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from strew.agent.artifacts.safe_clock import SavedClock
-from strew.api.turns import LoopTurns
+from strew.api.server.turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.patterns import name_of
 from strew.protocol.history import history_of

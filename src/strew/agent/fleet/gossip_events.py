@@ -14,9 +14,9 @@ from typing import Final
 
 import msgspec
 
-from strew.api.events import EventFeed
-from strew.api.turns import rare_full_collections
-from strew.api.values import PublicationEvent, SwarmSummary
+from strew.api.formats.values import PublicationEvent, SwarmSummary
+from strew.api.server.events import EventFeed
+from strew.api.server.turns import rare_full_collections
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.logs import Logger

@@ -14,8 +14,8 @@ from strew.agent.fleet.known_names import KnownNames
 from strew.agent.links.manifests import LinkManifests
 from strew.agent.observe.member_recordings import recording_of
 from strew.agent.observe.sampling import Sampler
-from strew.api.arriving import Arriving
-from strew.api.client import Clients, NodeClient
+from strew.api.client.arriving import Arriving
+from strew.api.client.client import Clients, NodeClient
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 from strew.agent.driver import Driver
 from strew.agent.fleet.udp_check import UdpCheck
 from strew.agent.observe.metrics import AgentMetrics
-from strew.api.client import Clients
+from strew.api.client.client import Clients
 from strew.content.reference import Address
 from strew.discovery.dht import krpc
 from strew.discovery.gossip import protocol

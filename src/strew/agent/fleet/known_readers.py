@@ -14,7 +14,7 @@ from pathlib import Path
 import msgspec
 
 from strew.agent.driver import Driver
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.discovery.announce.announcer import SPREAD_MAX_S
 from strew.errors import NotFoundError, StrewError
 from strew.fleet_key import FleetKey

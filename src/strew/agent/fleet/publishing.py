@@ -12,9 +12,9 @@ from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.trust.trusting import Trusting
-from strew.api.names import OnChange
-from strew.api.problem import refusal_of_decision, untrusted_record
-from strew.api.values import ArtifactReport, PublishRequest
+from strew.api.formats.problem import refusal_of_decision, untrusted_record
+from strew.api.formats.values import ArtifactReport, PublishRequest
+from strew.api.handlers.names import OnChange
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.naming import (
@@ -35,9 +35,9 @@ from strew.tracker.fleet import FleetView
 
 
 class GossipPublisher:
-    """Publishes names by gossip (strew.api.names.Publisher). `manifests` and `transfers` are live
-    views of the manifests of open swarms and of the agent's transfers. `saved_names` is None in a
-    process that saves no names."""
+    """Publishes names by gossip (strew.api.handlers.names.Publisher). `manifests` and `transfers`
+    are live views of the manifests of open swarms and of the agent's transfers. `saved_names` is
+    None in a process that saves no names."""
 
     def __init__(
         self,

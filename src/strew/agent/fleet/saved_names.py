@@ -12,7 +12,7 @@ from pathlib import Path
 
 from strew.agent.driver import Driver
 from strew.agent.trust.trusting import Trusting
-from strew.api.turns import LoopTurns
+from strew.api.server.turns import LoopTurns
 from strew.discovery.gossip.names import NAMES_MAX
 from strew.discovery.gossip.protocol import Named
 from strew.node import Remembered

@@ -19,11 +19,11 @@ from strew.agent.fleet.site_reporter import SiteReporter
 from strew.agent.install.hooks import REPORT_WITHIN_S
 from strew.agent.links.manifests import LinkManifests
 from strew.agent.observe.this_machine import ThisMachine
-from strew.api.arriving import Arriving
-from strew.api.client import Clients, NodeClient
-from strew.api.connection import FeedEvent
-from strew.api.events import READERS, Opened, ReadersChanged
-from strew.api.values import PublicationEvent
+from strew.api.client.arriving import Arriving
+from strew.api.client.client import Clients, NodeClient
+from strew.api.client.connection import FeedEvent
+from strew.api.formats.values import PublicationEvent
+from strew.api.server.events import READERS, Opened, ReadersChanged
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
 from strew.discovery.announce.patterns import follows
@@ -153,7 +153,8 @@ class Trackers:
         self.streams_opened = 0
         """Counts up when a tracker is reached, also again after its restart."""
         self._groups: dict[str, str] = {}
-        """The group that each tracker named last (strew.api.events.Opened), if its stream opens."""
+        """The group that each tracker named last (strew.api.server.events.Opened), if its stream
+        opens."""
         self._denied_by: set[str] = set()
         self._admitted = False
         self.answering: str | None = None

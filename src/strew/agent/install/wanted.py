@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from strew.agent.install.places import Places
-from strew.api.turns import LoopTurns
+from strew.api.server.turns import LoopTurns
 from strew.discovery.announce.patterns import follows
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn

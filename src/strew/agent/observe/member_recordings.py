@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from strew import clocks
-from strew.api.client import Clients
+from strew.api.client.client import Clients
 from strew.content.reference import Address
 from strew.discovery.gossip.protocol import Member
 from strew.errors import NotFoundError, ProtocolError, StrewError

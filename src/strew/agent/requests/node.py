@@ -13,15 +13,15 @@ from strew.agent.fleet.gossiping import Gossiping
 from strew.agent.fleet.site_reporter import SiteReporter
 from strew.agent.observe.this_machine import ThisMachine
 from strew.agent.trust.trusting import Trusting
-from strew.api.members import members_report
-from strew.api.turns import LoopTurns
-from strew.api.values import (
+from strew.api.formats.values import (
     CheckReport,
     CheckRequest,
     MembersReport,
     NodeReport,
     RenewedCertificate,
 )
+from strew.api.handlers.members import members_report
+from strew.api.server.turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.content.manifest import NEWEST_FORMAT
 from strew.discovery.announce.patterns import follower_of, name_of
@@ -38,7 +38,8 @@ if TYPE_CHECKING:
 
 
 class NodeRequests:
-    """strew.api.node.LocalNode. `gossiping` is None without gossip, `security` in profile lab."""
+    """strew.api.handlers.node.LocalNode. `gossiping` is None without gossip, `security` in profile
+    lab."""
 
     def __init__(
         self,

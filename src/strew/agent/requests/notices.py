@@ -12,8 +12,8 @@ from strew import clocks
 from strew.agent.artifacts.runner import Artifacts
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.trust.trusting import Trusting
-from strew.api.problem import refusal_of_decision, untrusted_record
-from strew.api.values import NoticeRequest
+from strew.api.formats.problem import refusal_of_decision, untrusted_record
+from strew.api.formats.values import NoticeRequest
 from strew.discovery.announce.naming import misfit, next_version
 from strew.discovery.announce.records import ArtifactFacts
 from strew.errors import NotFoundError, UsageError
@@ -42,7 +42,7 @@ class Notices:
         self._tracker = tracker
 
     async def give(self, reference: str, request: NoticeRequest) -> Publication:
-        """As strew.api.transfers.Transfers.give_notice."""
+        """As strew.api.handlers.transfers.Transfers.give_notice."""
         artifact = request.artifact
         transfer = self._artifacts.running.get(artifact)
         if transfer is not None and transfer.is_filling:

@@ -16,8 +16,13 @@ from strew.agent.fleet.trackers import Trackers
 from strew.agent.install.following import Follower
 from strew.agent.observe.sampling import Sampler
 from strew.agent.requests.notices import Notices
-from strew.api.transfers import Report
-from strew.api.values import FetchRequest, NoticeRequest, PriorityRequest, VerificationReport
+from strew.api.formats.values import (
+    FetchRequest,
+    NoticeRequest,
+    PriorityRequest,
+    VerificationReport,
+)
+from strew.api.handlers.transfers import Report
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
@@ -34,7 +39,8 @@ clients."""
 
 
 class TransferRequests:
-    """Implements strew.api.transfers.Transfers. `follower` is None if no name is followed."""
+    """Implements strew.api.handlers.transfers.Transfers. `follower` is None if no name is
+    followed."""
 
     def __init__(
         self,

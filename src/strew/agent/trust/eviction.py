@@ -23,7 +23,7 @@ from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.supervision import restart
 from strew.agent.trust.trusting import Trusting
-from strew.api.values import EvictionReport, EvictionRequest
+from strew.api.formats.values import EvictionReport, EvictionRequest
 from strew.discovery.announce.naming import next_version
 from strew.errors import ConfigurationError, DeniedError, UsageError, see_manual
 from strew.fleet_key import SECRET_BYTES, FleetKey

@@ -13,7 +13,7 @@ import random
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.trust.trusting import Trusting
-from strew.api.values import HELD
+from strew.api.formats.values import HELD
 from strew.errors import StrewError
 from strew.tasks import in_thread
 

@@ -18,8 +18,8 @@ import msgspec
 from cryptography import x509
 
 from strew import clocks
-from strew.api.problem import CONTENT_TYPE, Problem
-from strew.api.values import RenewedCertificate
+from strew.api.formats.problem import CONTENT_TYPE, Problem
+from strew.api.formats.values import RenewedCertificate
 from strew.errors import (
     ConfigurationError,
     DeniedError,

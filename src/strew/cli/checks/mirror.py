@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from strew.api.mirror_values import CHECK_REPOSITORY
+from strew.api.formats.mirror_values import CHECK_REPOSITORY
 from strew.cli.checks.machine import Finding
 from strew.cli.inputs.local_node import LocalMirror, NodeAnswer, looked_at
 from strew.cli.views.image_mirror import IDLE_MIRRORS

@@ -16,9 +16,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from strew import __version__, clocks
-from strew.api.client import NodeClient
-from strew.api.dialback import probe_datagram
-from strew.api.values import PADDING_CHARS_MAX, ProbeReport, ProbeRequest
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import PADDING_CHARS_MAX, ProbeReport, ProbeRequest
+from strew.api.handlers.dialback import probe_datagram
 from strew.cli.checks.machine import CLOCK_SKEW_MAX_S, Finding
 from strew.cli.inputs.packaged import trusted_by
 from strew.client.connection import connected_to

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from typing import Any
 
-from strew.api.values import NodeSnapshot
+from strew.api.formats.values import NodeSnapshot
 from strew.cli.checks.machine import Finding, answers
 from strew.client.connection import connected_to
 from strew.client.fleetkey import fleet_key

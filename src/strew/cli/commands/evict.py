@@ -11,8 +11,8 @@ import msgspec
 from cryptography import x509
 from cyclopts import Parameter
 
-from strew.api.client import NodeClient
-from strew.api.values import EvictionRequest, NodeReport
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import EvictionRequest, NodeReport
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag

@@ -5,7 +5,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from strew.api.values import NodeReport
+from strew.api.formats.values import NodeReport
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ClientFlags,

@@ -4,7 +4,7 @@ import sys
 from typing import Any
 
 from strew import clocks
-from strew.api.values import ArtifactReport
+from strew.api.formats.values import ArtifactReport
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import ClientFlags, ConfigFlags
 from strew.cli.inputs.own_node import configuration_beside_node

@@ -5,7 +5,7 @@ from typing import Annotated
 
 from cyclopts import Parameter
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ClientFlags,

@@ -20,7 +20,7 @@ from strew.agent.process import open_process
 from strew.agent.supervision import is_restarting, supervised
 from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import Trusting, open_trusting
-from strew.api.values import ProbeRequest
+from strew.api.formats.values import ProbeRequest
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ConfigFlags,

@@ -5,9 +5,9 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Any
 
-from strew.api.client import NodeClient
-from strew.api.releases import ReleaseReport
-from strew.api.values import NodeReport, SwarmNode, SwarmReport
+from strew.api.client.client import NodeClient
+from strew.api.formats.releases import ReleaseReport
+from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ClientFlags,

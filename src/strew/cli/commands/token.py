@@ -6,7 +6,7 @@ from typing import Annotated
 from cyclopts import Parameter
 
 from strew import clocks
-from strew.api.values import TokenReport
+from strew.api.formats.values import TokenReport
 from strew.cli.call import command_app
 from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import (

@@ -12,8 +12,8 @@ from urllib.parse import urlencode
 import msgspec
 
 from strew.agent.trust.profile import security_for
-from strew.api.mirror_values import IMAGE_MIRROR_PATH, ImageMirror
-from strew.api.problem import Problem
+from strew.api.formats.mirror_values import IMAGE_MIRROR_PATH, ImageMirror
+from strew.api.formats.problem import Problem
 from strew.cli.inputs.flags import ConfigFlags, FlagGroup, own_configuration
 from strew.client import units
 from strew.client.datafolders import from_this_machine, listening_processes

@@ -19,7 +19,7 @@ from strew.client.text import clean_lines, one_line
 from strew.errors import StrewError, without_tickets
 
 if TYPE_CHECKING:
-    from strew.api.client import NodeClient
+    from strew.api.client.client import NodeClient
     from strew.content.digest import ArtifactId
 
 PROGRAM = "strew"

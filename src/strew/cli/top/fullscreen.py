@@ -18,7 +18,7 @@ from textual.strip import Strip
 from textual.widget import Widget
 from textual.widgets import Footer, Static
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.cli.terminal.text import Line, padded
 from strew.cli.top.chunkmap import COLOURS, Colour, pixels
 from strew.cli.top.listing import STYLES, Listing

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, suppress
 
 import msgspec
 
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.cli.terminal.screen import TERMINAL_INTERVAL_S, Screen
 from strew.cli.terminal.text import Line
 from strew.cli.views import transfer

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from strew.agent.trust.trusting import Trusting
-from strew.api.client import NodeClient
+from strew.api.client.client import NodeClient
 from strew.content.digest import ArtifactId
 from strew.errors import IntegrityError, NotFoundError
 from strew.fleet_key import FleetKey

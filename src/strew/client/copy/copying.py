@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from strew.agent.process import raise_descriptor_limit
-from strew.api.problem import error_kind
+from strew.api.formats.problem import error_kind
 from strew.client.connection import Deadline
 from strew.client.copy.introductions import UNSHARED, Guest, Introduction, Introductions, Node
 from strew.client.copy.logins import Logins

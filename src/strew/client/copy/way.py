@@ -17,7 +17,7 @@ from typing import Final, Never
 import msgspec
 
 from strew.agent.process import Process
-from strew.api.client import Clients
+from strew.api.client.client import Clients
 from strew.client.copy.introductions import Introduction, Node
 from strew.client.copy.tunnel import HostEnd
 from strew.client.listener import Listener

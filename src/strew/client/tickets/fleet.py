@@ -30,9 +30,9 @@ from strew.agent.process import Process, open_process
 from strew.agent.trust.profile import security_for
 from strew.agent.trust.securing import Security
 from strew.agent.trust.trusting import trusting_of
-from strew.api.client import Clients
-from strew.api.connection import CONNECT_WITHIN_S
-from strew.api.gate import Guard, Handler
+from strew.api.client.client import Clients
+from strew.api.client.connection import CONNECT_WITHIN_S
+from strew.api.server.gate import Guard, Handler
 from strew.client.connection import listen_towards
 from strew.client.datafolders import is_loopback
 from strew.client.temp_folder import temporary_folder

@@ -151,8 +151,8 @@ class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     machine: MachineFacts | None = None
     """None from release 0.1.0."""
     stream: Annotated[str, msgspec.Meta(max_length=32)] = ""
-    """Id of the node's event stream at this tracker (strew.api.events.Opened). While the stream is
-    open, the tracker knows that the node is alive, and needs fewer announces."""
+    """Id of the node's event stream at this tracker (strew.api.server.events.Opened). While the
+    stream is open, the tracker knows that the node is alive, and needs fewer announces."""
     site_links: SiteLinks | None = None
     """None from releases that know no sites."""
 

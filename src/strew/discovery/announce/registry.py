@@ -91,7 +91,7 @@ another address. Nodes shorten their intervals, so only a lost announce is this 
 
 NODES_MAX = 20_000
 """Maximum number of nodes that announce here. Each takes about 2 kB with a few holdings, and also
-has an event stream (strew.api.events)."""
+has an event stream (strew.api.server.events)."""
 
 SCAN_MAX = 2000
 """Publications compared with a node's patterns per announce. The next announce continues there."""

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import msgspec
 
-from strew.api.mirror_values import CompleteContent, SourceRecord
+from strew.api.formats.mirror_values import CompleteContent, SourceRecord
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.mirrors.engine.originals import FILE_NAME

@@ -18,10 +18,16 @@ import msgspec
 from aiohttp import hdrs, web
 from msgspec import structs
 
-from strew.api.bodies import body_of
-from strew.api.gate import source_of
-from strew.api.mirror_values import FRESH_S, CopyRequest, LeaseReport, LeaseRequest, SourceRecord
-from strew.api.responses import json_response
+from strew.api.formats.mirror_values import (
+    FRESH_S,
+    CopyRequest,
+    LeaseReport,
+    LeaseRequest,
+    SourceRecord,
+)
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import source_of
+from strew.api.server.responses import json_response
 from strew.discovery.announce.address import reachable_host
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import NotFoundError, StrewError

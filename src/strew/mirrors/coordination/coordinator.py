@@ -15,10 +15,8 @@ import msgspec
 from aiohttp import web
 from msgspec import structs
 
-from strew.api.bodies import body_of
-from strew.api.client import NodeClient
-from strew.api.gate import source_of
-from strew.api.mirror_values import (
+from strew.api.client.client import NodeClient
+from strew.api.formats.mirror_values import (
     ANSWER_CHARS_MAX,
     LOST_MAX,
     ContentState,
@@ -26,7 +24,9 @@ from strew.api.mirror_values import (
     ReadingRequest,
     SourceRecord,
 )
-from strew.api.responses import json_response
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import source_of
+from strew.api.server.responses import json_response
 from strew.content.reference import Address
 from strew.discovery.announce.address import address_of, reachable_host, within_nat
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, Peer, decoded

@@ -10,7 +10,7 @@ import hashlib
 from dataclasses import dataclass, field
 
 from strew import clocks
-from strew.api.mirror_values import SourceRecord
+from strew.api.formats.mirror_values import SourceRecord
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.limits.bounded import BoundedMap
 from strew.telemetry.view import TransferSummary

@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 
 from msgspec import structs
 
-from strew.api.mirror_values import (
+from strew.api.formats.mirror_values import (
     FRESH_S,
     CompleteContent,
     ContentState,
@@ -50,7 +50,8 @@ SUSPECT_S = 2.5
 reader of a content that is under way."""
 
 POLL_S = 5.0
-"""Longest time that a request waits for news; less than strew.api.connection.ANSWER_WITHIN_S."""
+"""Longest time that a request waits for news; less than
+strew.api.client.connection.ANSWER_WITHIN_S."""
 
 REFUSED_S = 5.0
 """For so long the source's refusal is the answer to all nodes."""

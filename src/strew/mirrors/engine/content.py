@@ -24,7 +24,7 @@ from typing import Final, TypeVar
 
 from msgspec import structs
 
-from strew.api.mirror_values import SourceRecord
+from strew.api.formats.mirror_values import SourceRecord
 from strew.content.digest import ArtifactId
 from strew.errors import InputChangedError, IntegrityError, NotFoundError, StrewError
 from strew.mirrors.engine.originals import Original, description_of

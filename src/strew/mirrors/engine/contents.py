@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 
-from strew.api.mirror_values import CompleteContent
+from strew.api.formats.mirror_values import CompleteContent
 from strew.content.manifest import Manifest
 from strew.errors import (
     InputChangedError,

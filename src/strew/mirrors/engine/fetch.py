@@ -18,14 +18,14 @@ from typing import Any
 from msgspec import structs
 
 from strew import clocks
-from strew.api.mirror_values import (
+from strew.api.formats.mirror_values import (
     LOST_MAX,
     ContentState,
     ReadingAct,
     ReadingRequest,
     SourceRecord,
 )
-from strew.api.parsing import parse_manifest
+from strew.api.server.parsing import parse_manifest
 from strew.content.digest import ArtifactId
 from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.discovery.announce.protocol import Peer

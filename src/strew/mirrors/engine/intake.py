@@ -11,7 +11,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, cl
 
 from msgspec import structs
 
-from strew.api.mirror_values import CompleteContent, SourceRecord
+from strew.api.formats.mirror_values import CompleteContent, SourceRecord
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.sizes import format_size

@@ -9,7 +9,7 @@ from typing import Protocol
 from aiohttp import hdrs
 from msgspec import structs
 
-from strew.api.mirror_values import FRESH_S, SourceRecord
+from strew.api.formats.mirror_values import FRESH_S, SourceRecord
 from strew.content.listing import Entry
 from strew.mirrors.sources.description import VERSION_CHARS, Description
 from strew.mirrors.sources.prefetch import Pieces

@@ -17,7 +17,7 @@ from typing import Any
 from msgspec import structs
 
 from strew import clocks
-from strew.api.mirror_values import (
+from strew.api.formats.mirror_values import (
     READER_KEYS_MAX,
     CompleteContent,
     ContentState,

@@ -9,7 +9,7 @@ from typing import Never
 
 import msgspec
 
-from strew.api.mirror_values import REPORTED_MAX, CompleteContent, ReadingRequest
+from strew.api.formats.mirror_values import REPORTED_MAX, CompleteContent, ReadingRequest
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.coordination.coordinator import Coordinator

@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from strew.api.mirror_values import CompleteContent, SourceRecord
+from strew.api.formats.mirror_values import CompleteContent, SourceRecord
 from strew.mirrors.host import Hold, Host
 from strew.store.values import CacheEntry, StoredArtifact
 from strew.tasks import in_thread

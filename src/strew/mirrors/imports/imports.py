@@ -18,11 +18,11 @@ import msgspec
 from aiohttp import web
 from msgspec import structs
 
-from strew.api.bodies import body_of
-from strew.api.gate import Handler, named_in
-from strew.api.mirror_values import PART_OF_MAX, ImportReport, ImportRequest
-from strew.api.responses import json_response
-from strew.api.values import DIRECT
+from strew.api.formats.mirror_values import PART_OF_MAX, ImportReport, ImportRequest
+from strew.api.formats.values import DIRECT
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import Handler, named_in
+from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId
 from strew.content.selection import Selection
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
@@ -78,7 +78,7 @@ class _What(NamedTuple):
     reference: str
     """The name that it is to get. Only with one are the credentials of this machine used."""
     is_direct: bool
-    """See strew.api.values.DIRECT."""
+    """See strew.api.formats.values.DIRECT."""
 
 
 @dataclass(eq=False)

@@ -14,8 +14,8 @@ from typing import Any
 import msgspec
 from aiohttp import hdrs, web
 
-from strew.api.mirror_values import CHECK_REPOSITORY, ImageMirror
-from strew.api.problem import HttpRefusal
+from strew.api.formats.mirror_values import CHECK_REPOSITORY, ImageMirror
+from strew.api.formats.problem import HttpRefusal
 from strew.content.image import Image, Repository, platforms_of
 from strew.errors import StrewError
 from strew.limits.bounded import BoundedMap

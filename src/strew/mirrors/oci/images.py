@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from aiohttp import hdrs
 
-from strew.api.mirror_values import PART_OF_MAX
+from strew.api.formats.mirror_values import PART_OF_MAX
 from strew.content.image import (
     MANIFEST_BYTES_MAX,
     Descriptor,

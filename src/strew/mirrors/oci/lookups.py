@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from strew.api.mirror_values import SourceRecord
+from strew.api.formats.mirror_values import SourceRecord
 from strew.content.image import Descriptor, is_digest
 from strew.content.listing import Entry
 from strew.errors import ProtocolError, StrewError

@@ -23,9 +23,9 @@ import aiohttp
 import msgspec
 from aiohttp import hdrs, web
 
-from strew.api.mirror_values import IMAGE_MIRROR_PATH, SourceRecord
-from strew.api.problem import HttpRefusal
-from strew.api.responses import json_response
+from strew.api.formats.mirror_values import IMAGE_MIRROR_PATH, SourceRecord
+from strew.api.formats.problem import HttpRefusal
+from strew.api.server.responses import json_response
 from strew.content.image import (
     DOCKER_HUB,
     MANIFEST_TYPES,

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from strew.api.mirror_values import CHECK_REPOSITORY
+from strew.api.formats.mirror_values import CHECK_REPOSITORY
 from strew.errors import UnavailableError, UsageError
 from strew.mirrors.runtimes.containerd import Containerd
 from strew.mirrors.runtimes.cri import ImageService

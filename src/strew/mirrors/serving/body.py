@@ -21,8 +21,8 @@ from contextlib import aclosing
 
 from aiohttp import hdrs, web
 
-from strew.api.files import ByteRange
-from strew.api.mirror_values import SourceRecord
+from strew.api.formats.mirror_values import SourceRecord
+from strew.api.handlers.files import ByteRange
 from strew.errors import InputChangedError, IntegrityError, StrewError
 from strew.mirrors.engine.content import Content, Verdict
 from strew.mirrors.engine.originals import description_of

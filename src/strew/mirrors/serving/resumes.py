@@ -27,7 +27,7 @@ from typing import Never
 import msgspec
 
 from strew import clocks
-from strew.api.files import POSITION_MAX, ByteRange
+from strew.api.handlers.files import POSITION_MAX, ByteRange
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.engine.content import Verdict
 from strew.store.system.saved import SavedFile

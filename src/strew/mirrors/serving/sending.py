@@ -18,11 +18,11 @@ from http import HTTPStatus
 from aiohttp import HttpVersion11, hdrs, web
 from msgspec import structs
 
-from strew.api.files import POSITION_MAX, ByteRange, part_asked_for
-from strew.api.gate import connection_of, source_of
-from strew.api.mirror_values import SourceRecord
-from strew.api.problem import HttpRefusal
-from strew.api.responses import condition_status
+from strew.api.formats.mirror_values import SourceRecord
+from strew.api.formats.problem import HttpRefusal
+from strew.api.handlers.files import POSITION_MAX, ByteRange, part_asked_for
+from strew.api.server.gate import connection_of, source_of
+from strew.api.server.responses import condition_status
 from strew.errors import (
     InputChangedError,
     IntegrityError,

@@ -26,7 +26,7 @@ import msgspec
 from aiohttp import hdrs
 from yarl import URL
 
-from strew.api.mirror_values import PART_OF_MAX
+from strew.api.formats.mirror_values import PART_OF_MAX
 from strew.content.paths import hides_something
 from strew.errors import DeniedError, ProtocolError, UsageError, quoted
 from strew.mirrors.sources.description import Expected

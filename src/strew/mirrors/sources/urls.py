@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from aiohttp import hdrs, multipart
 from yarl import URL
 
-from strew.api.mirror_values import PART_OF_MAX
+from strew.api.formats.mirror_values import PART_OF_MAX
 from strew.content.paths import broken_name_rule
 from strew.limits.bounded import BoundedMap
 from strew.mirrors.sources.description import Description, Expected, fresh_for_s

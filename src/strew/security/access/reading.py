@@ -3,7 +3,7 @@
 A read token can have a scope, and a certificate can contain patterns (strew.security.certificates).
 A request with both may read what both allow. An artifact is readable if one of its names is.
 
-For such a request strew.api.gate looks up the operation in RULES and filters the response.
+For such a request strew.api.server.gate looks up the operation in RULES and filters the response.
 Operations without a rule are refused, so a new route discloses nothing by mistake.
 """
 

@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from strew.api.values import NodeReport
+from strew.api.formats.values import NodeReport
 from strew.content.reference import Address
 from strew.discovery.announce.patterns import follows, name_of
 from strew.protocol.publication import (

@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 from aiohttp import HttpVersion11, hdrs, web
 
-from strew.api.values import HEARTBEAT_S
+from strew.api.formats.values import HEARTBEAT_S
 from strew.content.digest import parse_artifact_id
 from strew.errors import UnavailableError, UsageError
 from strew.net.linux import TCP_USER_TIMEOUT

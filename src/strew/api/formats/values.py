@@ -74,8 +74,8 @@ first one that is not here. Released versions send none of them."""
 FURTHER_MAX: Final = 16
 
 PLACE: Final = "place"
-"""HEAD of a file, from the same machine: say where it is on the disk (strew.api.places). Without a
-path, where the artifact is installed."""
+"""HEAD of a file, from the same machine: say where it is on the disk (strew.api.formats.places).
+Without a path, where the artifact is installed."""
 
 ALONE: Final = "alone"
 """DELETE a token: do not revoke the tokens that were made with it."""

@@ -20,10 +20,10 @@ from aiohttp import hdrs, web
 from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from strew import clocks
-from strew.api.bodies import BODIES_BYTES_MAX, Room, with_room
-from strew.api.bodies import body_of as body_of  # for handlers
-from strew.api.problem import CONTENT_TYPE, HttpRefusal, Problem, refusal_of_error
-from strew.api.values import PORT
+from strew.api.formats.problem import CONTENT_TYPE, HttpRefusal, Problem, refusal_of_error
+from strew.api.formats.values import PORT
+from strew.api.server.bodies import BODIES_BYTES_MAX, Room, with_room
+from strew.api.server.bodies import body_of as body_of  # for handlers
 from strew.content.digest import parse_artifact_id
 from strew.content.reference import parse_name
 from strew.errors import (

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from aiohttp import web
 
-from strew.api.values import TargetGroup
+from strew.api.formats.values import TargetGroup
 from strew.content.reference import Address
 from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member, MemberState

@@ -16,7 +16,7 @@ import msgspec
 from aiohttp import hdrs, web
 
 from strew import clocks
-from strew.api.gate import limit_of_caller
+from strew.api.server.gate import limit_of_caller
 from strew.telemetry.steps import ROWS, Steps
 
 T = TypeVar("T")

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from strew import __version__
-from strew.api.mirror_values import (
+from strew.api.formats.mirror_values import (
     CopyRequest,
     ImportReport,
     ImportRequest,
@@ -24,9 +24,9 @@ from strew.api.mirror_values import (
     ReadingReport,
     ReadingRequest,
 )
-from strew.api.problem import CONTENT_TYPE, Problem
-from strew.api.releases import ReleaseReport
-from strew.api.values import (
+from strew.api.formats.problem import CONTENT_TYPE, Problem
+from strew.api.formats.releases import ReleaseReport
+from strew.api.formats.values import (
     AWAY,
     DATABASE,
     DEPLOYMENTS,
@@ -60,7 +60,7 @@ from strew.api.values import (
     TransferReport,
     VerificationReport,
 )
-from strew.api.values import NodeReport as FleetNode
+from strew.api.formats.values import NodeReport as FleetNode
 from strew.content.reference import NAME_MAX_CHARS, TAG_MAX_CHARS
 from strew.discovery.announce.protocol import Announce, Handout
 from strew.protocol.publication import Publication

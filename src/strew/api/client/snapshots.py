@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
-from strew.api.client import Clients
-from strew.api.values import NodeReport, NodeSnapshot
+from strew.api.client.client import Clients
+from strew.api.formats.values import NodeReport, NodeSnapshot
 from strew.content.reference import Address
 from strew.errors import StrewError
 from strew.tasks import together

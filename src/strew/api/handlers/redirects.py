@@ -13,9 +13,9 @@ from array import array
 
 from aiohttp import hdrs, web
 
-from strew.api.connection import REFERRED
-from strew.api.gate import port_of, source_of
-from strew.api.values import HELD, PORT
+from strew.api.client.connection import REFERRED
+from strew.api.formats.values import HELD, PORT
+from strew.api.server.gate import port_of, source_of
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.discovery.announce.address import reachable_host

@@ -3,8 +3,8 @@
 The token is the artifact's read token, in the query (`token`, as `strew show REF --url` prints it)
 or as a bearer; a node's token opens everything: the gate checks it (strew.security.access.routes).
 A part that is not here yet is answered with 503 and Retry-After. The Python API also asks
-for whole chunks, and for the place of a file on the disk: see CHUNK and PLACE in strew.api.values.
-What is being read is held, so that the next push does not cut a download.
+for whole chunks, and for the place of a file on the disk: see CHUNK and PLACE in
+strew.api.formats.values. What is being read is held, so that the next push does not cut a download.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from urllib.parse import quote
 
 from aiohttp import hdrs, web
 
-from strew.api import places
-from strew.api.gate import Handler
-from strew.api.problem import HttpRefusal
-from strew.api.responses import condition_status
-from strew.api.values import CHUNK, FURTHER, FURTHER_MAX, PLACE
+from strew.api.formats import places
+from strew.api.formats.problem import HttpRefusal
+from strew.api.formats.values import CHUNK, FURTHER, FURTHER_MAX, PLACE
+from strew.api.server.gate import Handler
+from strew.api.server.responses import condition_status
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import Manifest

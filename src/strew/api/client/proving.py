@@ -25,7 +25,7 @@ from aiohttp import hdrs
 from yarl import URL
 
 from strew import clocks
-from strew.api.problem import error_of_answer
+from strew.api.formats.problem import error_of_answer
 from strew.content.reference import Address
 from strew.errors import DeniedError, ProtocolError, UnavailableError
 from strew.fleet_key import FleetKey, bearer_of

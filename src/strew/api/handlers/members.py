@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from strew.api.values import MemberReport, MembersReport, MemberStateText
+from strew.api.formats.values import MemberReport, MembersReport, MemberStateText
 from strew.discovery.gossip.membership import GONE
 from strew.discovery.gossip.protocol import Member, MemberState
 from strew.net.port import Identity

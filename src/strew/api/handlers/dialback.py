@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from strew import __version__, clocks
-from strew.api.values import ProbeReport, ProbeRequest
+from strew.api.formats.values import ProbeReport, ProbeRequest
 from strew.discovery.announce.protocol import decoded
 from strew.errors import UnavailableError
 from strew.net.sealing import DATAGRAM_BYTES_MAX

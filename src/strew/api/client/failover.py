@@ -11,8 +11,8 @@ from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from typing import Any
 
-from strew.api.client import NodeClient
-from strew.api.connection import NoAnswerError
+from strew.api.client.client import NodeClient
+from strew.api.client.connection import NoAnswerError
 from strew.content.reference import Address
 from strew.errors import DatabaseAwayError, PeerError, StrewError, UnavailableError
 from strew.tasks import Tasks

@@ -9,11 +9,17 @@ import msgspec
 from aiohttp import hdrs, web
 
 from strew import clocks
-from strew.api.bodies import body_of
-from strew.api.gate import Gate, Handler, sealed_for_caller, shown_by, source_of
-from strew.api.problem import HttpRefusal
-from strew.api.responses import json_response
-from strew.api.values import ALONE, EvictionReport, EvictionRequest, TokenReport, TokenRequest
+from strew.api.formats.problem import HttpRefusal
+from strew.api.formats.values import (
+    ALONE,
+    EvictionReport,
+    EvictionRequest,
+    TokenReport,
+    TokenRequest,
+)
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import Gate, Handler, sealed_for_caller, shown_by, source_of
+from strew.api.server.responses import json_response
 from strew.discovery.announce.protocol import decoded
 from strew.errors import DeniedError, ProtocolError, UnavailableError
 from strew.fleet_key import FleetKey

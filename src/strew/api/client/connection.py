@@ -17,10 +17,10 @@ import msgspec
 from aiohttp import hdrs
 from aiohttp.http_exceptions import HttpProcessingError
 
-from strew.api.arriving import Arriving
-from strew.api.problem import error_of_answer
-from strew.api.proving import Prover, Servers, bearer
-from strew.api.values import DATABASE
+from strew.api.client.arriving import Arriving
+from strew.api.client.proving import Prover, Servers, bearer
+from strew.api.formats.problem import error_of_answer
+from strew.api.formats.values import DATABASE
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import ProtocolError, StrewError, UnavailableError
@@ -74,8 +74,8 @@ _T = TypeVar("_T")
 
 class FeedEvent(msgspec.Struct, frozen=True):
     """One event of the stream. `kind` is `open`, `publication`, `swarm` or `board`; `data` is JSON:
-    {"resumed": bool}, strew.api.values.PublicationEvent, strew.api.values.SwarmSummary,
-    strew.telemetry.view.BoardChange.
+    {"resumed": bool}, strew.api.formats.values.PublicationEvent,
+    strew.api.formats.values.SwarmSummary, strew.telemetry.view.BoardChange.
     """
 
     id: str
@@ -96,7 +96,7 @@ class Connection:
 
     Requests that publish have `token` as their credential if there is one, else the fleet key;
     without a `key` all requests have `token`. `signed_only` and `witness`, a fleet key to check who
-    answers: see strew.api.proving. Clients with the same `servers` share what they learn.
+    answers: see strew.api.client.proving. Clients with the same `servers` share what they learn.
     """
 
     def __init__(

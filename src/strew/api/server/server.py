@@ -11,9 +11,9 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 from prometheus_client import CollectorRegistry, generate_latest
 
-from strew.api.events import EventFeed
-from strew.api.gate import Gate, Handler
-from strew.api.values import DATABASE
+from strew.api.formats.values import DATABASE
+from strew.api.server.events import EventFeed
+from strew.api.server.gate import Gate, Handler
 from strew.content.manifest import MANIFEST_BYTES_MAX
 from strew.net.web import HEAD_BYTES_MAX, IDLE_S
 from strew.security.access.routes import route_of
@@ -69,7 +69,7 @@ def application(
 
     @cache  # it takes a twelfth of a node's start, and most nodes are never asked for it
     def described() -> bytes:
-        from strew.api.openapi import document
+        from strew.api.server.openapi import document
 
         return msgspec.json.encode(document(map(route_of, served)))
 

@@ -9,10 +9,10 @@ from typing import Protocol
 import msgspec
 from aiohttp import web
 
-from strew.api.bodies import body_of
-from strew.api.gate import Gate, Handler, check_readable, reference_of
-from strew.api.responses import json_response
-from strew.api.values import DRAFT, ArtifactReport, PublishRequest
+from strew.api.formats.values import DRAFT, ArtifactReport, PublishRequest
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import Gate, Handler, check_readable, reference_of
+from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.discovery.announce.patterns import name_of

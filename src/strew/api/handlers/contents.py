@@ -14,11 +14,11 @@ from typing import Final
 
 from aiohttp import web
 
-from strew.api.fleet import Fleet
-from strew.api.gate import Handler
-from strew.api.parsing import parse_manifest
-from strew.api.responses import json_response
-from strew.api.values import ContentsEntry, ContentsReport, ContentsVersion
+from strew.api.formats.values import ContentsEntry, ContentsReport, ContentsVersion
+from strew.api.handlers.fleet import Fleet
+from strew.api.server.gate import Handler
+from strew.api.server.parsing import parse_manifest
+from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest

@@ -8,11 +8,7 @@ from typing import Any, Protocol
 import msgspec
 from aiohttp import web
 
-from strew.api.bodies import body_of
-from strew.api.dialback import PortProber, decode_probe
-from strew.api.gate import Gate, Handler, reference_of, source_of
-from strew.api.responses import json_response
-from strew.api.values import (
+from strew.api.formats.values import (
     HELD,
     PEM,
     CheckReport,
@@ -20,6 +16,10 @@ from strew.api.values import (
     MembersReport,
     RenewedCertificate,
 )
+from strew.api.handlers.dialback import PortProber, decode_probe
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import Gate, Handler, reference_of, source_of
+from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.discovery.announce.protocol import decoded
 from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
@@ -33,7 +33,7 @@ class LocalNode(Protocol):
     """Implemented by strew.agent.requests.node."""
 
     def snapshot(self) -> dict[str, Any]:
-        """The present state, as strew.api.values.NodeSnapshot."""
+        """The present state, as strew.api.formats.values.NodeSnapshot."""
 
     def members(self) -> MembersReport:
         """The members as this node knows them by gossip."""

@@ -10,12 +10,17 @@ import msgspec
 from aiohttp import web
 
 from strew import clocks
-from strew.api.bodies import body_of
-from strew.api.gate import Gate, Handler, check_readable, named_in, port_of, reference_of
-from strew.api.names import require_final
-from strew.api.parsing import parse_manifest
-from strew.api.responses import json_response
-from strew.api.values import FetchRequest, NoticeRequest, PriorityRequest, VerificationReport
+from strew.api.formats.values import (
+    FetchRequest,
+    NoticeRequest,
+    PriorityRequest,
+    VerificationReport,
+)
+from strew.api.handlers.names import require_final
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import Gate, Handler, check_readable, named_in, port_of, reference_of
+from strew.api.server.parsing import parse_manifest
+from strew.api.server.responses import json_response
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.content.reference import Address
@@ -28,7 +33,7 @@ REQUEST_BYTES_MAX = 64 << 10
 """Largest request to download: one with a list of sources."""
 
 Report = dict[str, Any]
-"""The fields of strew.api.values.TransferReport, and counters."""
+"""The fields of strew.api.formats.values.TransferReport, and counters."""
 
 
 class Transfers(Protocol):

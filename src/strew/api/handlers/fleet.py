@@ -12,15 +12,10 @@ from typing import Any, Protocol
 import msgspec
 from aiohttp import hdrs, web
 
-from strew.api.arriving import Arriving
-from strew.api.client import Clients
-from strew.api.gate import Handler, limit_of_caller, reference_of
-from strew.api.redirects import Redirects
-from strew.api.releases import releases_of
-from strew.api.responses import condition_status, json_response
-from strew.api.targets import Caller, caller_of
-from strew.api.turns import Turns, encoding, encoding_with, send_json
-from strew.api.values import (
+from strew.api.client.arriving import Arriving
+from strew.api.client.client import Clients
+from strew.api.formats.releases import releases_of
+from strew.api.formats.values import (
     AWAY,
     DEPLOYMENTS,
     HELD,
@@ -30,6 +25,11 @@ from strew.api.values import (
     SwarmReport,
     TargetGroup,
 )
+from strew.api.handlers.redirects import Redirects
+from strew.api.handlers.targets import Caller, caller_of
+from strew.api.server.gate import Handler, limit_of_caller, reference_of
+from strew.api.server.responses import condition_status, json_response
+from strew.api.server.turns import Turns, encoding, encoding_with, send_json
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
 from strew.errors import NotFoundError, UnavailableError

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from aiohttp import hdrs, web
 from aiohttp.http_exceptions import PayloadEncodingError
 
-from strew.api.problem import HttpRefusal
+from strew.api.formats.problem import HttpRefusal
 from strew.errors import DeniedError, ProtocolError, UnavailableError, UsageError
 
 BODY_WITHIN_S = 30.0

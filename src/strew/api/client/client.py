@@ -1,7 +1,7 @@
 """Client of the HTTP API, for nodes and commands.
 
 Answers are checked: manifests against their id, handouts for addresses that cannot be dialled.
-Errors are those of strew.api.connection.
+Errors are those of strew.api.client.connection.
 """
 
 from __future__ import annotations
@@ -17,9 +17,8 @@ import aiohttp
 import msgspec
 from aiohttp import hdrs
 
-from strew.api import places
-from strew.api.arriving import Arriving
-from strew.api.connection import (
+from strew.api.client.arriving import Arriving
+from strew.api.client.connection import (
     ANSWER_WITHIN_S,
     CONNECT_WITHIN_S,
     LISTING_BYTES_MAX,
@@ -29,10 +28,16 @@ from strew.api.connection import (
     Referral,
     _events_in,
 )
-from strew.api.mirror_values import ImportReport, ImportRequest, ReadingReport, ReadingRequest
-from strew.api.proving import Servers
-from strew.api.releases import ReleaseReport
-from strew.api.values import (
+from strew.api.client.proving import Servers
+from strew.api.formats import places
+from strew.api.formats.mirror_values import (
+    ImportReport,
+    ImportRequest,
+    ReadingReport,
+    ReadingRequest,
+)
+from strew.api.formats.releases import ReleaseReport
+from strew.api.formats.values import (
     ALONE,
     AWAY,
     CHUNK,
@@ -114,7 +119,8 @@ MANIFEST_SILENCE_S = 5.0
 and others have the manifest."""
 
 CHUNK_WITHIN_S, CHUNK_SILENCE_S = 300.0, 15.0
-"""Time for a chunk over HTTP, and without a byte of it: more than strew.api.files.ARRIVAL_S."""
+"""Time for a chunk over HTTP, and without a byte of it: more than
+strew.api.handlers.files.ARRIVAL_S."""
 
 ENVELOPE_BYTES_MAX = MANIFEST_BYTES_MAX * 4 // 3 + (64 << 10)
 """Largest envelope: a manifest in base64, and signatures."""
@@ -200,7 +206,7 @@ class NodeClient(Connection):
     ) -> AsyncGenerator[FeedEvent, None]:
         """The tracker's events until the connection ends, which is always an UnavailableError. With
         `artifact` those of boards and swarms are of that one alone. For `readers` see
-        strew.api.events.READERS.
+        strew.api.server.events.READERS.
 
         The first is `open`: only then is nothing missed any more, so announce after it. To go on
         after a break, pass the last event's id; unless `open` then says `resumed`, something may

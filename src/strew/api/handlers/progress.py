@@ -6,11 +6,11 @@ from typing import Protocol
 
 from aiohttp import web
 
-from strew.api.events import EventFeed, kinds_of, stream
-from strew.api.gate import Handler, limit_of_caller
-from strew.api.responses import json_response
-from strew.api.turns import Turns, encoding_with, send_json
-from strew.api.values import MachineView
+from strew.api.formats.values import MachineView
+from strew.api.server.events import EventFeed, kinds_of, stream
+from strew.api.server.gate import Handler, limit_of_caller
+from strew.api.server.responses import json_response
+from strew.api.server.turns import Turns, encoding_with, send_json
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.errors import NotFoundError
 from strew.protocol.messages import PeerId

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING
 import msgspec
 from aiohttp import web
 
-from strew.api.bodies import body_of
-from strew.api.gate import Gate, Handler, limit_of_caller, reference_of
-from strew.api.responses import json_response
-from strew.api.values import HELD, HistoryReport, HistoryRequest, NodeReport, PublishRequest
+from strew.api.formats.values import HELD, HistoryReport, HistoryRequest, NodeReport, PublishRequest
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import Gate, Handler, limit_of_caller, reference_of
+from strew.api.server.responses import json_response
 from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
 from strew.errors import DeniedError, UnavailableError, UsageError
@@ -21,9 +21,9 @@ from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import NOTHING, Publication, is_withdrawn
 
 if TYPE_CHECKING:
-    from strew.api.client import Clients
-    from strew.api.fleet import Fleet
-    from strew.api.names import Publisher
+    from strew.api.client.client import Clients
+    from strew.api.handlers.fleet import Fleet
+    from strew.api.handlers.names import Publisher
 
 
 def history_report(

@@ -7,9 +7,9 @@ from typing import Protocol
 import msgspec
 from aiohttp import web
 
-from strew.api.bodies import body_of
-from strew.api.gate import Gate, Handler, limit_of_caller, sealed_for_caller
-from strew.api.responses import json_response
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import Gate, Handler, limit_of_caller, sealed_for_caller
+from strew.api.server.responses import json_response
 from strew.discovery.announce.protocol import (
     CONTROL_BODY_BYTES_MAX,
     Announce,

@@ -1,0 +1,1 @@
+"""Requests to trackers and nodes: connections, credentials and failover."""

@@ -1,0 +1,1 @@
+"""What server and client exchange: bodies, query parameters, reports and errors."""

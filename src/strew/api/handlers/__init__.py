@@ -1,0 +1,1 @@
+"""What the routes answer, with a module for each subject."""
