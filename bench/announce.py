@@ -54,9 +54,9 @@ async def serve(folder: Path) -> None:
     from aiohttp import web
 
     from strew.api.server.server import application
-    from strew.tracker.clock import SteadyClock
     from strew.tracker.service import Tracker
-    from strew.tracker.sqlite import SqliteState
+    from strew.tracker.state.clock import SteadyClock
+    from strew.tracker.state.sqlite import SqliteState
 
     state = SqliteState(folder / "tracker.db")
     tracker = Tracker(state, KEY, SteadyClock(), random.Random(1))

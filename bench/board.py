@@ -8,7 +8,8 @@ Figures:
 
 * idle: the share of a core that the announces take, which all shares below include;
 * without a dashboard: the CPU time of one message (TELEMETRY_COST_S of
-  strew.tracker.telemetry_interval), and the share of a core at the interval that the tracker sets;
+  strew.tracker.boards.telemetry_interval), and the share of a core at the interval that the tracker
+  sets;
 * with one dashboard on the event stream: the share of a core, and the stream's bytes per minute;
 * the whole board: its size, and the time to receive it.
 """

@@ -54,7 +54,7 @@ async def serve(folder: Path, url: str) -> None:
     with ExitStack() as stack:
         database = None
         if url:
-            from strew.tracker.database import Database
+            from strew.tracker.postgres.database import Database
 
             database = Database(url)
             stack.callback(database.close)

@@ -46,9 +46,9 @@ from strew.discovery.announce.registry import AnnounceReceived, record_after
 from strew.protocol.messages import PeerId
 from strew.tasks import keep_running
 from strew.telemetry.protocol import SwarmTelemetry, Telemetry
-from strew.tracker.database import Database
+from strew.tracker.postgres.database import Database
+from strew.tracker.postgres.shared_nodes import SharedNodes
 from strew.tracker.service import Tracker
-from strew.tracker.shared_nodes import SharedNodes
 from tests.postgres import server
 
 CHUNKS = 256
@@ -300,7 +300,7 @@ async def measure(nodes: int, trackers: int) -> dict[str, dict[str, Any]]:
             await course.note("own nodes announce")
             for other in range(1, trackers):
                 await asyncio.to_thread(fleet.write, others, other, (old, CHUNKS))
-                tracker._sharing._ask_for(f"nodes tracker-{other}")  # type: ignore[union-attr]
+                tracker._sync._ask_for(f"nodes tracker-{other}")  # type: ignore[union-attr]
             await course.note("others are read")
             await client.publish(Name("app", "2"), new.id)
             await course.note("publication")
@@ -320,7 +320,7 @@ async def measure(nodes: int, trackers: int) -> dict[str, dict[str, Any]]:
                 cursor.execute("DELETE FROM strew.trackers WHERE id = 'tracker-1'")
             await asyncio.sleep(6.0)
             await course.note("another tracker dies")
-            tracker._sharing._ask_for("")  # type: ignore[union-attr]
+            tracker._sync._ask_for("")  # type: ignore[union-attr]
             await course.note("the database is back")
             began = time.thread_time()
             gc.collect()

@@ -82,8 +82,8 @@ from strew.telemetry.board_copy import BoardCopy
 from strew.telemetry.recorder import MachineAddress, Recorder
 from strew.telemetry.report import report_of
 from strew.telemetry.view import BoardChange, BoardView
-from strew.tracker.followers import FILE as FOLLOWERS_FILE
-from strew.tracker.followers import Followers
+from strew.tracker.view.followers import FILE as FOLLOWERS_FILE
+from strew.tracker.view.followers import Followers
 from strew_experiments.sim.fleet import Machine
 from strew_experiments.sim.like import like
 from strew_experiments.sim.run import check

@@ -16,9 +16,9 @@ from strew.protocol.publication import Publication, is_withdrawn
 from strew.telemetry.board import LOOKS_APART_S
 from strew.telemetry.bound import LATE_S
 from strew.telemetry.rows import COME_BACK_S
-from strew.tracker.fleet import FleetView
-from strew.tracker.followers import Followers
-from strew.tracker.observer import Observer
+from strew.tracker.boards.observer import Observer
+from strew.tracker.view.fleet import FleetView
+from strew.tracker.view.followers import Followers
 from tests.discovery.announce.makers import peer_id
 from tests.tracker.members import ME, Rumours, member
 

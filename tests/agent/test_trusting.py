@@ -23,7 +23,7 @@ from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.security.trust_file import TRUST_FILE, TrustFile
 from strew.settings.config import load
 from strew.settings.settings import Settings
-from strew.tracker.sqlite import SqliteState
+from strew.tracker.state.sqlite import SqliteState
 from tests.discovery.announce.makers import facts
 from tests.security.trust.makers import ALICE, BOB, MALLORY, record
 

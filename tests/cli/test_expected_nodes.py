@@ -17,7 +17,7 @@ from strew.client.waiting import (
     STALLED_S,
     START_S,
 )
-from strew.tracker.summaries import summary_of
+from strew.tracker.view.summaries import summary_of
 from tests.telemetry.boards import ARTIFACT, peer
 
 NOW_S = 100.0

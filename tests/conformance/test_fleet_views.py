@@ -22,9 +22,9 @@ from strew.node import Node
 from strew.protocol.messages import Action, Closed, Event, Opened, StateChanged, Tick
 from strew.protocol.publication import Publication
 from strew.telemetry.rows import COME_BACK_S
-from strew.tracker.fleet import FleetView
-from strew.tracker.followers import Followers
-from strew.tracker.observer import Observer
+from strew.tracker.boards.observer import Observer
+from strew.tracker.view.fleet import FleetView
+from strew.tracker.view.followers import Followers
 from tests.discovery.announce.makers import peer_id
 from tests.tracker.members import ME, Rumours, member
 from tests.tracker.served import Served, manifest, served

@@ -11,9 +11,9 @@ import pytest
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.records import CountListed, DropNode, Enrol, PutNode, PutPublication
 from strew.errors import DeniedError
-from strew.tracker import state as state_module
-from strew.tracker.sqlite import SqliteState
-from strew.tracker.state import MemoryState, StateStore
+from strew.tracker.state import state as state_module
+from strew.tracker.state.sqlite import SqliteState
+from strew.tracker.state.state import MemoryState, StateStore
 from tests.discovery.announce.makers import (
     artifact_id,
     facts,
@@ -25,8 +25,8 @@ from tests.discovery.announce.makers import (
 
 
 def _postgres(folder: Path, request: pytest.FixtureRequest) -> StateStore:
-    from strew.tracker.database import Database
-    from strew.tracker.postgres import PostgresState
+    from strew.tracker.postgres.database import Database
+    from strew.tracker.postgres.state import PostgresState
 
     database = Database(request.getfixturevalue("database_url"))
     request.addfinalizer(database.close)

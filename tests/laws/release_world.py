@@ -36,10 +36,10 @@ from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn, stand_in_for
 from strew.protocol.releases import Deployment, Release, active_versions, number_of
-from strew.tracker.fleet import FleetView
-from strew.tracker.followers import Followers
-from strew.tracker.observer import Observer
-from strew.tracker.state import MemoryState
+from strew.tracker.boards.observer import Observer
+from strew.tracker.state.state import MemoryState
+from strew.tracker.view.fleet import FleetView
+from strew.tracker.view.followers import Followers
 
 EPOCH_S = 1_800_000_000.0
 TICK_S = 2.0

@@ -33,7 +33,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.protocol.releases import applies, is_active_name, number_of
 from strew.settings.config import load
-from strew.tracker.followers import COMES_BACK_S
+from strew.tracker.view.followers import COMES_BACK_S
 from tests.cli.scripted import SkippingSelector, VirtualLoop
 from tests.laws.release_world import TICK_S, Machine, World, now_s
 
@@ -448,7 +448,7 @@ def run_seeds(
 
     for module in ("activate", "rollback", "push"):
         monkeypatch.setattr(f"strew.client.{module}.connected", connected)
-    for module in ("agent.artifacts.versions", "tracker.followers"):
+    for module in ("agent.artifacts.versions", "tracker.view.followers"):
         monkeypatch.setattr(f"strew.{module}.in_thread", at_once)
     monkeypatch.setattr("strew.store.system.saved.write_whole", Path.write_bytes)
     monkeypatch.setattr("strew.api.server.turns.TURN_S", float("inf"))

@@ -16,9 +16,9 @@ from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.fleet_key import FleetKey
-from strew.tracker.clock import SteadyClock
 from strew.tracker.service import NameKeys, Tracker
-from strew.tracker.state import MemoryState, StateStore
+from strew.tracker.state.clock import SteadyClock
+from strew.tracker.state.state import MemoryState, StateStore
 
 KEY = FleetKey(bytes(range(32)))
 OTHER_KEY = FleetKey(bytes(32))

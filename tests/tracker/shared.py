@@ -19,12 +19,12 @@ from strew.tracker.service import Tracker
 from tests.discovery.announce.makers import announce
 from tests.tracker.served import KEY, listening, manifest
 
-pytest.importorskip("strew.tracker.database", exc_type=ConfigurationError)
+pytest.importorskip("strew.tracker.postgres.database", exc_type=ConfigurationError)
 
-from strew.tracker import database as database_module
-from strew.tracker import sharing as sharing_module
-from strew.tracker.database import Database
-from strew.tracker.shared_files import SharedAudit, SharedVault
+from strew.tracker.postgres import database as database_module
+from strew.tracker.postgres import sync as sync_module
+from strew.tracker.postgres.database import Database
+from strew.tracker.postgres.shared_files import SharedAudit, SharedVault
 
 APP = manifest("app.bin")
 WITHIN_S = 90.0
@@ -83,7 +83,7 @@ async def sharing(url: str, folder: Path, host: str = "127.0.0.1") -> AsyncItera
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Trackers that look at each other often."""
     for name in ("WRITE_EVERY_S", "BEAT_EVERY_S", "RETRY_S"):
-        monkeypatch.setattr(sharing_module, name, 0.05)
+        monkeypatch.setattr(sync_module, name, 0.05)
     monkeypatch.setattr(database_module, "AWAY_S", 0.0)
 
 

@@ -5,8 +5,8 @@ import time
 import pytest
 
 from strew.discovery.announce.records import PutNode
-from strew.tracker.clock import STEP_S, SteadyClock, follow
-from strew.tracker.state import MemoryState
+from strew.tracker.state.clock import STEP_S, SteadyClock, follow
+from strew.tracker.state.state import MemoryState
 from tests.discovery.announce.makers import record
 
 DAYS_90_S = 90 * 86_400.0

@@ -7,7 +7,7 @@ import pytest
 
 from strew.content.digest import ArtifactId
 from strew.protocol.messages import PeerId
-from strew.tracker.copies import OriginCopies
+from strew.tracker.origin_copies import OriginCopies
 
 SIZE_BYTES = 100_000_000
 ARTIFACT = ArtifactId("blake3:" + "1" * 64)

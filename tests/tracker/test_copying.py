@@ -15,9 +15,9 @@ from strew.security.key_files import publisher_key
 from strew.security.trust.policy import Anchor
 from strew.security.trust_file import TRUST_FILE, TrustFile
 from strew.security.vault import Vault
-from strew.tracker.copying import copy_state, opened
-from strew.tracker.recording_files import RecordingFiles
-from strew.tracker.sqlite import SqliteState
+from strew.tracker.recordings.recording_files import RecordingFiles
+from strew.tracker.state.sqlite import SqliteState
+from strew.tracker.state_copy import copy_state, opened
 from tests.discovery.announce.makers import artifact_id, facts, publication
 from tests.security.trust.makers import ALICE, BOB
 from tests.telemetry.fleets import recorded_fleet
@@ -100,7 +100,7 @@ def test_a_database_of_another_fleet_is_refused(database_url: str, tmp_path: Pat
 def test_a_folder_in_use_or_without_state_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("strew.tracker.sqlite.LOCK_WAIT_S", 0.05)
+    monkeypatch.setattr("strew.tracker.state.sqlite.LOCK_WAIT_S", 0.05)
     with pytest.raises(NotFoundError, match="no tracker's state"):
         copied(str(tmp_path / "none"), str(tmp_path / "to"))
     assert not (tmp_path / "none").exists()

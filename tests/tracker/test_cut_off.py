@@ -14,7 +14,7 @@ from strew.api.client.failover import FailoverClient, TrackerChoice
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
 from strew.tasks import Tasks
-from strew.tracker import cut_off
+from strew.tracker.postgres import cut_off
 from tests.discovery.announce.makers import announce
 from tests.postgres import Server
 from tests.tracker.shared import APP, WITHIN_S, quick, sharing, until, whole

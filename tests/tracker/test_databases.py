@@ -19,8 +19,8 @@ from tests.postgres import PASSWORD, Server, bouncer, server
 from tests.tracker.shared import APP, quick, sharing
 from tests.tracker.shared import until as soon
 
-from strew.tracker import sharing as sharing_module  # isort: skip
-from strew.tracker.database import Database  # isort: skip
+from strew.tracker.postgres import sync as sync_module  # isort: skip
+from strew.tracker.postgres.database import Database  # isort: skip
 
 
 def answers(url: str) -> bool:
@@ -39,7 +39,7 @@ async def test_behind_pgbouncer_trackers_look_for_changes(
 ) -> None:
     assert database_url
     quick(monkeypatch)
-    monkeypatch.setattr(sharing_module, "DEAF_S", 0.5)
+    monkeypatch.setattr(sync_module, "DEAF_S", 0.5)
     with bouncer(postgres) as url, capture_logs() as logs:
         async with (
             sharing(url, tmp_path / "a") as a,

@@ -11,7 +11,7 @@ from strew.discovery.announce.records import NodeRecord
 from strew.discovery.gossip.protocol import Member, MemberState
 from strew.protocol.forgotten import reference_for, stand_in
 from strew.protocol.name_index import NameIndex
-from strew.tracker.followers import COMES_BACK_S, Followers
+from strew.tracker.view.followers import COMES_BACK_S, Followers
 from tests.discovery.announce.makers import record
 from tests.tracker.members import member
 

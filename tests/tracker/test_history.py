@@ -10,10 +10,10 @@ from strew.protocol.name_index import NameIndex
 from strew.telemetry.board import Board
 from strew.telemetry.recording import Recording
 from strew.telemetry.steps import at_once
-from strew.tracker.history import History
-from strew.tracker.recording_files import RecordingFiles
-from strew.tracker.recordings import Recordings
-from strew.tracker.state import MemoryState
+from strew.tracker.recordings.history import History
+from strew.tracker.recordings.recording_files import RecordingFiles
+from strew.tracker.recordings.recordings import Recordings
+from strew.tracker.state.state import MemoryState
 from tests.agent.test_versions import published
 from tests.telemetry.boards import PUBLISHED_S, board, machine
 from tests.telemetry.fleets import recorded_fleet

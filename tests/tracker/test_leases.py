@@ -3,7 +3,7 @@
 import random
 from collections import Counter
 
-from strew.tracker.leases import Roster, SampledSet
+from strew.tracker.state.leases import Roster, SampledSet
 from tests.discovery.announce.makers import peer_id
 
 

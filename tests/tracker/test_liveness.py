@@ -5,8 +5,8 @@ import socket
 
 import pytest
 
-from strew.tracker import liveness as probing
-from strew.tracker.liveness import probe
+from strew.tracker.boards import liveness as probing
+from strew.tracker.boards.liveness import probe
 
 
 async def test_a_closed_port_refuses() -> None:

@@ -15,7 +15,7 @@ from strew.discovery.gossip.protocol import MemberState
 from strew.protocol.publication import Publication
 from strew.telemetry.rows import COME_BACK_S
 from strew.tracker import service
-from strew.tracker.fleet import OVERDUE_S
+from strew.tracker.view.fleet import OVERDUE_S
 from tests.agent.gossiping_fleet import until
 from tests.discovery.announce.makers import announce, artifact_id, peer_id
 from tests.tracker.members import Rumours, member

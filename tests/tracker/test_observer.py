@@ -29,9 +29,9 @@ from strew.telemetry.protocol import (
 )
 from strew.telemetry.rows import COME_BACK_S
 from strew.telemetry.view import BoardChange, BoardView
-from strew.tracker import new_boards
-from strew.tracker import observer as observers
-from strew.tracker.telemetry_interval import NEXT_MIN_S, TELEMETRY_COST_S, TELEMETRY_SHARE
+from strew.tracker.boards import new_boards
+from strew.tracker.boards import observer as observers
+from strew.tracker.boards.telemetry_interval import NEXT_MIN_S, TELEMETRY_COST_S, TELEMETRY_SHARE
 from tests.discovery.announce.makers import peer_id
 from tests.tracker.served import Served, manifest, served
 from tests.tracker.test_service import announce

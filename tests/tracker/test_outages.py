@@ -14,8 +14,8 @@ from structlog.testing import capture_logs
 from strew.content.reference import Name
 from strew.errors import DatabaseAwayError
 from strew.security.access.tokens import Grant
-from strew.tracker import database as database_module
-from strew.tracker.database import Database
+from strew.tracker.postgres import database as database_module
+from strew.tracker.postgres.database import Database
 from tests.discovery.announce.makers import announce
 from tests.postgres import OUTAGES, PASSWORD, Server, server
 from tests.tracker.served import manifest

@@ -10,12 +10,12 @@ import pytest
 
 from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, DatabaseAwayError
-from strew.tracker.state import Overtaken
+from strew.tracker.state.state import Overtaken
 from tests.discovery.announce.makers import artifact_id, facts, publication
 from tests.postgres import PASSWORD, Server, server
 
-database = pytest.importorskip("strew.tracker.database", exc_type=ConfigurationError)
-postgres_state = pytest.importorskip("strew.tracker.postgres", exc_type=ConfigurationError)
+database = pytest.importorskip("strew.tracker.postgres.database", exc_type=ConfigurationError)
+postgres_state = pytest.importorskip("strew.tracker.postgres.state", exc_type=ConfigurationError)
 
 
 class Trackers:

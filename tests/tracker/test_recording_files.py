@@ -9,8 +9,8 @@ import pytest
 
 from strew.errors import DiskError, NotFoundError
 from strew.telemetry.recording import Recording
-from strew.tracker import recording_files
-from strew.tracker.recording_files import FOLDER, INDEX_FILE, RecordingFiles
+from strew.tracker.recordings import recording_files
+from strew.tracker.recordings.recording_files import FOLDER, INDEX_FILE, RecordingFiles
 from tests.telemetry.fleets import PUBLISHED, recorded_fleet
 
 RECORDING = recorded_fleet().snapshot().recording()

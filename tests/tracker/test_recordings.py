@@ -14,9 +14,9 @@ from strew.discovery.announce.records import NodeRecord
 from strew.errors import NotFoundError, ProtocolError
 from strew.protocol.publication import Publication
 from strew.telemetry.protocol import Downlink, SwarmTelemetry
-from strew.tracker import recordings as recordings_module
-from strew.tracker.recording_files import RecordingFiles
-from strew.tracker.recordings import GRACE_S, LINGER_S, QUIET_S, UNREPORTED_S, Recordings
+from strew.tracker.recordings import recordings as recordings_module
+from strew.tracker.recordings.recording_files import RecordingFiles
+from strew.tracker.recordings.recordings import GRACE_S, LINGER_S, QUIET_S, UNREPORTED_S, Recordings
 from tests.discovery.announce.makers import record
 from tests.telemetry.fleets import (
     ARTIFACT,

@@ -4,7 +4,7 @@ import random
 from types import SimpleNamespace
 
 from strew.telemetry.view import EVENTS_SHOWN_MAX
-from strew.tracker.reporting_nodes import FRESH_S, ReportingNodes, machine_view
+from strew.tracker.boards.reporting_nodes import FRESH_S, ReportingNodes, machine_view
 
 
 def report(node, banned=(), links=(), events=()):

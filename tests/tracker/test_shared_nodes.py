@@ -5,7 +5,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from strew.tracker.shared_nodes import (
+from strew.tracker.postgres.shared_nodes import (
     LEASE_S,
     PROGRESS_PER_NODE_S,
     NodeRow,

@@ -16,8 +16,9 @@ from strew.content.reference import Name
 from strew.errors import DatabaseAwayError
 from strew.security.access.tokens import Grant
 from strew.security.vault import Vault
-from strew.tracker import clock, recording_files
-from strew.tracker.recording_files import FOLDER, RecordingFiles
+from strew.tracker.recordings import recording_files
+from strew.tracker.recordings.recording_files import FOLDER, RecordingFiles
+from strew.tracker.state import clock
 from tests.discovery.announce.makers import announce, peer_id
 from tests.postgres import Server, server
 from tests.tracker.shared import (
@@ -32,9 +33,9 @@ from tests.tracker.shared import (
 from tests.tracker.test_fleet_sites import in_site
 from tests.tracker.test_recording_files import recording_at
 
-from strew.tracker.database import Database  # isort: skip
-from strew.tracker import shared_files  # isort: skip
-from strew.tracker.shared_files import SharedAudit, SharedRecordings, SharedVault  # isort: skip
+from strew.tracker.postgres.database import Database  # isort: skip
+from strew.tracker.postgres import shared_files  # isort: skip
+from strew.tracker.postgres.shared_files import SharedAudit, SharedRecordings, SharedVault  # isort: skip
 
 
 @pytest.fixture(autouse=True)
@@ -130,7 +131,7 @@ async def test_what_a_tracker_writes_late_takes_no_node_from_another(
         sharing(database_url, tmp_path / "a") as a,
         sharing(database_url, tmp_path / "b") as b,
     ):
-        one, two = (server.tracker._sharing.nodes for server in (a, b))  # type: ignore[union-attr]
+        one, two = (server.tracker._sync.nodes for server in (a, b))  # type: ignore[union-attr]
         await a.client.announce(node)
         late = {node.node: one._encoded(a.tracker.state.node(node.node))}
         await until(lambda: b.tracker.state.node(node.node))

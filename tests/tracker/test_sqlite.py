@@ -9,8 +9,8 @@ import pytest
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.records import PutNode, PutPublication
 from strew.errors import ConfigurationError, DiskError
-from strew.tracker import sqlite as sqlite_module
-from strew.tracker.sqlite import APPLICATION_ID, SqliteState
+from strew.tracker.state import sqlite as sqlite_module
+from strew.tracker.state.sqlite import APPLICATION_ID, SqliteState
 from tests.discovery.announce.makers import artifact_id, facts, holding, publication, record
 from tests.store.test_private import masked, open_to_others
 

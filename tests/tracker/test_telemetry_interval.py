@@ -2,7 +2,7 @@
 
 import pytest
 
-from strew.tracker.telemetry_interval import (
+from strew.tracker.boards.telemetry_interval import (
     LATE_S,
     NEXT_MAX_S,
     NEXT_MIN_S,

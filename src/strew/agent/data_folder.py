@@ -25,14 +25,14 @@ from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder, remedy_for
 from strew.tasks import in_thread, running
-from strew.tracker.clock import SteadyClock, follow_system
-from strew.tracker.followers import AWAY_FOR_S
-from strew.tracker.state import StateStore
+from strew.tracker.state.clock import SteadyClock, follow_system
+from strew.tracker.state.state import StateStore
+from strew.tracker.view.followers import AWAY_FOR_S
 
 if TYPE_CHECKING:  # its driver is an extra
-    from strew.tracker.database import Database
+    from strew.tracker.postgres.database import Database
+    from strew.tracker.postgres.sync import DatabaseSync
     from strew.tracker.service import Tracker
-    from strew.tracker.sharing import Sharing
 
 PEER_ID_FILE = "node.id"
 _PEER_ID = re.compile("[0-9a-f]{32}")
@@ -76,7 +76,7 @@ async def open_guard(settings: Settings, database: Database | None = None) -> As
 def _access_files(folder: Path, database: Database | None) -> tuple[Vault, AuditLog]:
     if database is None:
         return Vault(folder), AuditLog(folder)
-    from strew.tracker.shared_files import SharedAudit, SharedVault
+    from strew.tracker.postgres.shared_files import SharedAudit, SharedVault
 
     return SharedVault(folder, database), SharedAudit(folder, database, peer_id_in(folder))
 
@@ -94,23 +94,23 @@ async def open_tracker(
 ) -> AsyncIterator[Tracker]:
     """A tracker with its state in `folder`, or in a `database` that it shares with others; `host`
     is where others reach this machine. `trusting` signs and verifies names. For `away_for_s` see
-    strew.tracker.followers."""
-    from strew.tracker.recording_files import RecordingFiles  # nodes need none of these
+    strew.tracker.view.followers."""
+    from strew.tracker.recordings.recording_files import RecordingFiles  # nodes need none of these
     from strew.tracker.service import Tracker
-    from strew.tracker.sqlite import SqliteState
+    from strew.tracker.state.sqlite import SqliteState
 
     clock = SteadyClock()
-    sharing: Sharing | None = None
+    sync: DatabaseSync | None = None
     if database is None:
         state: StateStore = await in_thread(SqliteState, folder / TRACKER_FILE)
         files = RecordingFiles(folder)
     else:
-        from strew.tracker.sharing import Sharing
+        from strew.tracker.postgres.sync import DatabaseSync
 
         vault, audit = (guard.vault, guard.audit) if guard is not None else (None, None)
         me = peer_id_in(folder)
-        sharing = await in_thread(Sharing, database, folder, me, host, clock, vault, audit)
-        state, files = sharing.state, sharing.files
+        sync = await in_thread(DatabaseSync, database, folder, me, host, clock, vault, audit)
+        state, files = sync.state, sync.files
     rng = random.Random(secrets.randbits(64))
     try:
         tracker = Tracker(
@@ -121,21 +121,21 @@ async def open_tracker(
             guard=guard,
             keys=trusting,
             files=files,
-            sharing=sharing,
+            sync=sync,
             away_for_s=away_for_s,
         )
         try:
             await in_thread(tracker.renew)
         except (DatabaseAwayError, DiskError) as error:  # names are valid for a year
             _log.warning("the next start renews signatures of names", reason=str(error))
-        # trackers that share a database follow its date (strew.tracker.sharing)
-        works = {"date": partial(follow_system, clock, state)} if sharing is None else {}
+        # trackers that share a database follow its date (strew.tracker.postgres.sync)
+        works = {"date": partial(follow_system, clock, state)} if sync is None else {}
         async with running(works):
             yield tracker
     finally:
-        if sharing is not None:
+        if sync is not None:
             with contextlib.suppress(DatabaseAwayError):  # others notice it by its silence
-                await in_thread(sharing.leave)
+                await in_thread(sync.leave)
         state.close()
 
 

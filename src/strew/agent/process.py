@@ -111,10 +111,10 @@ from strew.settings.changes import reloaded
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread, uninterrupted
-from strew.tracker.clock import SteadyClock
-from strew.tracker.fleet import FleetView
-from strew.tracker.followers import Followers
-from strew.tracker.observer import Observer
+from strew.tracker.boards.observer import Observer
+from strew.tracker.state.clock import SteadyClock
+from strew.tracker.view.fleet import FleetView
+from strew.tracker.view.followers import Followers
 
 if TYPE_CHECKING:
     from strew.agent.trust.securing import Security

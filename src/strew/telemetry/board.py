@@ -73,7 +73,7 @@ during a download it announces every 10 s."""
 
 SILENT_PER_MACHINE_S: Final = 0.002
 """In large fleets that takes longer: machines announce less often, and trackers tell each other of
-them less often (strew.tracker.shared_nodes). 200 s with 100,000."""
+them less often (strew.tracker.postgres.shared_nodes). 200 s with 100,000."""
 
 SAMPLE_S_PER_ROW: Final = 0.00003
 """Shortest interval of the points of the curves, 3 s with 100,000 machines. Lower: more than 3 % of
@@ -136,7 +136,8 @@ class Board:
         self.reported_s = 0.0
         """Time of the last report."""
         self.away = 0
-        """Machines that follow a name of the artifact and are away (strew.tracker.followers)."""
+        """Machines that follow a name of the artifact and are away
+        (strew.tracker.view.followers)."""
 
     # --- reports ---------------------------------------------------------------------------------
 

@@ -81,19 +81,19 @@ from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.tasks import Work, in_detached_thread, in_thread, running
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.telemetry.steps import Steps
-from strew.tracker.copies import OriginCopies
-from strew.tracker.cut_off import CutOff
-from strew.tracker.fleet import FleetView
-from strew.tracker.followers import AWAY_FOR_S, Followers
-from strew.tracker.liveness import has_ended, probe
-from strew.tracker.observer import Observer
-from strew.tracker.recording_files import RecordingFiles
-from strew.tracker.recordings import Recordings
-from strew.tracker.state import Overtaken, StateStore
-from strew.tracker.summaries import artifact_report, summary_of
+from strew.tracker.boards.liveness import has_ended, probe
+from strew.tracker.boards.observer import Observer
+from strew.tracker.origin_copies import OriginCopies
+from strew.tracker.postgres.cut_off import CutOff
+from strew.tracker.recordings.recording_files import RecordingFiles
+from strew.tracker.recordings.recordings import Recordings
+from strew.tracker.state.state import Overtaken, StateStore
+from strew.tracker.view.fleet import FleetView
+from strew.tracker.view.followers import AWAY_FOR_S, Followers
+from strew.tracker.view.summaries import artifact_report, summary_of
 
 if TYPE_CHECKING:  # its driver is an extra
-    from strew.tracker.sharing import Sharing
+    from strew.tracker.postgres.sync import DatabaseSync
 
 LEASES_EVERY_S = 1.0
 """How often expired leases are removed."""
@@ -165,8 +165,8 @@ class NoKeys:
 
 
 class Tracker:
-    """`clock` gives unix seconds and must not jump (strew.tracker.state.SteadyClock); `rng` chooses
-    peers. Recordings of transfers are kept in `files`, or in memory. `sharing` is for a
+    """`clock` gives unix seconds and must not jump (strew.tracker.state.clock); `rng` chooses
+    peers. Recordings of transfers are kept in `files`, or in memory. `sync` is for a
     state that trackers share. The caller closes `state`, after `running` has ended."""
 
     def __init__(
@@ -179,11 +179,11 @@ class Tracker:
         guard: Guard | None = None,
         keys: NameKeys | None = None,
         files: RecordingFiles | None = None,
-        sharing: Sharing | None = None,
+        sync: DatabaseSync | None = None,
         away_for_s: float = AWAY_FOR_S,
     ) -> None:
         self.state = state
-        self._sharing = sharing
+        self._sync = sync
         self._naming = asyncio.Lock()
         self._notifying = asyncio.Lock()
         self._cut_off: CutOff | None = None
@@ -236,7 +236,7 @@ class Tracker:
             (
                 "strew_tracker_database_up",
                 "Whether the database that trackers share answers; 1 without one",
-                lambda: self._sharing is None or self._sharing.is_up,
+                lambda: self._sync is None or self._sync.is_up,
             ),
         ):
             Gauge(name, about, registry=self.metrics).set_function(read)
@@ -249,10 +249,10 @@ class Tracker:
     def handlers(self, clients: Clients | None = None) -> dict[str, Handler]:
         """By op of strew.security.access.routes. `clients` are for nodes that are known by gossip
         only, and for other trackers."""
-        if self._sharing is not None and clients is not None:
-            sharing = self._sharing
+        if self._sync is not None and clients is not None:
+            sync = self._sync
             self._cut_off = CutOff(
-                clients, lambda: sharing.away_s, lambda: sharing.known_others, clocks.monotonic_s
+                clients, lambda: sync.away_s, lambda: sync.known_others, clocks.monotonic_s
             )
         return {
             **FleetHandlers(self.fleet, self.observer.swarm, clients=clients).handlers(),
@@ -270,8 +270,8 @@ class Tracker:
             "tracker names": self._watch_names,
             "tracker progress": self._send_progress,
         }
-        if self._sharing is not None:
-            works["tracker sharing"] = partial(self._sharing.run, self, self._address)
+        if self._sync is not None:
+            works["tracker sharing"] = partial(self._sync.run, self, self._address)
         if self._cut_off is not None:
             works["tracker database"] = partial(self._cut_off.watch, self.feed.end_nodes)
         self.fleet.names()  # joins many thousands, which the first client need not wait for
@@ -295,14 +295,14 @@ class Tracker:
         for write in decision.writes:
             if isinstance(write, PutNode):
                 self._on_record(write.record)
-                if self._sharing is not None:
-                    self._sharing.nodes.on_announce(write.record)
+                if self._sync is not None:
+                    self._sync.nodes.on_announce(write.record)
             elif isinstance(write, DropNode):
                 if isinstance(event, AnnounceReceived):  # else it may live on, out of reach
                     self.fleet.mark_departed(write.peer, DEPARTED_S)
                 self.observer.on_leave(write.peer, heard_s[write.peer])
-                if self._sharing is not None:
-                    self._sharing.nodes.on_leave(write.peer)
+                if self._sync is not None:
+                    self._sync.nodes.on_leave(write.peer)
         return decision
 
     def _last_heard_s(self, peer: PeerId) -> float:
@@ -383,7 +383,7 @@ class Tracker:
     def _lacking(self, with_database: bool) -> str:
         """As strew.api.server.gate.Gate.lacking."""
         is_alone = self._cut_off is not None and self._cut_off.is_alone
-        if self._sharing is None or self._sharing.is_up or not (is_alone or with_database):
+        if self._sync is None or self._sync.is_up or not (is_alone or with_database):
             return ""
         return "the database of the trackers does not answer"
 
@@ -428,7 +428,7 @@ class Tracker:
         refuses connections to its port. Always true for the node in this process."""
         if announce.node == self._registry.own:
             return True
-        if self._sharing is not None and self._sharing.nodes.is_elsewhere(announce.node):
+        if self._sync is not None and self._sync.nodes.is_elsewhere(announce.node):
             return True  # it comes from another tracker, which may know it by another address
         known = self.state.node(announce.node)
         if known is None or known.peer.host == host:
@@ -447,7 +447,7 @@ class Tracker:
     # --- read tokens for nodes -------------------------------------------------------------------
 
     def readers(self) -> Readers:
-        if self._sharing is not None and not (self._sharing.is_up and self.feed.group):
+        if self._sync is not None and not (self._sync.is_up and self.feed.group):
             raise DatabaseAwayError("the database of the trackers does not answer")
         return self._readers
 
@@ -467,9 +467,9 @@ class Tracker:
 
     async def others(self) -> list[Address]:
         """The addresses of the other trackers, as far as the database answers."""
-        if self._sharing is not None:
+        if self._sync is not None:
             with contextlib.suppress(DatabaseAwayError):
-                return await in_detached_thread(self._sharing.others)
+                return await in_detached_thread(self._sync.others)
         return []
 
     def _address(self) -> Address | None:
@@ -478,7 +478,7 @@ class Tracker:
         return Address(own.peer.host, own.peer.port) if own is not None else None
 
     def joined(self, group: str) -> None:
-        """As strew.tracker.sharing.SharingTracker."""
+        """As strew.tracker.postgres.sync.SyncedTracker."""
         self.feed.group = group
         self.tokens_changed()
 
@@ -601,8 +601,8 @@ class Tracker:
                     await in_thread(self.state.apply, names, last)
                     break
                 except Overtaken:
-                    if self._sharing is not None:
-                        await self._sharing.pass_on(self)
+                    if self._sync is not None:
+                        await self._sync.pass_on(self)
         await self._send_publication(decision.reply)
         return decision.reply, True
 

@@ -13,7 +13,7 @@ from strew.discovery.announce.records import ArtifactFacts
 from strew.discovery.announce.registry import AnnounceReceived, Registry
 from strew.protocol.publication import Publication
 from strew.security.trust.signing import UNSIGNED
-from strew.tracker.state import MemoryState
+from strew.tracker.state.state import MemoryState
 from strew_experiments.sim.network import Host, Network
 from strew_experiments.sim.world import World
 

@@ -18,7 +18,7 @@ from strew.discovery.announce.registry import (
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication
 from strew.security.trust.signing import UNSIGNED
-from strew.tracker.state import MemoryState
+from strew.tracker.state.state import MemoryState
 from tests.discovery.announce.makers import announce, artifact_id, facts, holding, peer_id
 
 APP = artifact_id("app")

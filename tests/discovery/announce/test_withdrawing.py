@@ -30,7 +30,7 @@ from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.security.trust.policy import Anchor, Trust
 from strew.security.trust.signing import Signatory
-from strew.tracker.state import MemoryState
+from strew.tracker.state.state import MemoryState
 from tests.discovery.announce.makers import announce, artifact_id, facts, holding, publication
 from tests.security.trust.makers import ALICE, BOB, YEAR_S
 

@@ -22,9 +22,9 @@ from strew.errors import StrewError
 from strew.logs import Logger
 from strew.protocol.publication import is_withdrawn
 from strew.tasks import Work, running
-from strew.tracker.clock import SteadyClock, follow_system
-from strew.tracker.fleet import FleetView
-from strew.tracker.observer import LocalTelemetry, Observer
+from strew.tracker.boards.observer import LocalTelemetry, Observer
+from strew.tracker.state.clock import SteadyClock, follow_system
+from strew.tracker.view.fleet import FleetView
 
 LOOK_EVERY_S: Final = 1.0
 """How often the state of gossip is compared; that takes some 10 ms for 1000 members."""

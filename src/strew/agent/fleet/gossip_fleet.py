@@ -1,5 +1,5 @@
 """What the node of this process knows of the fleet, by gossip and from its neighbours, and what it
-can get from other members. strew.tracker.fleet makes the view of the fleet from it."""
+can get from other members. strew.tracker.view.fleet makes the view of the fleet from it."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.telemetry.recording import Recording
-from strew.tracker.fleet import unknown_artifact
+from strew.tracker.view.fleet import unknown_artifact
 
 RECORDING_CACHED_S = 5.0
 
@@ -39,9 +39,9 @@ HOLDERS_TRIED_MAX = 3
 
 
 class NodeGossip:
-    """The fleet as this node knows it by gossip (strew.tracker.fleet.GossipView). `manifests` is a
-    live view of the manifests of open swarms. `find_manifest` waits for a manifest that is on its
-    way to this node."""
+    """The fleet as this node knows it by gossip (strew.tracker.view.fleet.GossipView). `manifests`
+    is a live view of the manifests of open swarms. `find_manifest` waits for a manifest that is on
+    its way to this node."""
 
     def __init__(
         self,

@@ -31,7 +31,7 @@ from strew.node import PublishedHere
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn, stand_in_for
 from strew.tasks import in_thread
-from strew.tracker.fleet import FleetView
+from strew.tracker.view.fleet import FleetView
 
 
 class GossipPublisher:

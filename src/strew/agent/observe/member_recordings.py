@@ -19,7 +19,7 @@ from strew.tasks import in_thread, together
 from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.telemetry.recorder import MachineAddress, Recorder
 from strew.telemetry.recording import Recording
-from strew.tracker.recordings import QUIET_S
+from strew.tracker.recordings.recordings import QUIET_S
 
 MEMBERS_MAX: Final = 256
 """Members asked of a larger fleet."""

@@ -1,6 +1,6 @@
 """Who is in the fleet, who has what, and what names there are.
 
-The same handlers answer on every process, from its view of the fleet (strew.tracker.fleet).
+The same handlers answer on every process, from its view of the fleet (strew.tracker.view.fleet).
 """
 
 from __future__ import annotations

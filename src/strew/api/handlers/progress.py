@@ -18,7 +18,7 @@ from strew.telemetry.view import BoardView, TransferSummary
 
 
 class ProgressReader(Protocol):
-    """Implemented by strew.tracker.observer, on trackers and on other nodes."""
+    """Implemented by strew.tracker.boards.observer, on trackers and on other nodes."""
 
     async def board_view(self, artifact: ArtifactId) -> BoardView:
         """Everything that is shown of a transfer; `board` events continue it. Raises

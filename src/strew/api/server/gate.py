@@ -179,7 +179,7 @@ def host_rule(*names: str) -> HostRule:
 
 
 class NamesView(Protocol):
-    """Knows the published names: strew.tracker.fleet.FleetView."""
+    """Knows the published names: strew.tracker.view.fleet.FleetView."""
 
     @property
     def index(self) -> NameIndex: ...

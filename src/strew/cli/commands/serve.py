@@ -64,7 +64,7 @@ from strew.store.disk import DiskStore
 from strew.tasks import in_detached_thread, in_thread
 
 if TYPE_CHECKING:  # its driver is an extra
-    from strew.tracker.database import Database
+    from strew.tracker.postgres.database import Database
 
 app = command_app(
     "serve",
@@ -207,7 +207,7 @@ async def _database(settings: Settings) -> AsyncIterator[Database | None]:
     if settings.state is None:
         yield None
         return
-    from strew.tracker.database import Database
+    from strew.tracker.postgres.database import Database
 
     database = Database(settings.state)
     try:
@@ -252,7 +252,7 @@ def _shared_key(settings: Settings, database: Database | None) -> FleetKey:
     """The fleet key. Trackers on one database have the same one, and sign with the same key."""
     if database is None:
         return serving_key(settings)
-    from strew.tracker.shared_files import share_keys
+    from strew.tracker.postgres.shared_files import share_keys
 
     folder, signs = settings.data_folder, settings.sign_with is None
 

@@ -11,7 +11,7 @@ from strew.client.text import counted
 from strew.errors import UsageError, quoted, without_credentials
 from strew.settings.setting import parse_database
 from strew.store.system.textfile import expanded
-from strew.tracker.copying import copy_state, opened
+from strew.tracker.state_copy import copy_state, opened
 
 app = command_app(
     "state",

@@ -44,10 +44,10 @@ from strew.telemetry.recording import Recording
 from strew.telemetry.rows import MachineAnnounce
 from strew.telemetry.steps import Steps
 from strew.tracker.fleet_sites import FleetSites
-from strew.tracker.followers import Followers
-from strew.tracker.recordings import Recordings
-from strew.tracker.state import MemoryState, StateStore
-from strew.tracker.summaries import (
+from strew.tracker.recordings.recordings import Recordings
+from strew.tracker.state.state import MemoryState, StateStore
+from strew.tracker.view.followers import Followers
+from strew.tracker.view.summaries import (
     artifact_report,
     board_facts,
     is_deleted_at,

@@ -17,7 +17,7 @@ from strew.protocol.messages import PeerId
 from strew.telemetry.board import Board
 from strew.telemetry.progress import Facts
 from strew.telemetry.steps import ROWS, Steps
-from strew.tracker.summaries import board_machine
+from strew.tracker.view.summaries import board_machine
 
 AT_ONCE: Final = 200
 """Nodes of one step: 3 ms. Higher: other requests wait longer."""

@@ -15,8 +15,8 @@ from strew.telemetry.bound import ratio_of
 from strew.telemetry.recording import Recording
 from strew.telemetry.steps import Steps
 from strew.telemetry.view import TRANSFERS_MAX, Previous, TransferSummary
-from strew.tracker.recording_files import Summary
-from strew.tracker.recordings import Recordings
+from strew.tracker.recordings.recording_files import Summary
+from strew.tracker.recordings.recordings import Recordings
 
 
 class History:

@@ -23,7 +23,7 @@ from strew.telemetry.protocol import SwarmTelemetry, Telemetry
 from strew.telemetry.recorder import MachineAddress, Recorder, Snapshot
 from strew.telemetry.recording import Recording
 from strew.tracker.fleet_sites import FleetSites
-from strew.tracker.recording_files import RecordingFiles, Summary
+from strew.tracker.recordings.recording_files import RecordingFiles, Summary
 
 RUNNING_MAX: Final = 16
 """Transfers recorded at one time; of more the one that was silent longest is closed."""

@@ -18,7 +18,7 @@ from strew.logs import Logger
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.store.system.posix import full_disk_error
 from strew.store.system.private import keep_database_private
-from strew.tracker.state import MemoryState, Placed
+from strew.tracker.state.state import MemoryState, Placed
 
 _log = Logger(__name__)
 

@@ -31,10 +31,8 @@ from strew.protocol.publication import Publication
 from strew.security.audit import AuditLog
 from strew.security.vault import Vault
 from strew.tasks import Work, in_detached_thread, running
-from strew.tracker.clock import SteadyClock, follow
-from strew.tracker.database import CHANNEL, Database, notify
-from strew.tracker.postgres import NAMES, PostgresState, copy_path
-from strew.tracker.shared_files import (
+from strew.tracker.postgres.database import CHANNEL, Database, notify
+from strew.tracker.postgres.shared_files import (
     RECORDINGS,
     TOKENS,
     SharedAudit,
@@ -42,7 +40,9 @@ from strew.tracker.shared_files import (
     SharedVault,
     stored_file,
 )
-from strew.tracker.shared_nodes import NODES, NodeRow, SharedNodes
+from strew.tracker.postgres.shared_nodes import NODES, NodeRow, SharedNodes
+from strew.tracker.postgres.state import NAMES, PostgresState, copy_path
+from strew.tracker.state.clock import SteadyClock, follow
 
 GROUP: Final = "group"
 """The row with the id of the database."""
@@ -84,7 +84,7 @@ def _date_of(database: Database) -> float:
         return float(cursor.fetchone()[0]) + (clocks.monotonic_s() - sent_s) / 2
 
 
-class SharingTracker(Protocol):
+class SyncedTracker(Protocol):
     """The tracker that hears of the others: strew.tracker.service."""
 
     def joined(self, group: str) -> None:
@@ -101,7 +101,7 @@ class SharingTracker(Protocol):
     def tokens_changed(self) -> None: ...
 
 
-class Sharing:
+class DatabaseSync:
     """What a tracker has in common with others. `me` is its id, `host` the address at which others
     reach this machine; `vault` and `audit` are those of its guard. The constructor blocks.
     DatabaseAwayError at the first start without the database."""
@@ -207,7 +207,7 @@ class Sharing:
         with self._database.transaction() as cursor:
             cursor.execute("DELETE FROM strew.trackers WHERE id = %s", (self.nodes.me,))
 
-    async def run(self, tracker: SharingTracker, address: Callable[[], Address | None]) -> None:
+    async def run(self, tracker: SyncedTracker, address: Callable[[], Address | None]) -> None:
         """Until cancelled. `address` is where the tracker listens, once that is known."""
         works: dict[str, Work] = {
             "database notifications": self._listen,
@@ -220,7 +220,7 @@ class Sharing:
         async with running(works):
             await asyncio.Event().wait()
 
-    async def pass_on(self, tracker: SharingTracker) -> None:
+    async def pass_on(self, tracker: SyncedTracker) -> None:
         """Tell the tracker what was read."""
         for publication in self.state.take_news():
             await tracker.published_elsewhere(publication)
@@ -262,7 +262,7 @@ class Sharing:
                 self._ask_for(NAMES)  # finds out whether the database is away
             await asyncio.sleep(RETRY_S)
 
-    async def _keep_reading(self, tracker: SharingTracker) -> None:
+    async def _keep_reading(self, tracker: SyncedTracker) -> None:
         while True:
             await self._due.wait()
             self._due.clear()
@@ -278,7 +278,7 @@ class Sharing:
             except Exception:
                 _log.exception("cannot take over the changes of another tracker")
 
-    async def _read_all(self, tracker: SharingTracker) -> None:
+    async def _read_all(self, tracker: SyncedTracker) -> None:
         await in_detached_thread(self.state.refresh, whole=True)
         for reader in self._readers.values():
             await in_detached_thread(reader)
@@ -297,7 +297,7 @@ class Sharing:
             )
             return (stored_file(cursor, GROUP) or b"").decode()
 
-    async def _read(self, word: str, tracker: SharingTracker) -> None:
+    async def _read(self, word: str, tracker: SyncedTracker) -> None:
         what, _, who = word.partition(" ")
         if what == NODES and who != self.nodes.me:
             self._live_now(self._living | {who})
@@ -324,7 +324,7 @@ class Sharing:
             self._is_deaf = True
             self._ask_for(*self._readers, *(f"{NODES} {who}" for who in self._living))
 
-    async def _take(self, rows: Sequence[NodeRow], tracker: SharingTracker) -> None:
+    async def _take(self, rows: Sequence[NodeRow], tracker: SyncedTracker) -> None:
         now = self._clock()
         for number, row in enumerate(rows, 1):
             known = self.state.node(row.peer)
@@ -357,7 +357,7 @@ class Sharing:
                 _log.exception("cannot write what other trackers need")
 
     async def _keep_living(
-        self, tracker: SharingTracker, address: Callable[[], Address | None]
+        self, tracker: SyncedTracker, address: Callable[[], Address | None]
     ) -> None:
         while True:
             own_address = address()
@@ -388,7 +388,7 @@ class Sharing:
         self._is_outdated |= trackers != self._living
         self._living = trackers
 
-    async def _renew_leases(self, tracker: SharingTracker) -> None:
+    async def _renew_leases(self, tracker: SyncedTracker) -> None:
         """The leases of nodes whose tracker has died begin to end; those of one that lives again do
         not end any more."""
         if not self._is_outdated:

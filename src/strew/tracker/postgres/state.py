@@ -22,9 +22,9 @@ from strew.discovery.announce.records import ArtifactFacts, Write
 from strew.errors import DatabaseAwayError
 from strew.logs import Logger
 from strew.protocol.publication import Publication, is_withdrawn
-from strew.tracker.database import Cursor, Database, notify
-from strew.tracker.sqlite import SqliteState
-from strew.tracker.state import Overtaken, Placed
+from strew.tracker.postgres.database import Cursor, Database, notify
+from strew.tracker.state.sqlite import SqliteState
+from strew.tracker.state.state import Overtaken, Placed
 
 NAMES = "names"
 """The notification to other trackers when names have changed."""

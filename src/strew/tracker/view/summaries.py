@@ -35,7 +35,7 @@ from strew.telemetry.progress import Facts, superseded_in
 from strew.telemetry.rows import CountedState, MachineAnnounce, Row, rounded
 from strew.telemetry.steps import ROWS, Steps
 from strew.telemetry.traffic import NO_TRAFFIC, counts_of
-from strew.tracker.recordings import first_of_transfer
+from strew.tracker.recordings.recordings import first_of_transfer
 
 SORTED_AT_ONCE: Final = 5000
 """Nodes: 5 ms."""

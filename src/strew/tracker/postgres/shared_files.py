@@ -24,8 +24,13 @@ from strew.security.vault import FORMAT_VERSION, TOKENS_FILE, Saved, Vault
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
 from strew.telemetry.recording import MACHINES_MAX, Recording, decode_recording, encode_recording
-from strew.tracker.database import RUNNING, Cursor, Database, notify
-from strew.tracker.recording_files import ALL_BYTES_MAX, FILES_MAX, RecordingFiles, Summary
+from strew.tracker.postgres.database import RUNNING, Cursor, Database, notify
+from strew.tracker.recordings.recording_files import (
+    ALL_BYTES_MAX,
+    FILES_MAX,
+    RecordingFiles,
+    Summary,
+)
 
 TOKENS: Final = "tokens"
 RECORDINGS: Final = "recordings"

@@ -23,7 +23,7 @@ from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId
 from strew.protocol.releases import Deployment
 from strew.telemetry.site_map import SiteLinks
-from strew.tracker.database import Database, notify
+from strew.tracker.postgres.database import Database, notify
 
 NODES: Final = "nodes"
 """The notification to other trackers when rows were written; the id of the tracker follows it."""

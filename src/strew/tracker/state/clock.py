@@ -14,7 +14,7 @@ from typing import Final
 from strew import clocks
 from strew.discovery.announce.records import PutNode
 from strew.logs import Logger
-from strew.tracker.state import StateStore
+from strew.tracker.state.state import StateStore
 
 STEP_S: Final = 2.0
 """Smaller differences stay: answers of a database are late, and clocks are corrected slowly."""

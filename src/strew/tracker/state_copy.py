@@ -23,9 +23,9 @@ from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
 from strew.store.system.textfile import decode_text
 from strew.telemetry.recording import Recording
-from strew.tracker.recording_files import RecordingFiles
-from strew.tracker.sqlite import SqliteState
-from strew.tracker.state import StateStore
+from strew.tracker.recordings.recording_files import RecordingFiles
+from strew.tracker.state.sqlite import SqliteState
+from strew.tracker.state.state import StateStore
 
 STATE_FILE: Final = "tracker.sqlite"
 
@@ -87,7 +87,7 @@ def opened(place: str, *, is_source: bool) -> Iterator[StateLocation]:
     if "://" not in place and Path(place).is_file():
         place = decode_text(Path(place).read_bytes()).strip()
     if "://" in place:
-        from strew.tracker.copying_database import DatabasePlace
+        from strew.tracker.postgres.state_copy import DatabasePlace
 
         with tempfile.TemporaryDirectory(prefix="strew-") as folder:
             database = DatabasePlace(place, Path(folder))

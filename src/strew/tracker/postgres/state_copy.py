@@ -10,10 +10,8 @@ from strew.fleet_key import FleetKey
 from strew.settings.config import FLEET_KEY_FILE
 from strew.settings.setting import parse_database
 from strew.telemetry.recording import Recording, decode_recording, encode_recording
-from strew.tracker.database import Database
-from strew.tracker.postgres import PostgresState
-from strew.tracker.recording_files import summary_of
-from strew.tracker.shared_files import (
+from strew.tracker.postgres.database import Database
+from strew.tracker.postgres.shared_files import (
     FLEET,
     changing_files,
     store_file,
@@ -21,7 +19,9 @@ from strew.tracker.shared_files import (
     write_audit,
     write_recording,
 )
-from strew.tracker.state import StateStore
+from strew.tracker.postgres.state import PostgresState
+from strew.tracker.recordings.recording_files import summary_of
+from strew.tracker.state.state import StateStore
 
 COPIED = "copied"
 """Stands for the tracker in the audit log."""

@@ -1,9 +1,9 @@
 """The state of a tracker: the interface, and the backend in memory.
 
 The *catalogue* (manifests, names, versions) is as durable as the backend says in its docstring. The
-*leases* are in memory in every backend (strew.tracker.leases). All methods are synchronous and may
-be called from any thread; none takes longer than one small disk write, except those that move a
-manifest.
+*leases* are in memory in every backend (strew.tracker.state.leases). All methods are synchronous
+and may be called from any thread; none takes longer than one small disk write, except those that
+move a manifest.
 """
 
 import random
@@ -26,7 +26,7 @@ from strew.errors import DeniedError
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, ReferenceText
-from strew.tracker.leases import NodeLeases
+from strew.tracker.state.leases import NodeLeases
 
 ARTIFACTS_MAX = 10_000
 """Manifests a tracker keeps. At the 100 to 200 kB of a usual one that is 2 GB on disk."""

@@ -21,8 +21,9 @@ from strew.tasks import together
 LOOK_EVERY_S: Final = 5.0
 
 SURE_AFTER_S: Final = 15.0
-"""When the database is away for all, others notice it within this time (strew.tracker.database).
-Lower: nodes are sent away by mistake; higher: they hear of new names later."""
+"""When the database is away for all, others notice it within this time
+(strew.tracker.postgres.database). Lower: nodes are sent away by mistake; higher: they hear of new
+names later."""
 
 COMES_BACK_S: Final = 30.0
 """A node that was sent away and knows no other tracker is back within this time. A node that found

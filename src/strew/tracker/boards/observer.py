@@ -37,14 +37,14 @@ from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.telemetry.rows import Row
 from strew.telemetry.steps import Steps
 from strew.telemetry.view import FLOWS_PER_EVENT_MAX, BoardView, Previous, TransferSummary
-from strew.tracker.fleet import FleetView, unknown_artifact
-from strew.tracker.history import History
-from strew.tracker.liveness import probe
-from strew.tracker.new_boards import NewBoards
-from strew.tracker.recordings import Recordings
-from strew.tracker.reporting_nodes import ReportingNodes, machine_view
-from strew.tracker.summaries import board_machine, lacks_on_purpose, report_of_board
-from strew.tracker.telemetry_interval import TelemetryInterval
+from strew.tracker.boards.liveness import probe
+from strew.tracker.boards.new_boards import NewBoards
+from strew.tracker.boards.reporting_nodes import ReportingNodes, machine_view
+from strew.tracker.boards.telemetry_interval import TelemetryInterval
+from strew.tracker.recordings.history import History
+from strew.tracker.recordings.recordings import Recordings
+from strew.tracker.view.fleet import FleetView, unknown_artifact
+from strew.tracker.view.summaries import board_machine, lacks_on_purpose, report_of_board
 
 LISTED_MAX: Final = 16
 """Artifacts, those that were published last, that get a board for the list of transfers."""

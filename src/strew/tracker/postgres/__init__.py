@@ -1,0 +1,1 @@
+"""Several trackers that share one PostgreSQL database."""

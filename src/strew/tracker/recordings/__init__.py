@@ -1,0 +1,1 @@
+"""Past transfers: how they are recorded, saved and listed."""

@@ -1,0 +1,1 @@
+"""What a tracker keeps, in memory or in SQLite, and the clock that dates it."""
