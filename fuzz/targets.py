@@ -33,7 +33,7 @@ from strew.api.handlers.dialback import decode_probe, probe_datagram
 from strew.api.handlers.files import part_asked_for
 from strew.cli.terminal.text import columns_of, rendered
 from strew.cli.views import transfer as transfer_text
-from strew.client.text import clean
+from strew.client.output.text import clean
 from strew.content import listing, paths
 from strew.content.bitfield import Bitfield
 from strew.content.chunker import params_for

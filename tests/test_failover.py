@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from strew.api.client.connection import Connection
-from strew.client.fleetkey import KEY_FILE
+from strew.client.machine.key_lookup import KEY_FILE
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file
 from tests.test_several_trackers import WITHIN_S, start

@@ -32,7 +32,7 @@ GOOD, EVIL = b"good" * 1000, b"evil" * 1000
 
 @pytest.mark.parametrize(
     ("place", "maker"),
-    [("Followed", "agent/install/places.py"), ("GivenPath", "client/download.py")],
+    [("Followed", "agent/install/places.py"), ("GivenPath", "client/get/download.py")],
 )
 def test_a_place_outside_of_the_store_is_made_in_one_file(place: str, maker: str) -> None:
     source = Path(strew.__file__).parent

@@ -144,8 +144,9 @@ class Tracker(NodeClient):
         async def connected(*_: object) -> AsyncIterator[NodeClient]:
             yield self
 
+        folder = "push" if words[0] == "push" else "release"
         with (
-            mock.patch(f"strew.client.{words[0]}.connected", connected),
+            mock.patch(f"strew.client.{folder}.{words[0]}.connected", connected),
             mock.patch("asyncio.events.new_event_loop", lambda: VirtualLoop(self._clock)),
         ):
             return call(*words, env={}, cwd=Path("/"))

@@ -4,7 +4,7 @@ import pytest
 
 from strew.api.formats.values import NodeReport
 from strew.cli.terminal.output import Output
-from strew.client.away import finish
+from strew.client.fleet.away import finish
 from strew.discovery.announce.protocol import MachineFacts
 
 

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import SwarmNode, SwarmReport, SwarmSummary
-from strew.client.board_stream import board_of, fetch_board, follow_board
+from strew.client.fleet.board_stream import board_of, fetch_board, follow_board
 from strew.content.reference import Address
 from strew.errors import NotFoundError
 from strew.protocol.messages import PeerId

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from strew.client.copy.source import Identity, Source, origin_of
-from strew.client.push import Push
+from strew.client.push.push import Push
 from strew.content.digest import artifact_id_of
 from strew.content.manifest import Manifest
 from strew.errors import UsageError

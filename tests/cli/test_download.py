@@ -8,9 +8,9 @@ import pytest
 from strew.cli.terminal.output import Output
 from strew.client.access import Access
 from strew.client.connection import Found
-from strew.client.download import Job, download
-from strew.client.download_folder import download_folder, place_for
-from strew.client.ways import Way
+from strew.client.get.download import Job, download
+from strew.client.get.download_folder import download_folder, place_for
+from strew.client.get.ways import Way
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address

@@ -6,9 +6,8 @@ import msgspec
 import pytest
 
 from strew.api.formats.values import SwarmNode, SwarmReport
-from strew.client.addresses import address_of
-from strew.client.expected_nodes import ExpectedNodes
-from strew.client.waiting import (
+from strew.client.fleet.addresses import address_of
+from strew.client.fleet.waiting import (
     JOIN_S,
     PAUSED_S,
     RECONNECT_S,
@@ -17,6 +16,7 @@ from strew.client.waiting import (
     STALLED_S,
     START_S,
 )
+from strew.client.push.expected_nodes import ExpectedNodes
 from strew.tracker.view.summaries import summary_of
 from tests.telemetry.boards import ARTIFACT, peer
 

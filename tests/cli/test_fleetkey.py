@@ -6,10 +6,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from strew.client import units
-from strew.client.datafolders import is_local, is_loopback, record_address
-from strew.client.fleetkey import KEY_FILE, fleet_key, keep_key, serving_key
-from strew.client.units import Unit
+from strew.client.machine import systemd
+from strew.client.machine.data_folders import is_local, is_loopback, record_address
+from strew.client.machine.key_lookup import KEY_FILE, fleet_key, keep_key, serving_key
+from strew.client.machine.systemd import Unit
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DiskError
 from strew.fleet_key import FleetKey
@@ -66,8 +66,8 @@ def test_a_folder_that_cannot_be_written_is_reported(tmp_path: Path) -> None:
 @pytest.fixture
 def home(empty_home: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A home folder without anything in it, no systemd units, and a process that listens."""
-    monkeypatch.setattr(units, "UNITS", {})
-    monkeypatch.setattr("strew.client.fleetkey.listens", lambda _: True)
+    monkeypatch.setattr(systemd, "UNITS", {})
+    monkeypatch.setattr("strew.client.machine.key_lookup.listens", lambda _: True)
     return empty_home
 
 
@@ -137,7 +137,7 @@ def test_a_machine_let_in_by_a_token_knows_the_key_for_whom_it_joined_by(home: P
 def test_the_key_of_a_systemd_unit_is_found(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     unit = Unit(home / "etc/serve.toml", home / "lib/data", home / "lib/files")
     key = serving_key(settings_with(unit.data))
-    monkeypatch.setattr(units, "UNITS", {"serve": unit})
+    monkeypatch.setattr(systemd, "UNITS", {"serve": unit})
     assert fleet_key(settings_with(home / "client"), HERE) == key
 
 
@@ -146,7 +146,7 @@ def test_a_unit_and_commands_find_the_same_key(home: Path, monkeypatch: pytest.M
     etc = home / "etc"
     etc.mkdir()
     unit = Unit(etc / "node.toml", home / "lib/data", home / "lib/files")
-    monkeypatch.setattr(units, "UNITS", {"node": unit})
+    monkeypatch.setattr(systemd, "UNITS", {"node": unit})
     client = settings_with(home / "client")
     old, new, third = (FleetKey(byte * 32) for byte in (b"o", b"n", b"t"))
     keep_key(unit.data / KEY_FILE, old)

@@ -7,8 +7,8 @@ import pytest
 
 from strew.client.access import Access
 from strew.client.connection import Found
-from strew.client.finding import find_manifest
-from strew.client.get import Get, _target
+from strew.client.get.get import Get, _target
+from strew.client.versions.finding import find_manifest
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import UnavailableError, UsageError

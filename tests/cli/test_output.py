@@ -7,7 +7,7 @@ import pytest
 
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.text import wants_colour
-from strew.client.text import one_line
+from strew.client.output.text import one_line
 from strew.errors import NotFoundError
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.running_node import SOCKET_FILE, running_node
+from strew.client.machine.running_node import SOCKET_FILE, running_node
 from tests.cli.processes import Done, call, until
 from tests.members import Members, Process, make_file
 

@@ -11,9 +11,9 @@ import pytest
 
 from strew.agent.reloading import Reloader
 from strew.cli.inputs.flags import ClientFlags, ConfigFlags, configuration
-from strew.client import units
-from strew.client.fleetkey import fleet_key
-from strew.client.units import Unit
+from strew.client.machine import systemd
+from strew.client.machine.key_lookup import fleet_key
+from strew.client.machine.systemd import Unit
 from strew.content.reference import Address
 from strew.security.key_files import PUBLISHER_FILE, new_signing_key
 from strew.security.trust.policy import Anchor
@@ -65,7 +65,7 @@ class Machine:
 @pytest.fixture
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     machine = Machine(tmp_path)
-    monkeypatch.setattr(units, "UNITS", machine.units)
+    monkeypatch.setattr(systemd, "UNITS", machine.units)
     for name in os.environ.keys() - environment(tmp_path).keys():
         monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
@@ -169,8 +169,8 @@ def test_commands_take_the_settings_with_which_a_service_runs(
     unit = machine.has_run("serve")
     texts = f'listen = "0.0.0.0:7400"\nfleet-key = "{FLEET_KEY}"', f'trust = "{BOB.public.text}"'
     first, last = (load(config_path=_written(unit, text)) for text in texts)
-    units.record_settings(unit.data, first, last)
-    assert (unit.data / units.STARTED_FILE).stat().st_mode & 0o077 == 0
+    systemd.record_settings(unit.data, first, last)
+    assert (unit.data / systemd.STARTED_FILE).stat().st_mode & 0o077 == 0
     unit.settings.write_text(edited)
     with closing(DiskStore(unit.data)):
         settings = configuration("client").settings
@@ -180,7 +180,7 @@ def test_commands_take_the_settings_with_which_a_service_runs(
         assert (str(unit.settings) in capsys.readouterr().err) == is_wrong
         assert machine.call("key", "revoke", BOB.public.id).code == 0
         assert machine.call("config", "show").code == (9 if is_wrong else 0)
-    assert units.running_configuration("serve") is None
+    assert systemd.running_configuration("serve") is None
 
 
 def _written(unit: Unit, text: str) -> Path:
@@ -194,7 +194,7 @@ async def test_a_wrong_file_does_not_keep_the_other_service_from_reloading(
 ) -> None:
     def reloading(role: Any) -> Any:
         def read() -> Settings:
-            return units.configuration_of(role).settings
+            return systemd.configuration_of(role).settings
 
         reloader = Reloader(read(), read, lambda settings: None)
         return reloader.running(machine.units[role].data, asyncio.Event())

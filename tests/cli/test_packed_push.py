@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from strew.client import last_push
+from strew.client.push import last_push
 from tests.machines import Fleet
 from tests.packing.contents import program, rebuilt
 

@@ -11,7 +11,7 @@ import pytest
 
 from strew.cli.terminal.progress import ProgressLines
 from strew.cli.terminal.screen import LINE_INTERVAL_S
-from strew.client.listener import TransferState, run_with_progress
+from strew.client.output.listener import TransferState, run_with_progress
 
 MIB = 1 << 20
 

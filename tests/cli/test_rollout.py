@@ -6,9 +6,9 @@ import pytest
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NodeReport
-from strew.client import waiting
-from strew.client.rollout import Rollout
-from strew.client.waves import parse_share, parse_waves
+from strew.client.fleet import waiting
+from strew.client.release.rollout import Rollout
+from strew.client.release.waves import parse_share, parse_waves
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.errors import NotFoundError, StrewError, UnavailableError, UsageError

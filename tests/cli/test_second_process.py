@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from strew.cli.inputs.second_process import with_free_folder
-from strew.client.datafolders import record_address
+from strew.client.machine.data_folders import record_address
 from strew.content.reference import Address
 from strew.settings.config import Configuration, load
 from strew.store.disk import DiskStore

@@ -65,8 +65,8 @@ print("\\n", authorities, os.environ.get("SSL_CERT_FILE"), *sys.modules)
             (("rm", "app:1", *NOBODY), SERVER | NODE),
             (("completion", "words", "--", "strew push --"), SERVER | NODE),
             (("completion", "words", "--", "strew status a"), SERVER | NODE),
-            (("node", "--rate", "wrong"), {"pyfastcdc", "strew.client.push"}),
-            (("serve", "--rate", "wrong"), {"strew.client.push"}),
+            (("node", "--rate", "wrong"), {"pyfastcdc", "strew.client.push.push"}),
+            (("serve", "--rate", "wrong"), {"strew.client.push.push"}),
         )
     ],
 )
@@ -95,7 +95,7 @@ def test_a_host_of_a_copy_imports_nothing_of_the_sender(tmp_path: Path) -> None:
         words, input="", capture_output=True, text=True, env=environment(tmp_path), check=True
     )
     authorities, _, *modules = done.stdout.splitlines()[-1].split()
-    unneeded = {"cyclopts", "strew.client.copy.shells", "strew.client.tickets.share", "tomllib"}
+    unneeded = {"cyclopts", "strew.client.copy.shells", "strew.client.share", "tomllib"}
     unneeded |= {"strew.tracker.service", "strew.api.server.openapi"}
     assert authorities == "0" and "strew.agent.process" in modules
     assert not (unneeded | SERVER) & set(modules)

@@ -6,7 +6,7 @@ from strew.api.formats.values import NodeReport, SwarmNode
 from strew.cli.commands.status import _versions
 from strew.cli.terminal.tables import table
 from strew.cli.terminal.text import columns_of
-from strew.client.addresses import with_addresses
+from strew.client.fleet.addresses import with_addresses
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import MachineFacts
 

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from strew.client import temp_folder
-from strew.client.temp_folder import size_of_input, spool, temporary_folder
+from strew.client.machine import temp_folder
+from strew.client.machine.temp_folder import size_of_input, spool, temporary_folder
 from strew.errors import DiskError
 from strew.store.disk import DiskStore
 from strew.store.system.temporary import PREFIX, UNLOCKED_KEPT_S

@@ -23,8 +23,8 @@ from strew.cli.terminal.text import (
     sparkline,
 )
 from strew.cli.top.fullscreen import text_of
-from strew.client.listener import TransferState
-from strew.client.text import clean, one_line
+from strew.client.output.listener import TransferState
+from strew.client.output.text import clean, one_line
 from strew.settings.config import load
 
 HOSTILE = (

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.fleetkey import KEY_FILE, keep_key, read_key
+from strew.client.machine.key_lookup import KEY_FILE, keep_key, read_key
 from strew.fleet_key import FleetKey
 from strew.security.access.tokens import id_of, is_token
 from strew.security.audit import AUDIT_FILE

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.client import chunk_sources
+from strew.client.chunks import chunk_sources
 from strew.fleet_key import FleetKey
 from strew.security.trust.keys import member_key
 from tests.cli.processes import Done, call, environment

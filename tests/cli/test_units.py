@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from strew.cli.main import main
-from strew.client import units
-from strew.client.units import UNITS, Unit
+from strew.client.machine import systemd
+from strew.client.machine.systemd import UNITS, Unit
 
 SYSTEMD = Path(__file__).parents[2] / "deploy/systemd"
 JOIN_TOKEN = "76219c9df36e1ccd." + "3" * 43
@@ -28,7 +28,7 @@ def test_a_machine_is_checked_before_its_first_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     unit = Unit(tmp_path / "node.toml", tmp_path / "node/data", tmp_path / "node/files")
-    monkeypatch.setattr(units, "UNITS", {"node": unit})
+    monkeypatch.setattr(systemd, "UNITS", {"node": unit})
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.setenv("STREW_CONFIG", str(unit.settings))
     text = f'follow = ["app:*"]\nlisten = "127.0.0.1:0"\njoin-token = "{JOIN_TOKEN}"\n'

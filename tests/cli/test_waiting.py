@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from strew.client import waiting
+from strew.client.fleet import waiting
 from strew.protocol.releases import number_of
 from tests.cli.scripted import NEVER, NEW, OLD, OTHER, Machine, Tracker
 
@@ -175,7 +175,7 @@ def with_canaries(monkeypatch: pytest.MonkeyPatch, first_s: float, second_s: flo
         return began_s + tracker.now_s
 
     monkeypatch.setattr("tests.cli.scripted.time", SimpleNamespace(time=now_s))
-    monkeypatch.setattr("strew.client.activate.clocks", SimpleNamespace(unix_s=now_s))
+    monkeypatch.setattr("strew.client.release.activate.clocks", SimpleNamespace(unix_s=now_s))
     return tracker
 
 

@@ -18,9 +18,9 @@ from strew.client.copy.receiver import ORDER_BYTES_MAX, Order
 from strew.client.copy.shells import Shell
 from strew.client.copy.ssh import Ssh
 from strew.client.copy.tunnel import frame
-from strew.client.download import Downloaded
-from strew.client.push import Push
-from strew.client.tickets.share import Share
+from strew.client.get.download import Downloaded
+from strew.client.push.push import Push
+from strew.client.share import Share
 from strew.client.tickets.ticket import parse_ticket
 from strew.content.reference import Address
 from strew.content.selection import EVERYTHING, Selection

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.download_folder import Turn, place_for
-from strew.client.kept import KEPT, leftovers
+from strew.client.get.download_folder import Turn, place_for
+from strew.client.machine.kept import KEPT, leftovers
 from strew.content.digest import ArtifactId
 from strew.store.disk import DiskStore
 from tests.agent.test_fetches import settings_in

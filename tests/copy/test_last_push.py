@@ -11,11 +11,11 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from strew.client.kept import PUSHED
-from strew.client.last_push import DISK_SHARE, KEPT_S, last_push
-from strew.client.push import Push
-from strew.client.pushed_copy import GROWTH_MAX
-from strew.client.upload import LocalInput
+from strew.client.machine.kept import PUSHED
+from strew.client.push.last_push import DISK_SHARE, KEPT_S, last_push
+from strew.client.push.last_push_file import GROWTH_MAX
+from strew.client.push.push import Push
+from strew.client.push.upload import LocalInput
 from strew.errors import UnavailableError
 from strew.packing.records import BaseRange
 from strew.store.disk import DiskStore

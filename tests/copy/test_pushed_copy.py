@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.pushed_copy import GROWTH_MAX, PushedCopy, whole
+from strew.client.push.last_push_file import GROWTH_MAX, PushedCopy, whole
 from strew.errors import IntegrityError
 from strew.store.disk import DiskStore
 

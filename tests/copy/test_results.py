@@ -3,8 +3,8 @@
 import pytest
 
 from strew.client.copy.results import Host, Sent, reached, report
-from strew.client.download import Downloaded
-from strew.client.plans import plan_lines
+from strew.client.get.download import Downloaded
+from strew.client.output.plans import plan_lines
 from strew.errors import PartialError, UnavailableError
 from strew.store.merge.rules import Merged, MergeRules
 from tests.agent.test_holds import manifest_of

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from strew.client.push import Push
+from strew.client.push.push import Push
+from strew.client.share import Share, shared
 from strew.client.tickets.fleet import (
     NAME,
     Contact,
@@ -16,7 +17,6 @@ from strew.client.tickets.fleet import (
     is_free,
     joined,
 )
-from strew.client.tickets.share import Share, shared
 from strew.client.tickets.ticket import Ticket
 from strew.content.reference import Address
 from strew.errors import InputChangedError, IntegrityError, UsageError

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from packages.tree import ROOT
-from strew.client.units import UNITS
+from strew.client.machine.systemd import UNITS
 from strew.settings.keys import KEYS
 from tests.programs import program
 

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.datafolders import ELSEWHERE
+from strew.client.machine.data_folders import ELSEWHERE
 from strew.mirrors.compat import migration
 from strew.security.signed_records import SIGNED_FILE
 from strew.store.disk import DiskStore

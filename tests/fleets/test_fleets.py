@@ -17,7 +17,7 @@ ROOT = Path(__file__).parents[2]
 
 PLANTED = """
 import runpy
-from strew.client import waiting
+from strew.client.fleet import waiting
 
 def poll(*arguments, **keywords):
     raise ZeroDivisionError

@@ -19,12 +19,12 @@ from typing import Any
 import pytest
 
 from strew.cli.views.transfer import state_of
-from strew.client import rollout
-from strew.client.activate import Activate, run_activate
 from strew.client.connection import Deadline
-from strew.client.push import Push, run_push
-from strew.client.rollback import run_rollback
-from strew.client.waves import parse_share, parse_waves
+from strew.client.push.push import Push, run_push
+from strew.client.release import rollout
+from strew.client.release.activate import Activate, run_activate
+from strew.client.release.rollback import run_rollback
+from strew.client.release.waves import parse_share, parse_waves
 from strew.content.digest import ArtifactId
 from strew.content.reference import Name
 from strew.errors import NotFoundError, PartialError, UsageError
@@ -446,13 +446,13 @@ def run_seeds(
         worlds.append(steps.world)
         await steps.run()
 
-    for module in ("activate", "rollback", "push"):
+    for module in ("release.activate", "release.rollback", "push.push"):
         monkeypatch.setattr(f"strew.client.{module}.connected", connected)
     for module in ("agent.artifacts.versions", "tracker.view.followers"):
         monkeypatch.setattr(f"strew.{module}.in_thread", at_once)
     monkeypatch.setattr("strew.store.system.saved.write_whole", Path.write_bytes)
     monkeypatch.setattr("strew.api.server.turns.TURN_S", float("inf"))
-    monkeypatch.setattr("strew.client.activate.clocks", SimpleNamespace(unix_s=now_s))
+    monkeypatch.setattr("strew.client.release.activate.clocks", SimpleNamespace(unix_s=now_s))
     monkeypatch.setattr(rollout, "POLL_S", TICK_S / 2)
     for seed in seeds:
         with asyncio.Runner(loop_factory=lambda: VirtualLoop(SkippingSelector())) as runner:

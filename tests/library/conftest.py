@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from strew.client import reading
+from strew.client.read import reading
 from strew.logs import write_with
 from tests.cli.processes import environment
 from tests.machines import Fleet

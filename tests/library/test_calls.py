@@ -16,9 +16,9 @@ import pytest
 
 import strew
 from strew.api.client.connection import Referral
-from strew.client import get as getting
-from strew.client import ways
-from strew.client.tree import NoEntryError
+from strew.client.get import get as getting
+from strew.client.get import ways
+from strew.client.read.tree import NoEntryError
 from strew.content.reference import Address
 from strew.errors import NoRoomError
 from strew.library import calls

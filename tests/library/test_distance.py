@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from strew.api.formats.values import SwarmNode
-from strew.client import holders
-from strew.client.request_window import GAIN, REQUESTS_MIN, RequestWindow
+from strew.client.chunks import holders
+from strew.client.chunks.request_window import GAIN, REQUESTS_MIN, RequestWindow
 from strew.content.reference import Address
 from tests.telemetry.boards import peer
 

@@ -44,7 +44,7 @@ def test_the_manual(here: Path) -> None:
 
 FORKING = """
 import gc, logging, os, signal, strew, structlog
-from strew.client import reading
+from strew.client.read import reading
 reading.is_local = lambda address: False
 before = signal.getsignal(signal.SIGINT), signal.getsignal(signal.SIGTERM)
 expected = open("m/w.bin", "rb").read()

@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from strew.client import downloads
-from strew.client.downloads import (
+from strew.client.get.held_versions import HeldVersion
+from strew.client.versions import records
+from strew.client.versions.records import (
     downloaded_file,
     is_downloaded,
     remember_download,
@@ -16,7 +17,6 @@ from strew.client.downloads import (
     remembered_manifest,
     remembered_names,
 )
-from strew.client.held_versions import HeldVersion
 from strew.fleet import FleetKey
 from strew.store.disk import DiskStore
 from strew.store.target.changes import mark_at
@@ -89,7 +89,7 @@ def test_a_download_is_found_again_only_while_it_is_unchanged(machine, edit):
     assert downloaded_file(data, manifest, file).path == str(machine.target / "sub/file")
     mark = mark_at(str(machine.target))
     EDITS[edit](machine.target)
-    assert not downloads.is_unchanged(manifest, str(machine.target), mark)
+    assert not records.is_unchanged(manifest, str(machine.target), mark)
     assert not is_downloaded(data, manifest, machine.target)
     assert downloaded_file(data, manifest, file) is None
 
@@ -121,8 +121,8 @@ def test_names_are_remembered_by_fleet_and_with_their_last_record(machine):
 
 
 def test_only_the_latest_artifacts_and_places_are_remembered(machine, monkeypatch):
-    monkeypatch.setattr(downloads, "ARTIFACTS_MAX", 2)
-    monkeypatch.setattr(downloads, "PLACES_MAX", 2)
+    monkeypatch.setattr(records, "ARTIFACTS_MAX", 2)
+    monkeypatch.setattr(records, "PLACES_MAX", 2)
     installed = []
     for number, content in enumerate((b"a", b"b", b"c", b"c", b"c")):
         for path in machine.folder.glob("**/downloaded/**/*"):
@@ -164,7 +164,7 @@ def test_what_a_dead_program_held_goes_with_the_next_version_of_its_name(machine
 def test_nothing_is_deleted_on_a_disk_that_machines_share(machine, monkeypatch):
     held = machine.held(machine.install())
     assert machine.link(held)
-    monkeypatch.setattr("strew.client.held_versions.is_local_disk", lambda path: False)
+    monkeypatch.setattr("strew.client.get.held_versions.is_local_disk", lambda path: False)
     held.release()
     assert held.root.exists()
 

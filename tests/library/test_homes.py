@@ -13,8 +13,10 @@ from pathlib import Path
 import pytest
 
 import strew
-from strew.client import download_folder, downloads, shared_turn, state_folder, this_machine
-from strew.client.shared_turn import SharedTurn
+from strew.client.get import download_folder, shared_turn
+from strew.client.get.shared_turn import SharedTurn
+from strew.client.machine import local_nodes, state_folder
+from strew.client.versions import records as downloads
 from strew.content.digest import artifact_id_of
 from strew.content.reference import Address
 from strew.security.signed_records import COPY_FILE, SignedRecords, copied_floors, copy_floors
@@ -153,6 +155,6 @@ def test_a_node_of_another_machine_that_shares_the_home_is_not_an_own_one(
     """All machines would download from that one alone."""
     addresses = [Address(host, 7300) for host in ("192.0.2.1", "127.0.0.1", "elsewhere")]
     listed = [(tmp_path, address) for address in addresses]
-    monkeypatch.setattr(this_machine, "listening_processes", lambda: listed)
+    monkeypatch.setattr(local_nodes, "listening_processes", lambda: listed)
     with closing(DiskStore(tmp_path)):
-        assert this_machine.nodes_here() == [addresses[1]]
+        assert local_nodes.nodes_here() == [addresses[1]]

@@ -97,7 +97,7 @@ while True:
         assert (array[:] == 7).all()
     except strew.NotFoundError:
         break
-    strew.client.reading._memory.chunks.clear()
+    strew.client.read.reading._memory.chunks.clear()
     time.sleep(0.1)
 print("gone")
 """
@@ -109,8 +109,8 @@ def test_zarr_gives_the_values_or_an_error(run: Run, here: Path) -> None:
 
 GEVENT = """
 from gevent import monkey; monkey.patch_all()
-import asyncio, gevent, strew.client.reading
-strew.client.reading.is_local = lambda address: False
+import asyncio, gevent, strew.client.read.reading
+strew.client.read.reading.is_local = lambda address: False
 expected = open("m/w.bin", "rb").read()
 def read():
     with strew.open("model:1", "w.bin") as file:

@@ -10,7 +10,7 @@ import fsspec
 import pytest
 
 import strew
-from strew.client import finding
+from strew.client.versions import finding
 from strew.limits.bounded import BoundedMap
 from tests.library.conftest import WEIGHTS
 from tests.machines import Fleet
@@ -34,7 +34,7 @@ def test_what_is_on_the_disk_needs_no_tracker_and_other_calls_wait_for_it(
     held = strew.wait_for("model:1")
     fleet.serve.kill()
     monkeypatch.setattr(finding, "_answered", BoundedMap(8))
-    monkeypatch.setattr("strew.client.reading._memory.artifacts", BoundedMap(8))
+    monkeypatch.setattr("strew.client.read.reading._memory.artifacts", BoundedMap(8))
     for ref in ("model:1", artifact):
         with strew.open(ref, "w.bin") as file:
             assert file.path is not None and file.read() == WEIGHTS

@@ -18,7 +18,10 @@ import pytest
 import strew
 from strew.api.client.client import NodeClient
 from strew.api.handlers import files
-from strew.client import access, chunk_sources, finding, reading
+from strew.client import access
+from strew.client.chunks import chunk_sources
+from strew.client.read import reading
+from strew.client.versions import finding
 from strew.content.bitfield import Bitfield
 from strew.content.manifest import Manifest
 from strew.library import addresses

@@ -13,12 +13,12 @@ import pytest
 
 import strew
 from strew.client.access import Access
-from strew.client.get import Get, getting_by
-from strew.client.push import Push
+from strew.client.get.get import Get, getting_by
+from strew.client.get.ways import TicketWay
+from strew.client.push.push import Push
+from strew.client.share import Share, shared
 from strew.client.tickets.fleet import NAME, joined
-from strew.client.tickets.share import Share, shared
 from strew.client.tickets.ticket import parse_ticket
-from strew.client.ways import TicketWay
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address
 from strew.library.calls import Reporter

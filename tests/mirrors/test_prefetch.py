@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 import strew
-from strew.client import images
 from strew.client.connection import connected
+from strew.client.push import images
 from strew.client.remote_sources import Import
 from strew.content.reference import parse_name
 from strew.errors import DeniedError

@@ -5,7 +5,7 @@ from unittest import mock
 import pytest
 
 from strew.api.formats.values import NodeReport
-from strew.client.images import name_for, outdated
+from strew.client.push.images import name_for, outdated
 from strew.content.digest import artifact_id_of
 from strew.content.image import Descriptor, Platform, entries_for, parse_image, platforms_of
 from strew.content.reference import parse_name

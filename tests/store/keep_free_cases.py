@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.temp_folder import spool
+from strew.client.machine.temp_folder import spool
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
 from strew.errors import NoRoomError

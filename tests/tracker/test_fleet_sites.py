@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import msgspec
 
 from strew.cli.commands import status
-from strew.client.status import fleet_status, transfer_status
+from strew.client.fleet.status import fleet_status, transfer_status
 from strew.discovery.announce.protocol import Announce, Holding
 from strew.telemetry.site_map import SiteLinks
 from strew.tracker.fleet_sites import APART_S_PER_MACHINE, FleetSites

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.notice import LARGE_BYTES
+from strew.client.push.notice import LARGE_BYTES
 from tests.cli.processes import run, until
 from tests.members import Members, Process, make_file
 from tests.packing.contents import program, rebuilt

@@ -20,7 +20,8 @@ import structlog._config
 import strew.logs
 from strew.agent import supervision
 from strew.api.server import parsing
-from strew.client import finding, reading
+from strew.client.read import reading
+from strew.client.versions import finding
 from strew.limits.bounded import BoundedMap
 from strew.net import paths
 from strew.store.cache import spool

@@ -25,7 +25,7 @@ from strew.agent.supervision import is_restarting, run_again
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.streams import finish_writing
 from strew.client.loading import without_authorities
-from strew.client.text import one_line
+from strew.client.output.text import one_line
 from strew.errors import UsageError, may_be_key, quoted, tickets_in
 
 if TYPE_CHECKING:

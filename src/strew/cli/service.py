@@ -18,7 +18,7 @@ from strew.cli.inputs.flags import FlagGroup, own_configuration
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.streams import write_in_background
-from strew.client.units import record_settings
+from strew.client.machine.systemd import record_settings
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.settings.changes import refuse_emptied_file, reloaded

@@ -12,8 +12,8 @@ from strew.agent.trust.profile import security_for
 from strew.api.client.client import Clients, NodeClient
 from strew.api.formats.values import NodeSnapshot
 from strew.client.connection import connected, trackers_of
-from strew.client.fleetkey import fleet_key
-from strew.client.this_machine import nodes_here
+from strew.client.machine.key_lookup import fleet_key
+from strew.client.machine.local_nodes import nodes_here
 from strew.content.reference import Address, Reference
 from strew.errors import ConfigurationError, StrewError
 from strew.fleet_key import FleetKey

@@ -19,9 +19,9 @@ from strew import clocks
 from strew.agent.trust.profile import security_for
 from strew.api.client.client import NodeClient
 from strew.api.client.failover import FailoverClient, TrackerChoice
-from strew.client.datafolders import is_loopback
-from strew.client.fleetkey import fleet_key
-from strew.client.text import short_id
+from strew.client.machine.data_folders import is_loopback
+from strew.client.machine.key_lookup import fleet_key
+from strew.client.output.text import short_id
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Link, Name, Reference
 from strew.errors import ConfigurationError, DeadlineExceededError, IntegrityError, UsageError
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from strew.agent.process import Process
     from strew.agent.trust.trusting import Trusting
     from strew.api.client.connection import ClientTls
-    from strew.client.listener import Listener
+    from strew.client.output.listener import Listener
 
 
 class Found(NamedTuple):
@@ -221,7 +221,7 @@ def warn_of_node_certificate(agent: Process, out: Listener) -> None:
 def open_trust(settings: Settings, key: FleetKey) -> Iterator[Trusting]:
     """The trusted publishers of a command, with minimum versions kept in its state folder."""
     from strew.agent.trust.trusting import open_trusting, trusting_of
-    from strew.client.state_folder import state_folder
+    from strew.client.machine.state_folder import state_folder
     from strew.security.signed_records import copied_floors, copy_floors
 
     data, state = settings.data, state_folder(settings.data)

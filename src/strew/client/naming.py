@@ -15,9 +15,9 @@ import msgspec
 from strew import clocks
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import UPLOAD_MAX_S
-from strew.client.fleetkey import fleet_key
-from strew.client.listener import Listener
-from strew.client.waiting import NO_ANSWER, retrying
+from strew.client.fleet.waiting import NO_ANSWER, retrying
+from strew.client.machine.key_lookup import fleet_key
+from strew.client.output.listener import Listener
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Name, parse_name

@@ -11,8 +11,8 @@ from urllib.parse import unquote
 from strew.api.client.client import NodeClient
 from strew.api.formats.mirror_values import ImportReport, ImportRequest
 from strew.api.formats.problem import error_kind
-from strew.client.listener import Listener, TransferListener, TransferState
-from strew.client.text import one_line
+from strew.client.output.listener import Listener, TransferListener, TransferState
+from strew.client.output.text import one_line
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.paths import broken_name_rule, display_name

@@ -12,9 +12,9 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from strew.client.access import Access
-from strew.client.chunk_sources import GoneError
+from strew.client.chunks.chunk_sources import GoneError
 from strew.client.connection import Deadline, Found, trackers_of
-from strew.client.finding import find_version, patiently
+from strew.client.versions.finding import find_version, patiently
 from strew.content.digest import ARTIFACT_ID_PREFIX, parse_artifact_id
 from strew.content.reference import (
     LINK_PREFIX,

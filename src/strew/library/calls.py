@@ -20,8 +20,8 @@ from typing import Any, Generic, ParamSpec, TypeVar
 
 from strew import clocks
 from strew.client.connection import Deadline, deadline
-from strew.client.listener import TransferState, Watch
-from strew.client.text import one_line
+from strew.client.output.listener import TransferState, Watch
+from strew.client.output.text import one_line
 from strew.errors import StrewError, UsageError
 from strew.library.loop import process_loop, waiting_for_loop
 from strew.library.results import Progress

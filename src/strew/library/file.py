@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from strew.api.formats.places import signature_of
 from strew.client.connection import Deadline, connected
-from strew.client.finding import patiently
-from strew.client.reading import FileReading, Located, find_on_disk, locate
+from strew.client.machine.local_nodes import OnDisk
+from strew.client.read.reading import FileReading, Located, find_on_disk, locate
 from strew.client.remote_sources import Import
-from strew.client.this_machine import OnDisk
+from strew.client.versions.finding import patiently
 from strew.content.digest import ArtifactId
 from strew.content.reference import LINK_PREFIX
 from strew.errors import UsageError

@@ -27,11 +27,11 @@ from fsspec.implementations.local import make_path_posix
 from fsspec.spec import AbstractBufferedFile
 
 from strew.client.access import Access
-from strew.client.chunk_sources import GoneError, gone
+from strew.client.chunks.chunk_sources import GoneError, gone
 from strew.client.connection import Deadline, Found
-from strew.client.finding import OUTAGE, patiently, versions_here
-from strew.client.reading import Located, locate
-from strew.client.tree import NoEntryError
+from strew.client.read.reading import Located, locate
+from strew.client.read.tree import NoEntryError
+from strew.client.versions.finding import OUTAGE, patiently, versions_here
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.content.reference import LATEST, LINK_PREFIX, Link, Reference, refuse_ticket
 from strew.errors import NotFoundError, StrewError

@@ -16,15 +16,15 @@ from pathlib import Path
 from typing import Unpack
 
 from strew.client.access import Access
-from strew.client.activate import Activate, run_activate
-from strew.client.arrival import arrival, published
 from strew.client.connection import Deadline, Found, Reached, connected
-from strew.client.finding import find_newest, patiently
-from strew.client.get import Get, Wording, getting_patiently
+from strew.client.fleet.status import reference_in, transfer_status
+from strew.client.get.arrival import arrival, published
+from strew.client.get.get import Get, Wording, getting_patiently
 from strew.client.naming import own_signatory, withdraw
-from strew.client.push import Push, is_path, run_push, times_of
-from strew.client.status import reference_in, transfer_status
-from strew.client.waves import parse_share, parse_waves
+from strew.client.push.push import Push, is_path, run_push, times_of
+from strew.client.release.activate import Activate, run_activate
+from strew.client.release.waves import parse_share, parse_waves
+from strew.client.versions.finding import find_newest, patiently
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.content.pattern import matches
 from strew.content.reference import LINK_PREFIX, Reference, parse_name

@@ -6,7 +6,7 @@ from typing import Any, TypedDict
 
 import msgspec
 
-from strew.client.this_machine import nodes_here
+from strew.client.machine.local_nodes import nodes_here
 from strew.fleet_key import FleetKey
 from strew.settings.config import FlagValue, Precedence, load
 from strew.settings.settings import Settings

@@ -7,8 +7,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Generic, TypeVar, Unpack
 
 from strew.client.connection import Deadline
-from strew.client.get import Get
-from strew.client.push import Push, is_path, times_of
+from strew.client.get.get import Get
+from strew.client.push.push import Push, is_path, times_of
 from strew.content.selection import Patterns, Selection
 from strew.library.calls import Call, OnProgress, Operation, Reporter
 from strew.library.operations import absolute, fetching
@@ -130,7 +130,7 @@ def share(
         >>> (copy.path / "index.html").read_text()
         'hello'
     """
-    from strew.client.tickets.share import Share, shared  # a node takes long to import
+    from strew.client.share import Share, shared  # a node takes long to import
 
     settings, source = settings_of(options), os.fspath(path)
     kept = KeptAttributes(

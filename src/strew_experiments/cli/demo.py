@@ -11,8 +11,8 @@ from strew.cli.call import command_app
 from strew.cli.inputs.flags import Text, flag, read_flag
 from strew.cli.signals import interruptible, stop_signal
 from strew.cli.terminal.output import Output
-from strew.client.listener import TransferState
-from strew.client.text import counted
+from strew.client.output.listener import TransferState
+from strew.client.output.text import counted
 from strew.errors import UsageError
 from strew.settings.keys import RATE_BOTH
 from strew.settings.quantity import format_rate_both, format_size, parse_size

@@ -19,7 +19,7 @@ from strew.cli.terminal.output import Output
 from strew.cli.terminal.screen import TERMINAL_INTERVAL_S
 from strew.cli.views.report import comparison, report_lines
 from strew.client.connection import connected, resolve
-from strew.client.listener import TransferState
+from strew.client.output.listener import TransferState
 from strew.content.reference import parse_reference
 from strew.errors import StrewError, UsageError
 from strew.settings.quantity import (

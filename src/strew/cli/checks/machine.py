@@ -28,8 +28,8 @@ from typing import Literal
 
 from strew import __version__, clocks
 from strew.agent.trust.securing import Security
-from strew.client.datafolders import is_loopback
-from strew.client.fleetkey import fleet_key
+from strew.client.machine.data_folders import is_loopback
+from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import Address
 from strew.errors import ConfigurationError
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY

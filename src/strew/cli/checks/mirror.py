@@ -20,7 +20,7 @@ from strew.api.formats.mirror_values import CHECK_REPOSITORY
 from strew.cli.checks.machine import Finding
 from strew.cli.inputs.local_node import LocalMirror, NodeAnswer, looked_at
 from strew.cli.views.image_mirror import IDLE_MIRRORS
-from strew.client.datafolders import IMAGES_FILE, from_this_machine, listening_processes
+from strew.client.machine.data_folders import IMAGES_FILE, from_this_machine, listening_processes
 from strew.content.image import (
     DOCKER_HUB,
     PUBLIC_REGISTRIES,

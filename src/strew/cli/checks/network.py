@@ -22,7 +22,7 @@ from strew.api.handlers.dialback import probe_datagram
 from strew.cli.checks.machine import CLOCK_SKEW_MAX_S, Finding
 from strew.cli.inputs.packaged import trusted_by
 from strew.client.connection import connected_to
-from strew.client.fleetkey import fleet_key
+from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError
 from strew.fleet_key import FleetKey

@@ -7,8 +7,8 @@ from typing import Any
 from strew.api.formats.values import NodeSnapshot
 from strew.cli.checks.machine import Finding, answers
 from strew.client.connection import connected_to
-from strew.client.fleetkey import fleet_key
-from strew.client.text import counted
+from strew.client.machine.key_lookup import fleet_key
+from strew.client.output.text import counted
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError
 from strew.protocol.prefetches import DELETED

@@ -20,7 +20,7 @@ from cyclopts import Parameter
 from strew.cli.call import command_app
 from strew.cli.main import COMMANDS, Command
 from strew.cli.terminal.output import Output
-from strew.client.fleetkey import fleet_key
+from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import REFERENCE_PATTERN, Address
 from strew.errors import StrewError, UsageError
 from strew.settings.config import load

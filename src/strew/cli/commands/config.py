@@ -25,7 +25,7 @@ from strew.cli.inputs.flags import (
 from strew.cli.inputs.packaged import unit_file, unreadable_unit
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
-from strew.client.datafolders import sudo_hint
+from strew.client.machine.data_folders import sudo_hint
 from strew.errors import NotFoundError, StrewError, quoted
 from strew.settings.config import Precedence, config_folder, nearest_key
 from strew.settings.keys import ANY_KEYS, KEYS, SETTINGS, shown

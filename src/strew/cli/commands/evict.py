@@ -18,10 +18,10 @@ from strew.cli.inputs.credentials import admin_token
 from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configuration, flag
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
-from strew.client.addresses import is_called, label_of
 from strew.client.connection import at_one, connected_by_token
-from strew.client.datafolders import is_local
-from strew.client.fleetkey import fleet_key
+from strew.client.fleet.addresses import is_called, label_of
+from strew.client.machine.data_folders import is_local
+from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import Address
 from strew.errors import (
     ConfigurationError,

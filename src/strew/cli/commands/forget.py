@@ -16,11 +16,11 @@ from strew.cli.inputs.flags import (
 )
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
-from strew.client.addresses import is_called, label_of, with_addresses
-from strew.client.away import away_facts
 from strew.client.connection import connected
+from strew.client.fleet.addresses import is_called, label_of, with_addresses
+from strew.client.fleet.away import away_facts
+from strew.client.fleet.waiting import listed
 from strew.client.naming import own_signatory, withdraw
-from strew.client.waiting import listed
 from strew.errors import NotFoundError, UsageError, quoted
 from strew.protocol.forgotten import reference_for, stand_in
 

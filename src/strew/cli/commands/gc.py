@@ -21,8 +21,8 @@ from strew.cli.inputs.stores import data_folders, names_in
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
-from strew.client import unfinished
-from strew.client.kept import KEPT, Leftover, leftovers
+from strew.client.machine import unfinished
+from strew.client.machine.kept import KEPT, Leftover, leftovers
 from strew.content.digest import ArtifactId
 from strew.content.reference import parse_reference
 from strew.errors import ConfigurationError, NotFoundError, UsageError

@@ -32,11 +32,11 @@ from strew.cli.signals import EXIT_BY_SIGNAL, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.client.connection import deadline
-from strew.client.download import Downloaded
-from strew.client.get import STANDARD_OUTPUT, Get, Got, getting
-from strew.client.plans import deletion_note, plan_lines
-from strew.client.state_folder import short_digest
-from strew.client.text import clean, travelled
+from strew.client.get.download import Downloaded
+from strew.client.get.get import STANDARD_OUTPUT, Get, Got, getting
+from strew.client.machine.state_folder import short_digest
+from strew.client.output.plans import deletion_note, plan_lines
+from strew.client.output.text import clean, travelled
 from strew.client.tickets.ticket import parse_ticket, read_reference
 from strew.content.reference import (
     NODE_PORT,

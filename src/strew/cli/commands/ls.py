@@ -11,7 +11,7 @@ from strew.cli.inputs.own_node import configuration_beside_node
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.client.connection import connected
-from strew.client.text import short_id
+from strew.client.output.text import short_id
 from strew.protocol.publication import Publication
 from strew.settings.quantity import format_duration, format_size
 

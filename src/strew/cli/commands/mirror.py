@@ -15,7 +15,7 @@ from strew.cli.inputs.flags import ConfigFlags, NodeFlags, Text, TlsFlags, flag
 from strew.cli.inputs.local_node import looked_at, node_configuration
 from strew.cli.signals import EXIT_BY_SIGNAL, stop_signal
 from strew.cli.terminal.output import Output
-from strew.client.datafolders import is_loopback
+from strew.client.machine.data_folders import is_loopback
 from strew.content.reference import Address
 from strew.errors import ConfigurationError, DeniedError, StrewError, UsageError, quoted
 from strew.mirrors.runtimes.containerd import Containerd

@@ -32,9 +32,9 @@ from strew.cli.signals import EXIT_BY_SIGNAL, hangup_signal, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
 from strew.cli.views.join_commands import STRICT, dashboard_address, join_command, push_command
-from strew.client.datafolders import is_loopback, record_address
-from strew.client.fleetkey import serving_key
-from strew.client.running_node import telling_settings
+from strew.client.machine.data_folders import is_loopback, record_address
+from strew.client.machine.key_lookup import serving_key
+from strew.client.machine.running_node import telling_settings
 from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
 from strew.errors import DiskError

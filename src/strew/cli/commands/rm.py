@@ -17,9 +17,9 @@ from strew.cli.inputs.flags import (
 from strew.cli.signals import interruptible
 from strew.cli.terminal.output import Output
 from strew.client.connection import connected
-from strew.client.fleetkey import fleet_key
+from strew.client.fleet.status import names_of_image
+from strew.client.machine.key_lookup import fleet_key
 from strew.client.naming import own_signatory, withdraw
-from strew.client.status import names_of_image
 from strew.content.digest import ArtifactId
 from strew.content.image import parse_image
 from strew.content.reference import Name, parse_name

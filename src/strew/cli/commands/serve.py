@@ -50,8 +50,8 @@ from strew.cli.views.join_commands import (
     token_command,
 )
 from strew.client.connection import connected_to
-from strew.client.datafolders import is_local, is_loopback, record_address
-from strew.client.fleetkey import KEY_FILE, serving_key
+from strew.client.machine.data_folders import is_local, is_loopback, record_address
+from strew.client.machine.key_lookup import KEY_FILE, serving_key
 from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
 from strew.errors import StrewError

@@ -10,8 +10,8 @@ from strew.cli.inputs.share_flags import AS_IT_IS, SOURCE, ShareFlags
 from strew.cli.signals import EXIT_BY_SIGNAL, end_with_terminal, interruptible, stop_signal
 from strew.cli.terminal.logs import configure_logs
 from strew.cli.terminal.output import Output
-from strew.client.text import travelled
-from strew.client.tickets.share import shared
+from strew.client.output.text import travelled
+from strew.client.share import shared
 from strew.settings.quantity import format_size
 from strew.tasks import Tasks
 

@@ -31,10 +31,10 @@ from strew.cli.views.signers import (
     stored_signatures,
 )
 from strew.client.connection import Found, connected, display_trust, resolve, trackers_of
-from strew.client.fleetkey import fleet_key
-from strew.client.history import read_history
-from strew.client.status import reference_in
-from strew.client.text import counted
+from strew.client.fleet.status import reference_in
+from strew.client.machine.key_lookup import fleet_key
+from strew.client.output.text import counted
+from strew.client.release.history import read_history
 from strew.content.listing import Entry, encoded
 from strew.content.manifest import Manifest
 from strew.content.paths import printable

@@ -7,7 +7,7 @@ from cyclopts import Parameter
 from strew.cli.call import command_app
 from strew.cli.inputs.process_list import hide_arguments
 from strew.cli.terminal.output import Output
-from strew.client.text import counted
+from strew.client.output.text import counted
 from strew.errors import UsageError, quoted, without_credentials
 from strew.settings.setting import parse_database
 from strew.store.system.textfile import expanded

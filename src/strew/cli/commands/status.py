@@ -30,11 +30,11 @@ from strew.cli.views.transfer import (
     urgent_first,
     word_of,
 )
-from strew.client.addresses import address_of, name_of
 from strew.client.connection import connected
-from strew.client.sites import Site, sites_of
-from strew.client.status import FleetStatus, find, fleet_status, reference_in, transfer_status
-from strew.client.text import counted, first_few, one_line, short_id, travelled
+from strew.client.fleet.addresses import address_of, name_of
+from strew.client.fleet.sites import Site, sites_of
+from strew.client.fleet.status import FleetStatus, find, fleet_status, reference_in, transfer_status
+from strew.client.output.text import counted, first_few, one_line, short_id, travelled
 from strew.content.reference import Reference
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name, is_mirror_pattern

@@ -23,8 +23,8 @@ from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.cli.views.join_commands import join_by_token_command, reachable
 from strew.client.connection import at_one, connected_by_token
-from strew.client.datafolders import is_loopback, listen_address
-from strew.client.fleetkey import fleet_key
+from strew.client.machine.data_folders import is_loopback, listen_address
+from strew.client.machine.key_lookup import fleet_key
 from strew.errors import UsageError, quoted
 from strew.security.access.tokens import TokenRole, id_of, is_token
 from strew.settings.quantity import format_duration, parse_duration

@@ -42,12 +42,12 @@ from strew.client.connection import (
     resolve,
     trackers_of,
 )
-from strew.client.datafolders import is_loopback
-from strew.client.download import Job, download
-from strew.client.fleetkey import fleet_key, listens
-from strew.client.listener import run_with_progress
-from strew.client.text import counted
-from strew.client.ways import Way
+from strew.client.get.download import Job, download
+from strew.client.get.ways import Way
+from strew.client.machine.data_folders import is_loopback
+from strew.client.machine.key_lookup import fleet_key, listens
+from strew.client.output.listener import run_with_progress
+from strew.client.output.text import counted
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Link, Reference, parse_reference

@@ -4,8 +4,13 @@ from functools import reduce
 from pathlib import Path
 
 from strew.client.connection import connected_by_token, connected_to
-from strew.client.datafolders import default_folders, folders_listening_at, is_local, sudo_hint
-from strew.client.fleetkey import KEY_FILE, fleet_key, keep_key, read_key
+from strew.client.machine.data_folders import (
+    default_folders,
+    folders_listening_at,
+    is_local,
+    sudo_hint,
+)
+from strew.client.machine.key_lookup import KEY_FILE, fleet_key, keep_key, read_key
 from strew.errors import (
     ConfigurationError,
     DeniedError,

@@ -15,8 +15,8 @@ from strew.agent.trust.profile import security_for
 from strew.api.formats.mirror_values import IMAGE_MIRROR_PATH, ImageMirror
 from strew.api.formats.problem import Problem
 from strew.cli.inputs.flags import ConfigFlags, FlagGroup, own_configuration
-from strew.client import units
-from strew.client.datafolders import from_this_machine, listening_processes
+from strew.client.machine import systemd
+from strew.client.machine.data_folders import from_this_machine, listening_processes
 from strew.content.image import (
     MANIFEST_BYTES_MAX,
     MANIFEST_TYPES,
@@ -154,7 +154,7 @@ def _report_in(body: bytes) -> ImageMirror:
 def node_configuration(root: Path, file: ConfigFlags, *groups: FlagGroup) -> Configuration:
     """The settings of a node. Without a file of this user, that of the systemd unit counts."""
     found = own_configuration("node", file, *groups)
-    of_unit = Files(root).real(units.UNITS["node"].settings)
+    of_unit = Files(root).real(systemd.UNITS["node"].settings)
     if found.file is None and os.access(of_unit, os.R_OK):
         return own_configuration("node", ConfigFlags(config=str(of_unit)), *groups)
     return found

@@ -15,9 +15,9 @@ from strew.cli.inputs.packaged import (
     for_clients,
     with_unit,
 )
-from strew.client import units
-from strew.client.datafolders import listening_processes
-from strew.client.fleetkey import listens
+from strew.client.machine import systemd
+from strew.client.machine.data_folders import listening_processes
+from strew.client.machine.key_lookup import listens
 from strew.settings.config import Configuration, Origin, Precedence, Role
 from strew.settings.keys import KEYS
 
@@ -56,10 +56,10 @@ def _running_nodes(own: Configuration, *, is_client: bool) -> list[Configuration
         folders = [own.settings.data_folder]
     else:
         folders = [folder for folder, _ in listening_processes()]
-    folders = [folder for folder in folders if units.unit_of(folder) is None]
+    folders = [folder for folder in folders if systemd.unit_of(folder) is None]
     if not folders:
         return []
-    from strew.client.running_node import running_node  # most machines have no such node
+    from strew.client.machine.running_node import running_node  # most machines have no such node
 
     default = dict.fromkeys(own.origins, Origin(Precedence.DEFAULT, _NAME))
     nodes = filter(None, map(running_node, folders))

@@ -1,7 +1,7 @@
 """Gives a command on a packaged machine the settings and folders of that machine's service.
 
-The service is the systemd unit that is set up here (strew.client.units). Its settings fill in what
-flags, variables and the user's file leave open:
+The service is the systemd unit that is set up here (strew.client.machine.systemd). Its settings
+fill in what flags, variables and the user's file leave open:
 
 - A command about the node itself, such as `config show`, `doctor`, `gc` or `key`, takes all of
   them. If both units are set up, it means the node.
@@ -25,9 +25,9 @@ from typing import Any
 from msgspec import structs
 
 from strew.cli.terminal.printer import Printer
-from strew.client import units
-from strew.client.datafolders import from_this_machine, own_folders
-from strew.client.fleetkey import key_of_process
+from strew.client.machine import systemd
+from strew.client.machine.data_folders import from_this_machine, own_folders
+from strew.client.machine.key_lookup import key_of_process
 from strew.errors import ConfigurationError
 from strew.security.trust.keys import SigningKey
 from strew.security.trust.policy import Anchor
@@ -61,7 +61,7 @@ def with_unit(
         return own
     try:
         service = _as_running(unit) if as_running or role == "client" else None
-        service = service or units.configuration_of(unit)
+        service = service or systemd.configuration_of(unit)
     except ConfigurationError:
         if _is_given(own, "data"):  # a mistake in the file must not prevent a revocation
             return own
@@ -97,10 +97,10 @@ def completed(
 
 def _as_running(unit: Role) -> Configuration | None:
     """The settings with which a service runs, if it does. Warns on stderr if its file is wrong."""
-    running = units.running_configuration(unit)
+    running = systemd.running_configuration(unit)
     if running is not None:
         try:
-            units.configuration_of(unit)
+            systemd.configuration_of(unit)
         except ConfigurationError as error:
             Printer().warn(
                 f"{error.message}; strew-{unit}.service runs with its earlier settings, and would "
@@ -119,7 +119,7 @@ def unreadable_unit(found: Configuration) -> str:
 
 
 def _is_unreadable(unit: Role) -> bool:
-    file = units.UNITS[unit].settings
+    file = systemd.UNITS[unit].settings
     return os.path.lexists(file) and not os.access(file, os.R_OK)
 
 
@@ -127,20 +127,20 @@ def unit_file() -> Path | None:
     """The settings file of this machine's service, that of the node first; None if there is none
     that this user can read."""
     unit = _first_set_up("node")
-    return None if unit is None or _is_unreadable(unit) else units.UNITS[unit].settings
+    return None if unit is None or _is_unreadable(unit) else systemd.UNITS[unit].settings
 
 
 def _first_set_up(role: Role) -> Role | None:
     """The unit that a command means if it names nothing."""
     order: tuple[Role, ...] = ("serve", "node") if role == "client" else ("node", "serve")
-    unit = next(filter(units.is_set_up, order), None)
+    unit = next(filter(systemd.is_set_up, order), None)
     return None if unit is None or _runs_own_process() else unit
 
 
 def _unit_meant(own: Configuration, role: Role) -> Role | None:
     """The unit whose settings a command is to take."""
     of_file = next(
-        (unit for unit, paths in units.UNITS.items() if paths.settings == own.file), None
+        (unit for unit, paths in systemd.UNITS.items() if paths.settings == own.file), None
     )
     if of_file is not None:
         return of_file
@@ -149,7 +149,7 @@ def _unit_meant(own: Configuration, role: Role) -> Role | None:
     if role == "client" and _is_given(own, "at"):
         return None
     if _is_given(own, "data"):
-        of_folder = units.unit_of(own.settings.data_folder)
+        of_folder = systemd.unit_of(own.settings.data_folder)
         if of_folder is not None or role != "client":
             return of_folder
     unit = _first_set_up(role)
@@ -173,7 +173,7 @@ def _has_other_key(settings: Settings, unit: Role) -> bool:
     """Whether a command was given a fleet key that is not known to be the service's."""
     if settings.fleet_key is None:
         return False
-    key = key_of_process(units.UNITS[unit].data)
+    key = key_of_process(systemd.UNITS[unit].data)
     return key is None or key.text != settings.fleet_key
 
 

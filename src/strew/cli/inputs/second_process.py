@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import msgspec
 
-from strew.client.datafolders import ADDRESSES_FILE
+from strew.client.machine.data_folders import ADDRESSES_FILE
 from strew.content.reference import parse_address
 from strew.errors import UsageError
 from strew.settings.config import Configuration, Precedence

@@ -9,8 +9,8 @@ from cyclopts import Parameter
 
 from strew.cli.commands.push import STDIN, FileFlags
 from strew.cli.inputs.flags import Text, flag, read_flag
-from strew.client.push import Push
-from strew.client.tickets.share import ANY_PORT, Share
+from strew.client.push.push import Push
+from strew.client.share import ANY_PORT, Share
 from strew.errors import UsageError, quoted
 from strew.settings.quantity import parse_size
 from strew.settings.setting import parse_listen

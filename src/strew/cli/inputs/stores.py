@@ -9,8 +9,8 @@ import msgspec
 
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.cli.inputs.packaged import unreadable_unit
-from strew.client import units
-from strew.client.datafolders import default_folders, own_folders, sudo_hint
+from strew.client.machine import systemd
+from strew.client.machine.data_folders import default_folders, own_folders, sudo_hint
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import decoded
@@ -42,7 +42,7 @@ def data_folders(found: Configuration) -> list[Path]:
     settings = found.settings
     if found.origins["data"].source is not Precedence.DEFAULT and settings.data is not None:
         return [settings.data]
-    of_units = (unit.data for unit in units.UNITS.values() if os.access(unit.data, os.R_OK))
+    of_units = (unit.data for unit in systemd.UNITS.values() if os.access(unit.data, os.R_OK))
     return [*reversed(own_folders()), *of_units]
 
 
@@ -51,8 +51,8 @@ def with_other_units(found: Configuration) -> list[Path]:
     the folders of the other services follow."""
     folder = found.settings.data_folder
     is_default = found.origins["data"].source is Precedence.DEFAULT
-    if is_default and not found.is_file_named and units.unit_of(folder) is not None:
-        return [folder, *(unit.data for unit in units.UNITS.values() if unit.data != folder)]
+    if is_default and not found.is_file_named and systemd.unit_of(folder) is not None:
+        return [folder, *(unit.data for unit in systemd.UNITS.values() if unit.data != folder)]
     return [folder]
 
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 from strew.cli.terminal.printer import write
 from strew.cli.terminal.text import wants_colour
 from strew.client.loading import without_collection, without_rich
-from strew.client.text import clean, clean_lines
+from strew.client.output.text import clean, clean_lines
 from strew.errors import without_credentials
 from strew.logs import write_with
 from strew.settings.config import Configuration, Precedence

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Any, TextIO
 from strew.cli.terminal.progress import ProgressLines
 from strew.cli.terminal.screen import Screen
 from strew.cli.terminal.text import Line, rendered, wants_colour
-from strew.client.listener import Watch
-from strew.client.text import clean_lines, one_line
+from strew.client.output.listener import Watch
+from strew.client.output.text import clean_lines, one_line
 from strew.errors import StrewError, without_tickets
 
 if TYPE_CHECKING:

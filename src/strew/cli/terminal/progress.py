@@ -12,9 +12,9 @@ from typing import Any, TextIO
 
 from strew import clocks
 from strew.cli.terminal.screen import TERMINAL_INTERVAL_S, Screen
-from strew.client.listener import TransferState
-from strew.client.terminal import LOAN
-from strew.client.text import counted
+from strew.client.output.listener import TransferState
+from strew.client.output.terminal import LOAN
+from strew.client.output.text import counted
 from strew.settings.quantity import format_duration, format_rate, format_size
 
 EVENT_INTERVAL_S = 1.0

@@ -10,7 +10,7 @@ from typing import TextIO
 
 from strew import clocks
 from strew.cli.terminal.text import Line, ascii_only, rendered, wants_colour
-from strew.client.terminal import LOAN
+from strew.client.output.terminal import LOAN
 
 TERMINAL_INTERVAL_S = 0.2
 LINE_INTERVAL_S = 30.0

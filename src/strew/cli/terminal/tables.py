@@ -9,7 +9,7 @@ from typing import Final
 
 from strew.cli.terminal.screen import terminal_size
 from strew.cli.terminal.text import columns_of, padded
-from strew.client.text import clean, one_line
+from strew.client.output.text import clean, one_line
 
 READABLE: Final = 26
 """Columns to which a long cell is cut first: the name of a machine without its domain."""

@@ -5,7 +5,7 @@ import unicodedata
 from collections.abc import Mapping, Sequence
 from typing import Literal, TextIO
 
-from strew.client.text import clean
+from strew.client.output.text import clean
 
 Style = Literal["", "bold", "dim", "good", "warn", "bad", "accent"]
 

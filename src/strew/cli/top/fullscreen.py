@@ -37,9 +37,9 @@ from strew.cli.views.transfer import (
     where_of,
     word_of,
 )
-from strew.client.addresses import label_of
-from strew.client.board_stream import fetch_board, follow_board
-from strew.client.text import clean, counted, one_line, travelled
+from strew.client.fleet.addresses import label_of
+from strew.client.fleet.board_stream import fetch_board, follow_board
+from strew.client.output.text import clean, counted, one_line, travelled
 from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError
 from strew.telemetry.board_copy import BoardCopy

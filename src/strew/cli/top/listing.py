@@ -14,7 +14,7 @@ from textual.scroll_view import ScrollView
 from textual.strip import Strip
 
 from strew.cli.terminal.text import Line, Style
-from strew.client.text import clean
+from strew.client.output.text import clean
 
 STYLES: dict[Style, RichStyle] = {
     "": RichStyle.null(),

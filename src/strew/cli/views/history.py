@@ -3,7 +3,7 @@
 from typing import Any
 
 from strew.cli.terminal.tables import table
-from strew.client.text import short_id
+from strew.client.output.text import short_id
 from strew.protocol.history import Activation, History
 from strew.settings.quantity import format_duration
 

@@ -5,7 +5,7 @@ import shlex
 
 from strew.agent.fleet.gossiping import first_host
 from strew.agent.trust.trusting import Trusting
-from strew.client.datafolders import ALL_INTERFACES, is_loopback
+from strew.client.machine.data_folders import ALL_INTERFACES, is_loopback
 from strew.content.reference import Address
 from strew.fleet_key import FleetKey
 from strew.settings.config import default_data_folder

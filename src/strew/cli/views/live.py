@@ -11,8 +11,8 @@ from strew.api.client.client import NodeClient
 from strew.cli.terminal.screen import TERMINAL_INTERVAL_S, Screen
 from strew.cli.terminal.text import Line
 from strew.cli.views import transfer
-from strew.client.board_stream import fetch_board, follow_board
-from strew.client.text import one_line
+from strew.client.fleet.board_stream import fetch_board, follow_board
+from strew.client.output.text import one_line
 from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.tasks import Tasks

@@ -8,7 +8,7 @@ from typing import Final
 
 from strew.cli.terminal.text import blocks
 from strew.cli.views.transfer import LINK_SOURCES, duration
-from strew.client.text import counted, travelled
+from strew.client.output.text import counted, travelled
 from strew.settings.quantity import format_duration, format_rate_both, format_size
 from strew.telemetry.causes import CAUSES
 from strew.telemetry.report import UPLINK_TEXTS, LostTime, Report

@@ -15,9 +15,9 @@ from typing import Protocol
 
 from strew.cli.terminal.tables import table
 from strew.cli.terminal.text import Line, Span, Style, bar, columns_of, padded, sparkline
-from strew.client.addresses import label_of
-from strew.client.expected_nodes import SILENT
-from strew.client.text import counted, first_few, one_line, short_id, travelled
+from strew.client.fleet.addresses import label_of
+from strew.client.output.text import counted, first_few, one_line, short_id, travelled
+from strew.client.push.expected_nodes import SILENT
 from strew.protocol.prefetches import is_image_name
 from strew.protocol.zones import common_zone
 from strew.settings import quantity

@@ -26,12 +26,12 @@ from strew.client.copy.results import Host, Sent, reached, report
 from strew.client.copy.shells import Session, Shell
 from strew.client.copy.source import Source, origin_of
 from strew.client.copy.tunnel import MESSAGES, SenderEnd, frame
-from strew.client.download import Downloaded
-from strew.client.last_push import LastPush
-from strew.client.listener import Listener, TransferListener, TransferState
-from strew.client.push import is_path
-from strew.client.text import counted, first_few
-from strew.client.tickets.share import Share, Shared, own_address, shared
+from strew.client.get.download import Downloaded
+from strew.client.output.listener import Listener, TransferListener, TransferState
+from strew.client.output.text import counted, first_few
+from strew.client.push.last_push import LastPush
+from strew.client.push.push import is_path
+from strew.client.share import Share, Shared, own_address, shared
 from strew.content.manifest import Manifest
 from strew.content.selection import EVERYTHING
 from strew.errors import ProtocolError, StrewError, UsageError

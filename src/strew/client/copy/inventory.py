@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from strew.client.copy.hosts import check_count, expand_hosts, is_host
-from strew.client.text import first_few
+from strew.client.output.text import first_few
 from strew.content.reference import Address
 from strew.errors import UsageError, quoted
 

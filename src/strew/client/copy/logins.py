@@ -17,8 +17,8 @@ from strew.client.copy.shells import (
     how_to_install,
     session_with,
 )
-from strew.client.listener import Listener
-from strew.client.text import first_few
+from strew.client.output.listener import Listener
+from strew.client.output.text import first_few
 from strew.errors import ConfigurationError, StrewError
 from strew.limits.backoff import Backoff
 from strew.settings.timetable import Rate

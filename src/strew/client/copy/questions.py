@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final
 
 from strew import clocks
-from strew.client.terminal import LOAN
+from strew.client.output.terminal import LOAN
 
 FOLLOWS_WITHIN_S: Final = 0.3
 """After an answer, a shell keeps the terminal for this long, as it may have another question."""

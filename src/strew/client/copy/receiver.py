@@ -16,12 +16,12 @@ from strew.client.copy.bundle.serving import release_port
 from strew.client.copy.source import Source
 from strew.client.copy.tunnel import HostEnd
 from strew.client.copy.way import Way
-from strew.client.download import Downloaded
-from strew.client.get import Get, Wording, getting_by
-from strew.client.listener import Listener
+from strew.client.get.download import Downloaded
+from strew.client.get.get import Get, Wording, getting_by
+from strew.client.get.ways import TicketWay
+from strew.client.output.listener import Listener
 from strew.client.tickets.fleet import is_free, joined
 from strew.client.tickets.ticket import parse_ticket
-from strew.client.ways import TicketWay
 from strew.content.manifest import Manifest
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError

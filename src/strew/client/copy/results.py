@@ -7,10 +7,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from strew.client.connection import Reached
-from strew.client.download import Downloaded
-from strew.client.listener import Listener
-from strew.client.plans import deletion_note, plan_lines
-from strew.client.text import counted, first_few, one_line, travelled
+from strew.client.get.download import Downloaded
+from strew.client.output.listener import Listener
+from strew.client.output.plans import deletion_note, plan_lines
+from strew.client.output.text import counted, first_few, one_line, travelled
 from strew.content.manifest import Manifest
 from strew.errors import PartialError, ProtocolError, StrewError
 from strew.settings.quantity import format_duration, format_size

@@ -25,7 +25,7 @@ from strew import clocks
 from strew.client.copy.questions import Line, Questions
 from strew.client.copy.slurm import Srun
 from strew.client.copy.ssh import DROPPED_REMEDY, Ssh, is_dropped
-from strew.client.text import clean_lines
+from strew.client.output.text import clean_lines
 from strew.errors import ConfigurationError, StrewError, UnavailableError, quoted
 from strew.tasks import Tasks, uninterrupted
 

@@ -15,10 +15,10 @@ from typing import Self
 
 import msgspec
 
-from strew.client.download_folder import boot_id
-from strew.client.push import Push, is_path
+from strew.client.get.download_folder import boot_id
+from strew.client.machine.state_folder import short_digest
+from strew.client.push.push import Push, is_path
 from strew.client.remote_sources import is_address, unversioned
-from strew.client.state_folder import short_digest
 from strew.content.manifest import Manifest
 from strew.errors import UsageError
 from strew.store.system.posix import as_disk_errors, is_local_disk

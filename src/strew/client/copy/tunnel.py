@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from strew.client.listener import Listener
+from strew.client.output.listener import Listener
 from strew.content.reference import LOCALHOST, Address
 from strew.errors import ProtocolError, UnavailableError
 from strew.tasks import Tasks

@@ -20,7 +20,7 @@ from strew.agent.process import Process
 from strew.api.client.client import Clients
 from strew.client.copy.introductions import Introduction, Node
 from strew.client.copy.tunnel import HostEnd
-from strew.client.listener import Listener
+from strew.client.output.listener import Listener
 from strew.client.tickets.fleet import (
     Contact,
     TicketFleet,

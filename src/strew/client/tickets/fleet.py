@@ -34,9 +34,9 @@ from strew.api.client.client import Clients
 from strew.api.client.connection import CONNECT_WITHIN_S
 from strew.api.server.gate import Guard, Handler
 from strew.client.connection import listen_towards
-from strew.client.datafolders import is_loopback
-from strew.client.temp_folder import temporary_folder
-from strew.client.text import first_few
+from strew.client.machine.data_folders import is_loopback
+from strew.client.machine.temp_folder import temporary_folder
+from strew.client.output.text import first_few
 from strew.client.tickets.ticket import HOSTS_MAX, Ticket
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest

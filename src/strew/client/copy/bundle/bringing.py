@@ -20,8 +20,8 @@ from strew.client.copy.bundle.parts import CODE, LIBC, PYTHON, Part, make_parts
 from strew.client.copy.bundle.script import FUNCTIONS
 from strew.client.copy.bundle.serving import FANOUT
 from strew.client.copy.shells import RECEIVE, SILENT_S, Session
-from strew.client.listener import Listener
-from strew.client.text import counted, first_few
+from strew.client.output.listener import Listener
+from strew.client.output.text import counted, first_few
 from strew.errors import ConfigurationError, ProtocolError, UnavailableError
 from strew.settings.quantity import format_size
 from strew.settings.timetable import Rate, rate_now

@@ -1,0 +1,1 @@
+"""Reads chunks over HTTP from the machines that have an artifact."""

@@ -1,0 +1,393 @@
+"""Reads chunks over HTTP from the machines that have an artifact, for all who cannot get them from
+its swarm: downloads with a token for reading or of some files, dry runs, and `strew.open`."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Protocol
+
+from strew import clocks
+from strew.api.client.client import NodeClient
+from strew.api.client.connection import NoAnswerError
+from strew.client.access import Access
+from strew.client.chunks.chunk_requests import ChunkRequests
+from strew.client.chunks.holders import HOLDERS_MAX, closest_holders, round_trips_to
+from strew.client.chunks.request_window import RequestWindow
+from strew.client.connection import Found
+from strew.client.versions.finding import OUTAGE
+from strew.content.digest import digest_of
+from strew.content.manifest import Manifest
+from strew.content.reference import Address
+from strew.errors import (
+    DeniedError,
+    IntegrityError,
+    NotFoundError,
+    PeerError,
+    StrewError,
+    UnavailableError,
+)
+from strew.limits.bounded import BoundedMap
+from strew.logs import Logger
+from strew.net.limits import ByteRate
+from strew.protocol.zones import canonical
+from strew.settings.settings import Settings
+from strew.settings.timetable import rate_now
+from strew.tasks import in_thread, together
+
+UNDER_WAY_BYTES_MAX = 32 << 20
+"""The chunks of one reader that are requested, or have come and are not written yet."""
+
+NO_PEER_S = 30.0
+"""Time without a machine that sends a chunk until a download fails. A node that was just started or
+restarted announces itself sooner."""
+
+FETCHING_S = 300.0
+"""The same while a node is still downloading the chunk itself. Lower: in a large transfer, readers
+fail before their node has its turn; higher: a node that is stuck holds them up for longer."""
+
+HOLDERS_FOR_S = 30.0
+"""The time until the tracker is asked again for machines to read from."""
+
+RETRY_S = 1.0
+"""Until a machine that lacks the artifact is asked again, and between rounds in which all fail."""
+
+GONE_AFTER_S = 3.0
+"""For so long all machines must answer that they lack an artifact until it counts as removed. A
+tracker that has just started does not know all artifacts yet."""
+
+AVOIDED_PER_WAIT = 3
+"""An own node that lacks a chunk is avoided so many times as long as it made the reader wait.
+Higher: more crosses the network twice."""
+
+Accept = Callable[[bytes], object]
+"""Verifies a chunk and keeps it, in a thread. Raises IntegrityError if it is wrong."""
+
+_Errors = dict[Address, StrewError]
+
+_log = Logger(__name__)
+
+
+class GoneError(NotFoundError):
+    """A version was removed while it was read. It is no OSError, which libraries would take for a
+    missing file."""
+
+
+def gone(found: Found) -> GoneError:
+    """The error for a version that somebody has begun to read."""
+    return GoneError(
+        f"{found.shown}: this version is gone",
+        hint="push it again, or let --keep and --keep-for keep more versions",
+    )
+
+
+class Supply(Protocol):
+    """Gives the chunks of a download, which its `reader` gets from other machines."""
+
+    @property
+    def reader(self) -> "ChunkReader": ...
+
+    def order(self) -> Iterable[int]: ...
+
+    async def read(self, index: int, accept: Accept) -> None: ...
+
+
+class RateLimits:
+    """Keeps `rate-down` and `site-rate` for all readers that share it."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._settings = settings
+        self.down = ByteRate(None, clocks.monotonic_s)
+        self._site = ByteRate(None, clocks.monotonic_s)
+
+    async def wait(self, size_bytes: int, is_far: Callable[[], Awaitable[bool]]) -> None:
+        """Wait until so many bytes may come from a machine, which may be in another site."""
+        limits = {self.down: rate_now(self._settings.rate_down_bytes_per_s)}
+        if (rate := rate_now(self._settings.site_rate_bytes_per_s)) and await is_far():
+            limits[self._site] = rate
+        for bucket, rate in limits.items():
+            if bucket.rate_bytes_per_s != rate:
+                bucket.set_rate(rate)
+            bucket.wait_s()  # brings it up to date
+            bucket.take(size_bytes)
+        if wait_s := max(bucket.wait_s() for bucket in limits):
+            await asyncio.sleep(wait_s)
+
+
+@dataclass(slots=True)
+class Holders:
+    """What is known of the machines that have an artifact. It may outlive its readers, and their
+    event loop. Times are monotonic."""
+
+    addresses: list[Address] = field(default_factory=list)
+    """The closest first (strew.client.chunks.holders)."""
+    origins: set[Address] = field(default_factory=set)
+    round_trips_s: dict[Address, float] = field(default_factory=dict)
+    zones: dict[Address, str] = field(default_factory=dict)
+    is_far: dict[Address, bool] = field(default_factory=dict)
+    files_token: str = ""
+    listed_until_s: float = 0.0
+    avoided_until_s: BoundedMap[Address, float] = field(
+        default_factory=lambda: BoundedMap(4 * HOLDERS_MAX)
+    )
+
+
+class ChunkReader:
+    """Reads the chunks of one artifact, as many at once as fill the path. Each comes from the
+    closest machine that sends it, and a machine that fails is avoided for a while."""
+
+    def __init__(
+        self,
+        access: Access,
+        found: Found,
+        manifest: Manifest,
+        client_at: Callable[[Address], NodeClient],
+        limits: RateLimits,
+        holders: Holders,
+    ) -> None:
+        self._access = access
+        self._found = found
+        self._manifest = manifest
+        self._client_at = client_at
+        self._holders = holders
+        self.limits = limits
+        chunk_bytes = manifest.size_bytes / max(1, manifest.chunk_count)
+        self.window = RequestWindow(chunk_bytes, UNDER_WAY_BYTES_MAX)
+        self.fetched_bytes = self.origin_bytes = 0
+        self._source: Address | None = None
+        """The machine that was asked last."""
+        self._requests = defaultdict[Address, ChunkRequests](lambda: ChunkRequests(manifest))
+        self._asking = asyncio.Lock()
+
+    @property
+    def reader(self) -> "ChunkReader":
+        """It is a Supply of all its chunks."""
+        return self
+
+    def order(self) -> Iterable[int]:
+        """The order that suits disks."""
+        return range(self._manifest.chunk_count)
+
+    @cached_property
+    def _own_nodes(self) -> list[Address]:
+        return self._access.own_nodes()
+
+    async def for_each(
+        self, indexes: Iterable[int], work: Callable[[int], Awaitable[None]]
+    ) -> None:
+        """Work on enough chunks at a time to fill the window. An index is taken only when a request
+        may begin."""
+        left = iter(indexes)
+
+        async def take_turns() -> None:
+            while True:
+                async with self.window.turn():
+                    pass
+                if (index := next(left, None)) is None:
+                    return
+                await work(index)
+
+        await together(take_turns() for _ in range(self.window.most))
+
+    def require_digest(self, index: int, chunk: bytes) -> None:
+        """Raises IntegrityError if a chunk is wrong."""
+        if digest_of(chunk) != self._manifest.digest(index):
+            raise IntegrityError(f"chunk {index} does not match its digest")
+
+    async def read(self, index: int, accept: Accept) -> None:
+        """Give one chunk to `accept`. Other machines are only listed if the own nodes cannot give
+        it. Raises IntegrityError, UnavailableError, DeniedError or GoneError."""
+        failed_s = None
+        while True:
+            errors: _Errors = {}
+            if await self._from_one(self._own_nodes, index, accept, errors):
+                return
+            addresses = self._own_nodes
+            if not self._access.sources:
+                addresses = [*await self.holders(), *addresses]
+            for avoids in (True, False):
+                if await self._from_one(addresses, index, accept, errors, avoids=avoids):
+                    return
+            failed_s = failed_s or clocks.monotonic_s()
+            await self._give_up_if_hopeless(index, errors, clocks.monotonic_s() - failed_s)
+            await asyncio.sleep(RETRY_S)
+            self._holders.listed_until_s = 0.0
+
+    async def _from_one(
+        self,
+        addresses: list[Address],
+        index: int,
+        accept: Accept,
+        errors: _Errors,
+        *,
+        avoids: bool = True,
+    ) -> bool:
+        """Take a chunk from the first that sends it; if it `avoids`, from none that failed
+        lately."""
+        holders = self._holders
+
+        def is_left_out(address: Address) -> bool:
+            until_s = holders.avoided_until_s.get(address, 0.0) if avoids else 0.0
+            return address in errors or clocks.monotonic_s() < until_s
+
+        for address in addresses:
+            if is_left_out(address):
+                continue
+            token, began_s = await self._files_token(), clocks.monotonic_s()
+            try:
+                async with self.window.turn():
+                    if is_left_out(address):
+                        continue
+                    began_s = await self._turn_at(address, index)
+                    chunk = await self._requests[address].chunk(
+                        self._client_at(address), index, token
+                    )
+                    self.window.on_chunk(len(chunk), began_s, clocks.monotonic_s())
+                await in_thread(accept, chunk)
+            except (PeerError, NotFoundError) as error:
+                _log.info("chunk not received", node=str(address), chunk=index, reason=str(error))
+                errors[address] = error
+                now_s, for_s = clocks.monotonic_s(), HOLDERS_FOR_S
+                is_lacking = isinstance(error, NotFoundError | UnavailableError)
+                if is_lacking and address in self._own_nodes:
+                    for_s = min(for_s, max(RETRY_S, AVOIDED_PER_WAIT * (now_s - began_s)))
+                holders.avoided_until_s[address] = now_s + for_s
+            else:
+                is_origin = address in holders.origins or address in self._access.settings.at
+                self.fetched_bytes += len(chunk)
+                self.origin_bytes += len(chunk) * is_origin
+                return True
+        return False
+
+    async def _turn_at(self, address: Address, index: int) -> float:
+        """Wait until the limits allow a chunk from a machine. Returns the time."""
+        if address != self._source:
+            self._source = address
+            self.window.set_round_trip(self._holders.round_trips_s.get(address, 0.0))
+        await self.limits.wait(self._manifest.length(index), lambda: self._is_far(address))
+        return clocks.monotonic_s()
+
+    async def _give_up_if_hopeless(self, index: int, errors: _Errors, waited_s: float) -> None:
+        shown = self._found.shown
+        for address, error in errors.items():
+            if isinstance(error, IntegrityError) and not any(map(_is_coming, errors.values())):
+                raise IntegrityError(
+                    f"{shown}: chunk {index} from {address} does not match its digest, and no "
+                    "other node sent it",
+                    hint="run 'strew verify --repair' there",
+                )
+        last = next(reversed(errors.values()))
+        if all(isinstance(error, DeniedError) for error in errors.values()):
+            raise last
+        if waited_s > GONE_AFTER_S and await self._is_gone():
+            raise gone(self._found)
+        if waited_s >= (FETCHING_S if any(map(_is_coming, errors.values())) else NO_PEER_S):
+            raise UnavailableError(
+                f"{shown}: no node sent a part of it for {waited_s:.0f} s: {last.message}",
+                hint="'strew status' shows which nodes have it; try again later",
+            )
+
+    # --- questions to the fleet ------------------------------------------------------------------
+
+    async def prepare(self) -> None:
+        """Ask what the first chunk will need. If that fails, the chunk asks again."""
+        with suppress(StrewError):
+            await self._files_token()
+        if not self._own_nodes:
+            await self.holders()
+
+    async def holders(self) -> list[Address]:
+        """Machines to read from, the closest first. Without an answer of the tracker they are the
+        earlier ones."""
+        holders, settings = self._holders, self._access.settings
+        async with self._asking:
+            if clocks.monotonic_s() >= holders.listed_until_s:
+                holders.listed_until_s = clocks.monotonic_s() + HOLDERS_FOR_S
+                with suppress(StrewError):
+                    async with self._access.tracker() as tracker:
+                        nodes = (await tracker.swarm(self._found.artifact)).nodes
+                    holders.origins = {Address(n.host, n.port) for n in nodes if n.origin}
+                    holders.zones = {Address(n.host, n.port): n.zone for n in nodes}
+                    holders.addresses, holders.round_trips_s = await closest_holders(
+                        nodes, tracker.address.host, settings.zone
+                    )
+        return [*holders.addresses, *settings.at]
+
+    async def _files_token(self) -> str:
+        """During an outage the own nodes give it."""
+        holders, access, artifact = self._holders, self._access, self._found.artifact
+        if access.key is not None:
+            return access.key.read_token(artifact)
+        async with self._asking:
+            try:
+                if not holders.files_token:
+                    async with access.tracker() as tracker:
+                        holders.files_token = await _files_token_at(tracker, self._found)
+            except OUTAGE:
+                for node in map(self._client_at, self._own_nodes):
+                    with suppress(StrewError):
+                        holders.files_token = await _files_token_at(node, self._found)
+                        return holders.files_token
+                raise
+        return holders.files_token
+
+    async def _is_far(self, address: Address) -> bool:
+        """Whether a machine is in another site. One that cannot be judged counts as far."""
+        from strew.node.sites import seems_far
+
+        holders = self._holders
+        async with self._asking:
+            if address not in holders.is_far:
+                zone = holders.zones.get(address, "")
+                with suppress(StrewError):
+                    zone = zone or (await self._client_at(address).node()).zone
+                round_trips_s = holders.round_trips_s
+                if address not in round_trips_s:
+                    round_trips_s = await round_trips_to([address])
+                if address not in round_trips_s:
+                    return True
+                own = canonical(self._access.settings.zone)
+                holders.is_far[address] = seems_far(own, canonical(zone), round_trips_s[address])
+        return holders.is_far[address]
+
+    async def _is_gone(self) -> bool:
+        """Whether the tracker says that the artifact has no name, and that no machine has it."""
+        try:
+            async with self._access.tracker() as tracker:
+                report = await tracker.artifact(self._found.artifact)
+        except StrewError as error:
+            return isinstance(error, NotFoundError)
+        return not report.held and not report.references
+
+
+def _is_coming(error: StrewError) -> bool:
+    """Whether a node has answered that it lacks a chunk only for now."""
+    return isinstance(error, UnavailableError) and not isinstance(error, NoAnswerError)
+
+
+async def _files_token_at(process: NodeClient, found: Found) -> str:
+    """What opens the files of an artifact at every node. Raises DeniedError."""
+    if token := (await process.artifact(found.artifact)).files_token:
+        return token
+    raise DeniedError(
+        f"this token does not open the files of {found.shown}",
+        hint="if it was made with 'strew token new --role read --scope PATTERN', "
+        "serve is too old for that and must be upgraded; else make such a token",
+    )
+
+
+@asynccontextmanager
+async def chunk_reader(
+    access: Access, found: Found, manifest: Manifest
+) -> AsyncIterator[ChunkReader]:
+    """A reader with connections and limits of its own. It asks nothing before its first chunk."""
+    async with access.clients() as clients:
+
+        def client_at(address: Address) -> NodeClient:
+            return access.client_at(clients, address)
+
+        yield ChunkReader(
+            access, found, manifest, client_at, RateLimits(access.settings), Holders()
+        )

@@ -1,0 +1,98 @@
+"""Machines that should have a version too, but are away, and the end of push, activate and
+rollback, which names them."""
+
+from __future__ import annotations
+
+import socket
+from collections import Counter
+from collections.abc import Collection, Mapping
+from typing import Any, Final
+
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport
+from strew.client.fleet.addresses import address_of, label_of, name_of
+from strew.client.output.listener import Listener
+from strew.client.output.text import counted, first_few, one_line
+from strew.discovery.announce.patterns import follows
+from strew.errors import PartialError
+from strew.protocol.prefetches import is_image_name
+
+SHOWN_MAX: Final = 5
+"""Machines named in the message; `strew status` lists all."""
+
+
+async def away_from(
+    client: NodeClient, reference: str, known: Collection[str] = ()
+) -> list[NodeReport]:
+    """Machines that follow a name and are away, those that left last first, without `known` ids."""
+    found = [
+        machine
+        for machine in await client.away()
+        if machine.id not in known and follows(machine.follows, reference)
+    ]
+    return sorted(found, key=lambda machine: machine.away_s)
+
+
+def finish(
+    out: Listener,
+    facts: Mapping[str, Any],
+    away: list[NodeReport],
+    reference: str,
+    *,
+    failure: PartialError | None = None,
+    fails_if_away: bool = False,
+) -> int:
+    """End a command that waited for machines: give its result, say why it fails if it does, and
+    name the machines that are away. Returns the exit code."""
+    out.result(**facts, away=away_facts(away))
+    if failure is None and away and fails_if_away:
+        hint = "start them, or leave out --fail-if-away"
+        failure, away = PartialError(away_text(away, reference), hint=hint), []
+    if failure is not None:
+        out.failure(failure)
+    if away:
+        out.warn(away_text(away, reference))
+    return 0 if failure is None else failure.exit_code
+
+
+def away_facts(away: list[NodeReport]) -> list[dict[str, Any]]:
+    """The machines for --json."""
+    return [
+        {
+            "node": machine.id,
+            "address": address_of(machine),
+            "name": name_of(machine),
+            "silent_s": round(machine.away_s, 1),
+        }
+        for machine in away
+    ]
+
+
+def away_text(away: list[NodeReport], reference: str) -> str:
+    """`1 machine that follows app:* is away: n9, silent for 90 s`."""
+    patterns = {
+        next(pattern for pattern in machine.follows if follows((pattern,), reference))
+        for machine in away
+    }
+    followed = patterns.pop() if len(patterns) == 1 and not is_image_name(reference) else reference
+    names = Counter([name_of(machine) for machine in away] + ["", socket.gethostname()])
+    silent = [_silent(machine, is_unique=names[name_of(machine)] == 1) for machine in away]
+    verbs = ("follows", "is") if len(away) == 1 else ("follow", "are")
+    return (
+        f"{counted(len(away), 'machine')} that {verbs[0]} {one_line(followed)} {verbs[1]} away: "
+        f"{first_few(silent, SHOWN_MAX, '; ')}"
+    )
+
+
+def _silent(machine: NodeReport, *, is_unique: bool) -> str:
+    """A machine and its silence; with its address, if the name is not unique."""
+    shown = one_line(name_of(machine)) if is_unique else label_of(machine)
+    return f"{shown}, silent for {_roughly(machine.away_s)}"
+
+
+def _roughly(seconds: float) -> str:
+    """`90 s`, `12 min`, `5 h` or `3 days`."""
+    for unit, length_s, from_s in (("days", 86_400, 172_800), ("h", 3600, 7200), ("min", 60, 120)):
+        if seconds >= from_s:
+            return f"{seconds // length_s:.0f} {unit}"
+    return f"{seconds:.0f} s"

@@ -1,0 +1,200 @@
+"""Collects the state of a transfer, or of a whole fleet."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from strew.api.client.client import NodeClient
+from strew.api.formats.releases import ReleaseReport
+from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
+from strew.client.connection import Found, connected, resolve
+from strew.client.fleet.addresses import with_addresses
+from strew.client.fleet.away import away_facts, away_from
+from strew.client.fleet.board_stream import fetch_board
+from strew.client.fleet.sites import ASKED_MAX, ask_for_sites, sites_of, with_sites
+from strew.content.image import Image, parse_image
+from strew.content.reference import Link, Name, Reference, parse_name, parse_reference
+from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError
+from strew.protocol.messages import PeerId
+from strew.protocol.prefetches import is_image_address, is_image_name, is_name_of
+from strew.protocol.publication import Publication
+from strew.settings.settings import Settings
+from strew.telemetry.places import Place
+from strew.telemetry.view import MachineRow, TransferSummary
+
+_ORDER = {"seeding": 0, "fetching": 1, "waiting": 2, "paused": 3, "failed": 4}
+
+
+class TransferStatus(msgspec.Struct, frozen=True):
+    """How far each machine is with an artifact. Of `nodes` the slowest are last."""
+
+    found: Found
+    report: SwarmReport
+    nodes: list[SwarmNode]
+    machines: Mapping[PeerId, MachineRow]
+    away: list[NodeReport]
+    conflicts: list[Publication]
+    sites: list[Place]
+
+    def facts(self) -> dict[str, Any]:
+        """The fields for --json."""
+        return {
+            "reference": self.found.reference,
+            **msgspec.structs.asdict(self.report.summary),
+            "conflicts": [msgspec.to_builtins(conflict) for conflict in self.conflicts],
+            "nodes": [_facts(node) | _cause(self.machines.get(node.id)) for node in self.nodes],
+            "away_nodes": away_facts(self.away),
+            "sites": msgspec.to_builtins(self.sites),
+        }
+
+
+class FleetStatus(msgspec.Struct, frozen=True):
+    """All nodes, and the transfers and active versions that a tracker knows."""
+
+    nodes: list[NodeReport]
+    away: list[NodeReport]
+    transfers: list[TransferSummary]
+    releases: list[ReleaseReport]
+
+    def facts(self) -> dict[str, Any]:
+        """The fields for --json."""
+        return {
+            "releases": [msgspec.to_builtins(release) for release in self.releases],
+            "nodes": [msgspec.to_builtins(node) for node in self.nodes],
+            "away_nodes": away_facts(self.away),
+            "transfers": [msgspec.structs.asdict(transfer) for transfer in self.transfers],
+            "sites": msgspec.to_builtins(sites_of(self.nodes)),
+        }
+
+
+async def names_of_image(client: NodeClient, image: Image) -> list[Name]:
+    """The names of an image, whichever machines they are meant for, the newest last. Raises
+    NotFoundError if it has none."""
+    names = [
+        parse_name(record.reference)
+        for record in await client.names()
+        if is_name_of(image, record.reference)
+    ]
+    if not names:
+        raise NotFoundError(f"the image {image} is not published", hint="see 'strew ls'")
+    return names
+
+
+async def reference_in(text: str, settings: Settings) -> Reference:
+    """A reference as people write it. The address of an image means its last push. Raises
+    StrewError."""
+    if not is_image_address(text):
+        return parse_reference(text)
+    image = parse_image(text)
+    async with connected(settings) as client:
+        return (await names_of_image(client, image))[-1]
+
+
+async def find(client: NodeClient, wanted: Reference, *, trackerless: bool) -> Found:
+    """Resolve a reference, without a check of its signature. Raises NotFoundError."""
+    return await (_found_by_gossip(client, wanted) if trackerless else resolve(client, wanted))
+
+
+async def transfer_status(
+    client: NodeClient, wanted: Reference, *, trackerless: bool
+) -> TransferStatus:
+    """The present state; with `trackerless`, as known from gossip. Raises StrewError."""
+    found = await find(client, wanted, trackerless=trackerless)
+    swarm = client.gossip_swarm if trackerless else client.swarm
+    report = await swarm(found.artifact)
+    if await _ask_members(client, report.nodes):
+        report = await swarm(found.artifact)
+    watched = await fetch_board(client, found.artifact, trackerless=trackerless)
+    rows = {row.id: row for row in watched.machines}
+    listed = {node.id for node in report.nodes}
+    # an artifact that is given by its id may have names, too
+    named = found.reference or next(iter(report.references), "")
+    named = next(filter(is_image_name, report.references), named)
+    away = await away_from(client, named, listed) if named and not trackerless else []
+    nodes = sorted(with_addresses(report.nodes, client.address, away), key=_lag)
+    lost = [c for c in await _conflicts(client) if c.reference == found.reference]
+    return TransferStatus(found, report, nodes, rows, away, lost, watched.by_site())
+
+
+async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
+    """The same for a whole fleet."""
+    nodes = await (client.gossip_nodes() if trackerless else client.nodes())
+    if _lack_sites(nodes):
+        nodes = with_sites(nodes, await ask_for_sites(client, len(nodes)))
+    away = [] if trackerless else await client.away()
+    # first: for these the process asks its members, and learns which versions they have deleted
+    releases = [] if trackerless else await _releases(client)
+    transfers = [] if trackerless else await _transfers(client)
+    return FleetStatus(with_addresses(nodes, client.address, away), away, transfers, releases)
+
+
+async def _ask_members(client: NodeClient, nodes: Sequence[SwarmNode]) -> bool:
+    """Have the process ask its members for what gossip does not carry: their links, and whether
+    those that lack an artifact have deleted it. Returns whether it did."""
+    if len(nodes) <= ASKED_MAX and _lack_sites(node for node in nodes if node.state == "waiting"):
+        with suppress(StrewError):  # a token that may not ask
+            return bool(await client.nodes(deployments=True))
+    return _lack_sites(nodes) and bool(await ask_for_sites(client, len(nodes)))
+
+
+def _lack_sites(nodes: Iterable[NodeReport | SwarmNode]) -> bool:
+    """Whether some nodes may be known by gossip alone, which does not carry their links: no time of
+    an announce is known of them."""
+    return any(not node.heard_s for node in nodes)
+
+
+def _facts(node: SwarmNode) -> dict[str, Any]:
+    """A node for --json, without its bitfield, which the HTTP API provides."""
+    facts = msgspec.structs.asdict(node)
+    del facts["have"]
+    return facts
+
+
+def _cause(row: MachineRow | None) -> dict[str, str]:
+    """Cause and remedy for --json; empty if the machine is not slow."""
+    if row is None:
+        return {"cause": "", "why": "", "remedy": ""}
+    return {"cause": row.cause, "why": row.why, "remedy": row.remedy}
+
+
+async def _transfers(client: NodeClient) -> list[TransferSummary]:
+    """Transfers, newest first; none from older versions."""
+    try:
+        return await client.transfers()
+    except (NotFoundError, ProtocolError, UsageError):  # the last two come from older versions
+        return []
+
+
+async def _releases(client: NodeClient) -> list[ReleaseReport]:
+    """Active versions; none from older versions of strew."""
+    try:
+        return await client.releases()
+    except (NotFoundError, ProtocolError, UsageError):
+        return []
+
+
+async def _found_by_gossip(client: NodeClient, wanted: Reference) -> Found:
+    """Resolve a reference through gossip. Raises NotFoundError."""
+    if not isinstance(wanted, Name | Link):
+        return Found(wanted, "", None)
+    name = str(wanted.name if isinstance(wanted, Link) else wanted)
+    for publication in await client.gossip_names():
+        if publication.reference == name:
+            return Found(publication.artifact, publication.reference, publication)
+    raise NotFoundError(f"no node has reported {name}", hint="see 'strew ls'")
+
+
+async def _conflicts(client: NodeClient) -> list[Publication]:
+    """Names that were published twice at the same time; none from a tracker without a node."""
+    try:
+        return await client.conflicts()
+    except NotFoundError:
+        return []
+
+
+def _lag(node: SwarmNode) -> tuple[int, int, float]:
+    """Sort key: the origin, then nodes in the order in which they finished, the slowest last."""
+    place = -1 if node.origin else _ORDER[node.state]
+    return place, -node.have_chunks, node.done_s or 0.0

@@ -1,0 +1,200 @@
+"""How commands wait: the timeouts, the loop that repeats a request, and the record of the machines
+that a command waits for. Times are seconds of the event loop's clock."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import count
+from typing import Any, Final, Generic, TypeVar
+
+from strew.api.formats.values import NodeReport, SwarmNode
+from strew.client.fleet.addresses import Node, label_of
+from strew.client.output.text import first_few, one_line
+from strew.errors import NotFoundError, StrewError, UnavailableError
+from strew.limits.backoff import Backoff
+from strew.protocol.messages import PeerId
+
+_T = TypeVar("_T")
+
+# --- how long to wait for ... --------------------------------------------------------------------
+
+TRACKER_S: Final = 60.0
+"""A tracker that does not answer."""
+
+QUIET_S: Final = 5.0
+"""Machines that activate a version, before the command says which ones it waits for."""
+
+JOIN_S: Final = 30.0
+"""Machines of --expect that do not follow the name yet."""
+
+RETRY_S: Final = 3.0
+"""A machine that had failed to begin again, which it does when the name is pushed again. Lower: its
+old failure counts as the result of this push."""
+
+REFETCH_S: Final = 15.0
+"""Machines to begin downloading a version that they had deleted."""
+
+RESTART_S: Final = 20.0
+"""A process that has stopped, or that the tracker no longer lists. Higher: a release script waits
+longer for a dead machine; lower: a restart counts as a failure."""
+
+PAUSED_S: Final = 20.0
+"""A machine that cannot write, because its disk is full or missing."""
+
+UPLOAD_S: Final = 30.0
+"""An origin that receives nothing: it cannot connect to this machine, or its disk stays full."""
+
+RECONNECT_S: Final = 40.0
+"""A machine that is missing in the reports of a transfer. Older trackers drop nodes that
+disconnect; nodes try to reconnect every 30 s."""
+
+START_S: Final = 60.0
+"""A machine that does not begin to download or to activate, has no connections, or lacks chunks
+that no node has. Hooks of --run have their own timeout."""
+
+STALLED_S: Final = 300.0
+"""Any other machine that receives nothing. Lower: one that waits for a slow origin has failed."""
+
+# --- asking --------------------------------------------------------------------------------------
+
+Errors = tuple[type[StrewError], ...]
+
+NO_ANSWER: Final[Errors] = (UnavailableError,)
+FAILOVER: Final[Errors] = (UnavailableError, NotFoundError)
+"""A tracker that takes over from another one may not know the artifact yet."""
+
+_TRACKER_PAUSES: Final = Backoff(0.05, 0.5)
+
+
+async def retrying(
+    request: Callable[[], Awaitable[_T]],
+    errors: Errors = NO_ANSWER,
+    within_s: float | None = None,
+    *,
+    pauses: Backoff = _TRACKER_PAUSES,
+    on_error: Callable[[StrewError], None] = lambda _: None,
+) -> _T:
+    """The result of a request, which is repeated after these errors, by default for TRACKER_S. Then
+    its last error is raised. `on_error` gets each of them first, and may raise to give up early."""
+    now = asyncio.get_running_loop().time
+    until_s, failures = now() + (TRACKER_S if within_s is None else within_s), 0
+    while True:
+        try:
+            return await request()
+        except errors as error:
+            on_error(error)
+            if now() > until_s:
+                raise
+        failures += 1
+        await asyncio.sleep(pauses.pause_s(failures))
+
+
+async def poll(
+    request: Callable[[], Awaitable[_T]],
+    pauses: Callable[[_T], Backoff],
+    errors: Errors = NO_ANSWER,
+    *,
+    wake: asyncio.Event | None = None,
+) -> AsyncIterator[_T]:
+    """Yield the result of a request again and again; see `retrying`. `pauses` gets each result, as
+    large reports are asked for less often. Setting `wake` ends a pause."""
+    wake = wake or asyncio.Event()
+    for number in count(1):
+        wake.clear()
+        report = await retrying(request, errors)
+        yield report
+        with suppress(TimeoutError):
+            async with asyncio.timeout(pauses(report).pause_s(number)):
+                await wake.wait()
+
+
+# --- the machines that are waited for ------------------------------------------------------------
+
+
+class StallTimer:
+    """Measures for how long a download has not moved."""
+
+    def __init__(self, now: float) -> None:
+        self.moved_s = now
+        self._amount: object = None
+
+    def update(self, amount: object, now: float, *, is_busy: bool = False) -> None:
+        """It has moved if the `amount` that it has received has changed, or if it is busy."""
+        if is_busy or amount != self._amount:
+            self._amount, self.moved_s = amount, now
+
+    def idle_s(self, now: float) -> float:
+        return now - self.moved_s
+
+
+@dataclass(slots=True)
+class Machine(Generic[Node]):
+    """A machine that is waited for. `listed_s` is the time of the last report with it. `why` says
+    why it is not done, or is its message if it is. `remedy` is empty if none is known."""
+
+    node: Node
+    listed_s: float
+    download: StallTimer
+    is_done: bool = False
+    has_failed: bool = False
+    why: str = ""
+    remedy: str = ""
+
+    def on_download(self, report: SwarmNode, now: float) -> None:
+        amount = report.have_chunks, report.received_bytes
+        self.download.update(amount, now, is_busy=report.received_bytes_per_s > 0.0)
+
+
+_M = TypeVar("_M", bound=Machine[Any])
+
+
+class Roster(Generic[_M]):
+    """The machines that a command waits for. Each is done, has failed, or is still awaited; a
+    subclass decides which from their reports."""
+
+    def __init__(self, machines: Iterable[_M] = ()) -> None:
+        self.machines: dict[PeerId, _M] = {machine.node.id: machine for machine in machines}
+
+    @property
+    def total(self) -> int:
+        return len(self.machines)
+
+    @property
+    def done(self) -> int:
+        return sum(machine.is_done for machine in self.machines.values())
+
+    @property
+    def missing(self) -> list[_M]:
+        """The machines that are not done: those that have failed, and those that are awaited."""
+        return [machine for machine in self.machines.values() if not machine.is_done]
+
+    @property
+    def failed(self) -> list[_M]:
+        return [machine for machine in self.missing if machine.has_failed]
+
+    @property
+    def awaited(self) -> list[_M]:
+        return [machine for machine in self.missing if not machine.has_failed]
+
+
+# --- naming machines -----------------------------------------------------------------------------
+
+NAMED_MAX: Final = 20
+"""Machines named one by one; `strew status` shows all."""
+
+
+def tell_of(
+    machines: Sequence[Machine[Node]], say: Callable[[str], None], more: str, one: str = ""
+) -> None:
+    """A line for each machine. `more` follows the number of those left out, `one` each name."""
+    for machine in machines[:NAMED_MAX]:
+        hint = f" ({one_line(machine.remedy)})" if machine.remedy else ""
+        say(f"{label_of(machine.node)}{one}: {one_line(machine.why)}{hint}")
+    if len(machines) > NAMED_MAX:
+        say(f"and {len(machines) - NAMED_MAX} more {more}")
+
+
+def listed(nodes: Iterable[NodeReport]) -> str:
+    """Some machines, for a message."""
+    return first_few(list(map(label_of, nodes)), NAMED_MAX)

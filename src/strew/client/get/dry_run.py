@@ -1,0 +1,75 @@
+"""Says what a download would do at its target, and changes nothing there."""
+
+import asyncio
+from contextlib import AsyncExitStack, closing, suppress
+from functools import partial
+from typing import Final
+
+from strew.client.chunks.chunk_sources import NO_PEER_S, chunk_reader
+from strew.client.get.download import Downloaded, Job, target_of
+from strew.content.digest import digest_of
+from strew.errors import IntegrityError, StrewError
+from strew.store.merge import messages
+from strew.store.merge.plan import Plan
+from strew.store.merge.survey import Survey
+from strew.store.system.pool import FilePool
+from strew.store.system.posix import as_disk_errors
+from strew.tasks import in_thread, stoppable
+
+FETCHED_BYTES_MAX: Final = 64 << 20
+"""A file that shares a chunk with a changed one can only be compared with that chunk. If more than
+this would have to be fetched, the plan calls the remaining files unknown."""
+
+
+async def dry_run(job: Job) -> Downloaded:
+    """The result with the plan of a job. Raises what the download would raise for its target."""
+    place, manifest = await in_thread(target_of, job), job.way.manifest
+    with closing(FilePool()) as pool, as_disk_errors("read", place.root):
+        survey = await in_thread(lambda: Survey(place, manifest, place.read_mark(), pool))
+        await stoppable(lambda step: survey.run(reads_all=job.rules.reads_all, step=step))
+        fetched_bytes = await _decide(job, survey)
+        return await in_thread(_result, survey, job, fetched_bytes)
+
+
+async def _decide(job: Job, survey: Survey) -> int:
+    """Compare the undecided files with their chunks, as far as these arrive. Returns their size."""
+    way, manifest, wanted, size_bytes = job.way, job.way.manifest, list[int](), 0
+    for chunk in await in_thread(survey.undecided_chunks):
+        if (size_bytes := size_bytes + manifest.length(chunk)) <= FETCHED_BYTES_MAX:
+            wanted.append(chunk)
+    compared: set[int] = set()
+
+    def compare(chunk: int, data: bytes) -> None:
+        if digest_of(data) != manifest.digest(chunk):
+            raise IntegrityError(f"chunk {chunk} does not match its digest")
+        survey.compare_with(chunk, data)
+        compared.add(chunk)
+
+    if wanted:
+        with suppress(StrewError, TimeoutError):
+            async with asyncio.timeout(NO_PEER_S), AsyncExitStack() as stack:
+                reader = await stack.enter_async_context(
+                    chunk_reader(way.access, way.found, manifest)
+                )
+                supply = way.supply or reader
+                await supply.reader.for_each(
+                    wanted, lambda each: supply.read(each, partial(compare, each))
+                )
+        await in_thread(survey.conclude, frozenset(compared))
+    return sum(map(manifest.length, compared))
+
+
+def _result(survey: Survey, job: Job, fetched_bytes: int) -> Downloaded:
+    plan, manifest = Plan(survey, job.rules), job.way.manifest
+    in_one_step = bool(plan.has_new_entries or plan.leaving) and plan.is_one_step()
+    return Downloaded(
+        artifact=manifest.id,
+        path=survey.place.root,
+        size_bytes=manifest.size_bytes,
+        fetched_bytes=fetched_bytes,
+        reused_bytes=sum(map(manifest.length, survey.chunks)),
+        seconds=0.0,
+        from_origin_ratio=0.0,
+        notes=tuple(messages.of_merge(plan, None, in_one_step=in_one_step)),
+        merged=plan.summary(in_one_step=in_one_step),
+    )

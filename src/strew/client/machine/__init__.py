@@ -1,0 +1,1 @@
+"""What commands find and keep on this machine: folders, keys, settings and nodes."""

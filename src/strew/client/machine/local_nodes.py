@@ -1,0 +1,63 @@
+"""The nodes that run on this machine, and the files that they have."""
+
+import contextlib
+import os
+from collections.abc import Iterable
+from socket import gethostname
+from typing import NamedTuple
+
+from strew.api.client.client import NodeClient
+from strew.api.formats.places import Signature, place_proof, signature_of
+from strew.client.machine import systemd
+from strew.client.machine.data_folders import is_local, listening_processes
+from strew.client.machine.key_lookup import KEY_FILE, read_key
+from strew.content.digest import ArtifactId
+from strew.content.reference import LOCALHOST, NODE_PORT, Address
+from strew.errors import StrewError
+from strew.fleet_key import FleetKey, same_text
+
+NODES_MAX = 8
+"""Processes that are asked; only machines for tests have more than two."""
+
+
+class OnDisk(NamedTuple):
+    """A file that has the published content for as long as it has this signature."""
+
+    path: str
+    signature: Signature
+
+
+def nodes_here(key: FleetKey | None = None) -> list[Address]:
+    """The running processes of this machine, the most recently started first, without those that
+    are known to have another key. A shared home folder also lists those of other machines."""
+    found = []
+    for folder, address in listening_processes():
+        from strew.store.inspection import is_in_use  # takes long to import
+
+        with contextlib.suppress(StrewError):
+            is_here = is_local(address) or address.host.split(".")[0] == gethostname().split(".")[0]
+            if (
+                is_here
+                and is_in_use(folder)
+                and (key is None or read_key(folder / KEY_FILE) in (None, key))
+            ):
+                found.append(address)
+    unit = systemd.UNITS["node"].data
+    if os.path.lexists(unit.parent) and not os.access(unit, os.R_OK):  # only root can look into it
+        found.append(Address(LOCALHOST, NODE_PORT))
+    return list(dict.fromkeys(found))[:NODES_MAX]
+
+
+async def place_at(
+    nodes: Iterable[NodeClient], key: FleetKey, artifact: ArtifactId, path: str
+) -> OnDisk | None:
+    """Where one of these nodes has a file of an artifact, if this process can read it there. With
+    an empty path, where one has installed the artifact."""
+    for node in nodes:
+        with contextlib.suppress(StrewError, OSError, ValueError):
+            place, proof = await node.place(artifact, path, key.read_token(artifact))
+            signature = signature_of(os.lstat(place))
+            is_proven = same_text(proof, place_proof(key, artifact, path, signature))
+            if is_proven and (not path or os.access(place, os.R_OK)):
+                return OnDisk(place, signature)
+    return None

@@ -1,0 +1,1 @@
+"""What commands report while they run, and the text for it."""

@@ -1,0 +1,1 @@
+"""`strew push`: uploads content, publishes its name, and waits for the machines."""

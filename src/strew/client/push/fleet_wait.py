@@ -1,0 +1,368 @@
+"""`strew push --wait`: waits until all expected nodes have a publication, and reports the
+result."""
+
+import asyncio
+from contextlib import aclosing, suppress
+from functools import partial
+from statistics import median
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport, SwarmSummary
+from strew.client.connection import Reached
+from strew.client.fleet import waiting
+from strew.client.fleet.addresses import address_of
+from strew.client.fleet.away import away_from, finish
+from strew.client.naming import PublishedName
+from strew.client.output.listener import TransferListener, TransferState
+from strew.client.output.text import counted, travelled
+from strew.client.push.expected_nodes import SILENT, ExpectedNode, ExpectedNodes
+from strew.client.push.tracker_steps import Pushing
+from strew.client.release.history import save_result
+from strew.client.release.rollout import returning_note
+from strew.content.digest import ArtifactId
+from strew.content.reference import Name
+from strew.discovery.announce.patterns import follows
+from strew.errors import NotFoundError, PartialError, ProtocolError, UnavailableError
+from strew.limits.backoff import Backoff
+from strew.protocol.prefetches import is_image_name
+from strew.settings.quantity import format_duration
+from strew.tasks import Tasks
+
+POLL_S: Final = 1.0
+POLL_S_PER_NODE: Final = 0.005
+"""Interval between two reports of the swarm: that of 1000 nodes has 500 kB. The tracker also sends
+an event when all nodes seem to be done."""
+
+POLL_AT_END_S: Final = 0.25
+"""Interval once all nodes seem to be done, and at a node, which sends no events."""
+
+
+class _Received(NamedTuple):
+    """The content that the average machine has fetched, and what packing saved of it."""
+
+    fetched_bytes: int
+    saved_bytes: int
+
+
+class FleetWait:
+    """The wait of one push. `expected` is the number given by --expect."""
+
+    def __init__(self, pushing: Pushing, published: PublishedName, expected: int | None) -> None:
+        self._pushing = pushing
+        self._publication = published.publication
+        self._artifact = published.publication.artifact
+        self._name = pushing.name
+        self._out = pushing.out
+        self._expected = expected or 0
+        self._is_activating = False
+        self._now = asyncio.get_running_loop().time
+        self._updated_s = self._now()
+        self._nodes = ExpectedNodes(self._updated_s, published.requested_s, expected)
+        self._replaced = ""
+        """What happened to the name in the meantime, if it no longer means the artifact."""
+
+    async def run(self, facts: dict[str, Any], *, fails_if_away: bool, to_count: int = 0) -> int:
+        """Wait, and finish the command with its result. Exit code 8 if a node does not have it or
+        failed to activate it, and with `fails_if_away` also if a follower is away. `to_count`: see
+        strew.client.push.images.ImageName."""
+        nodes, name, out = self._nodes, str(self._name), self._out
+        nodes.away = {machine.id for machine in await self._away()}
+        report, sent_ratio = await self._show_transfer()
+        away = await self._away()  # at once: nobody waits for a machine that returns from now on
+        nodes.judge(self._now())
+        failure, activation = self._failure(), self._pushing.activation
+        if not self._replaced:
+            self._warn_of_missing()
+        if nodes.total < to_count and not self._replaced:
+            out.warn(
+                f"only {nodes.total} of {to_count} mirrors were waited for, and the others may "
+                "still fetch: a tracker of an earlier build does not count those in narrower zones"
+            )
+        if activation is not None and not self._replaced:
+            # before the counts: a machine whose hook fails does not have it
+            self._is_activating = True
+            holders = {peer for peer, machine in nodes.machines.items() if machine.is_done}
+            activated = await activation.wait(holders, out)
+            facts = facts | {"activation": activated.facts()}
+            failed = [one for one in activated.failed if one.node.id in holders]
+            waiting.tell_of(failed, out.warn, "failed")
+            for machine in failed:
+                nodes.fail(machine.node.id, machine.why)
+            nodes.judge(self._updated_s)
+            if failed or activated.overtaken:
+                failure = self._failure() if failure else activated.error(name)
+        if failure is not None and not (self._replaced or self._pushing.stages):
+            await self._save_failure()
+        noted = [machine for machine in nodes.machines.values() if machine.is_done and machine.why]
+        timed = self._timed_nodes(report)
+        done_s = sorted(node.done_s for node in timed if node.done_s is not None)
+        received = _mean_received(timed)
+        waiting.tell_of(noted, out.note, "have messages")
+        if nodes.total:
+            traffic = _traffic(received, self._publication.size_bytes, sent_ratio)
+            out.note(_summary(nodes, done_s) + ("" if is_image_name(name) else traffic))
+        elif not (self._replaced or away or is_image_name(name)):  # its push has said so
+            out.warn(
+                f"no node follows {name}: check the name; 'strew status' lists what the nodes "
+                "follow"
+            )
+        facts = facts | {
+            "nodes_done": nodes.done,
+            "nodes_failed": len(nodes.missing),
+            "seconds_last": done_s[-1] if done_s else None,
+            "seconds_median": median(done_s) if done_s else None,
+            "origin_sent_ratio": sent_ratio,
+            "fetched_bytes_mean": received.fetched_bytes if received else None,
+            "saved_bytes_mean": received.saved_bytes if received else None,
+            "nodes_expected": nodes.total,
+            "missing": list(map(_missing_facts, nodes.missing)),
+            "notes": [
+                {"node": machine.node.id, "address": address_of(machine.node), "note": machine.why}
+                for machine in noted
+            ],
+            "overtaken": self._replaced,
+        }
+        return finish(out, facts, away, name, failure=failure, fails_if_away=fails_if_away)
+
+    async def _away(self) -> list[NodeReport]:
+        """The followers that are away, and not among the expected nodes."""
+        name, known = str(self._name), self._nodes.machines
+        return await self._pushing.at_tracker(lambda tracker: away_from(tracker, name, known))
+
+    async def _save_failure(self) -> None:
+        """Save the result in the history now: machines may be away when the next version comes."""
+        name, pushing = self._name, self._pushing
+        if not is_image_name(str(name)):
+            await save_result(pushing.tracker, name.name, pushing.signatory, self._out)
+
+    def reached(self) -> Reached:
+        """How far the wait has come."""
+        if self._is_activating and self._pushing.activation is not None:
+            return self._pushing.activation.rollout.reached()
+        nodes = self._nodes
+        nodes.judge(self._now())
+        return Reached(f"{nodes.done} of {nodes.total} expected nodes have it", self._remedy())
+
+    async def _show_transfer(self) -> tuple[SwarmReport, float]:
+        """Show the transfer until it is over. Returns its last report, and how many times its size
+        the origin has sent."""
+        pushing, nodes, artifact, out = self._pushing, self._nodes, self._artifact, self._out
+        first = await pushing.at_tracker(self._update)
+        if first.returning_s:
+            out.note(returning_note(first))
+        try:
+            async with out.watch(
+                pushing.tracker, artifact, str(self._name), self._expected
+            ) as watch:
+                report = await pushing.at_tracker(partial(self._wait, progress=watch.progress))
+                sent_bytes = await pushing.sent_bytes(
+                    artifact, [machine.node for machine in nodes.machines.values()]
+                )
+                size_bytes = self._publication.size_bytes
+                watch.origin_sent_ratio = sent_bytes / size_bytes if size_bytes else 0.0
+                return report, watch.origin_sent_ratio
+        except asyncio.CancelledError:  # by --deadline or Ctrl-C
+            nodes.judge(self._now())
+            self._warn_of_missing()
+            raise
+
+    async def _wait(self, client: NodeClient, progress: TransferListener) -> SwarmReport:
+        """Apply reports of the swarm until each node is done or has failed, or the name was
+        replaced. Returns the last one. Raises UnavailableError."""
+        nodes, artifact, name = self._nodes, self._artifact, self._name
+        seems_over = asyncio.Event()
+
+        def pauses(report: SwarmReport) -> Backoff:
+            pause_s = max(POLL_S, POLL_S_PER_NODE * len(report.nodes))
+            if events.done() or _seems_over(report.summary):
+                pause_s = POLL_AT_END_S
+            return Backoff(pause_s, pause_s)
+
+        async with Tasks() as tasks:
+            events = tasks.submit(_follow_events(client, artifact, seems_over), name="waiting")
+            async for report in waiting.poll(lambda: self._update(client), pauses, wake=seems_over):
+                progress.update(str(name), _progress_of(nodes, report))
+                is_over = nodes.is_over(self._updated_s)
+                if is_over and report.newer and await self._was_skipped(client, report):
+                    self._replaced = f"was replaced: nodes install {report.newer[-1]} instead"
+                elif not (is_over and 0 < nodes.total <= nodes.done and not nodes.replaced):
+                    self._replaced = await waiting.retrying(
+                        partial(_replaced, client, artifact, name, report)
+                    )
+                if is_over or self._replaced:
+                    break
+            return report
+
+    async def _was_skipped(self, client: NodeClient, report: SwarmReport) -> bool:
+        """Whether a machine installs a later version instead. It may have decided that before the
+        first report, which then left it out."""
+        nodes, name = self._nodes, str(self._name)
+        if nodes.replaced or not nodes.total:
+            return True
+        known = {*nodes.machines, *(node.id for node in report.nodes)}
+        machines = await waiting.retrying(client.nodes)
+        return any(node.id not in known and follows(node.follows, name) for node in machines)
+
+    async def _update(self, client: NodeClient) -> SwarmReport:
+        """Ask for a report, and apply it as of the time of the request."""
+        self._updated_s = self._now()
+        report = await _swarm_report(client, self._artifact, self._name)
+        self._nodes.update(report, self._updated_s)
+        return report
+
+    def _timed_nodes(self, report: SwarmReport) -> list[SwarmNode]:
+        """The nodes that finished after the publication. Times and counts of an earlier transfer of
+        the same artifact do not belong to it."""
+        if (report.published_s or 0.0) < self._publication.published_s:
+            return []
+        done = (machine.node for machine in self._nodes.machines.values() if machine.is_done)
+        return [node for node in done if node.done_s is not None]
+
+    def _failure(self) -> PartialError | None:
+        """Why the transfer has failed, if it has."""
+        nodes, name = self._nodes, self._name
+        if self._replaced:
+            return PartialError(
+                f"{name} {self._replaced}; this one reached {counted(nodes.done, 'machine')}",
+                hint="push again to make this version the current one",
+            )
+        if nodes.is_enough:
+            return None
+        unknown = nodes.total - len(nodes.machines)
+        hints = (f"'strew status {name}' shows all of them", self._remedy())
+        with_files = sum(machine.has_files for machine in nodes.missing)
+        parts = []
+        if lacking := nodes.total - nodes.done - with_files:
+            never = f", {unknown} of which never followed {name}" if unknown else ""
+            parts.append(f"{lacking} of {nodes.total} nodes do not have it{never}")
+        if with_files:
+            parts.append(f"{with_files} of {nodes.total} machines failed to activate {name}")
+        return PartialError("; ".join(parts), hint="; ".join(filter(None, hints)))
+
+    def _remedy(self) -> str:
+        """Where to look for the cause; empty if each node that lacks it has a remedy of its own.
+        That of a silent node is a guess: behind a firewall that drops UDP it seems dead, too."""
+        explained = sum(
+            machine.has_files or (bool(machine.remedy) and machine.node.cause not in SILENT)
+            for machine in self._nodes.missing
+        )
+        if self._nodes.done + explained >= self._nodes.total:
+            return ""
+        return "run 'strew doctor' on the machines that lack it"
+
+    def _warn_of_missing(self) -> None:
+        lacking = [machine for machine in self._nodes.missing if not machine.has_files]
+        failed = [machine for machine in self._nodes.missing if machine.has_files]
+        waiting.tell_of(lacking, self._out.warn, "do not have it", one=" does not have it")
+        waiting.tell_of(failed, self._out.warn, "failed")
+
+
+# --- reports -------------------------------------------------------------------------------------
+
+
+async def _swarm_report(client: NodeClient, artifact: ArtifactId, name: Name) -> SwarmReport:
+    """The report of the swarm, in which `follows` refers to this name. If the artifact has several
+    names, the tracker's report includes followers of the others."""
+    report = await client.swarm(artifact)
+    if report.references in ((), (str(name),)):
+        return report
+    followers = {node.id for node in await client.nodes() if follows(node.follows, str(name))}
+    nodes = (msgspec.structs.replace(node, follows=node.id in followers) for node in report.nodes)
+    return msgspec.structs.replace(report, nodes=tuple(nodes))
+
+
+async def _replaced(
+    client: NodeClient, artifact: ArtifactId, name: Name, report: SwarmReport
+) -> str:
+    """What happened to the name if it no longer means the artifact; empty if it does."""
+    if str(name) in report.references:
+        return ""
+    try:
+        present = await client.resolve(name)
+    except NotFoundError:
+        return "was withdrawn"
+    if present.artifact == artifact:
+        return ""
+    return f"was replaced by another push: nodes download {present.artifact} instead"
+
+
+def _seems_over(summary: SwarmSummary) -> bool:
+    return summary.following_done + summary.following_failed >= summary.following
+
+
+async def _follow_events(
+    client: NodeClient, artifact: ArtifactId, seems_over: asyncio.Event
+) -> None:
+    """Set the event when the tracker reports that all nodes seem to be done. Reconnects if the
+    tracker restarts; ends at once if the process sends no events."""
+    while True:
+        with suppress(UnavailableError, ProtocolError):
+            async with aclosing(client.events(kinds=("swarm",), artifact=artifact)) as events:
+                async for event in events:
+                    if event.kind != "swarm":
+                        continue
+                    summary = msgspec.json.decode(event.data, type=SwarmSummary)
+                    if summary.artifact == artifact and _seems_over(summary):
+                        seems_over.set()
+        await asyncio.sleep(POLL_S)
+
+
+# --- output --------------------------------------------------------------------------------------
+
+
+def _progress_of(nodes: ExpectedNodes, report: SwarmReport) -> TransferState:
+    size_bytes, chunk_count = report.summary.size_bytes, report.summary.chunk_count
+    whole = nodes.total * chunk_count
+    have = nodes.done * chunk_count + sum(one.node.have_chunks for one in nodes.missing)
+    total_bytes = nodes.total * size_bytes
+    done_bytes = int(total_bytes * have / whole) if whole else total_bytes
+    return TransferState(
+        done_bytes, total_bytes, note=f"{nodes.done} of {nodes.total} nodes", stage="spreading"
+    )
+
+
+def _mean_received(nodes: list[SwarmNode]) -> _Received | None:
+    """None if no node has reported counts, which gossip does not carry."""
+    takers = [node for node in nodes if node.received_bytes and not node.origin]
+    if not takers:
+        return None
+    return _Received(
+        sum(node.received_bytes for node in takers) // len(takers),
+        sum(node.received_saved_bytes for node in takers) // len(takers),
+    )
+
+
+def _traffic(received: _Received | None, size_bytes: int, sent_ratio: float) -> str:
+    """The end of the summary: what travelled to a machine, if that was less than the artifact, and
+    what the origin sent."""
+    sent = f"; the origin sent {sent_ratio:.2f} times its size"
+    if received is None or received.fetched_bytes - received.saved_bytes >= size_bytes:
+        return sent
+    each = travelled(*received, reused_bytes=size_bytes - received.fetched_bytes)
+    return f"; each received {each}{sent}{' before packing' if received.saved_bytes else ''}"
+
+
+def _summary(nodes: ExpectedNodes, done_s: list[float]) -> str:
+    times = ""
+    if done_s:
+        times = (
+            f"; the last after {format_duration(done_s[-1])}, "
+            f"half of them after {format_duration(median(done_s))}"
+        )
+    return f"{nodes.done} of {nodes.total} nodes have it{times}"
+
+
+def _missing_facts(missing: ExpectedNode) -> dict[str, str]:
+    node = missing.node
+    return {
+        "node": node.id,
+        "address": address_of(node),
+        "name": node.name,
+        "state": node.state,
+        "cause": node.cause,
+        "why": missing.why,
+        "remedy": missing.remedy,
+    }

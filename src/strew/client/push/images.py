@@ -1,0 +1,119 @@
+"""The names under which container images are published (strew.protocol.prefetches)."""
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport
+from strew.client.naming import own_signatory, withdraw
+from strew.client.output.listener import Listener
+from strew.client.release.waves import WaveRule
+from strew.content.image import Image
+from strew.content.pattern import any_matches
+from strew.content.reference import Name
+from strew.discovery.announce.patterns import follows, name_of
+from strew.errors import DeniedError, NotFoundError, UsageError
+from strew.protocol.prefetches import (
+    PREFIX,
+    TAG_KEPT_S,
+    TAGS_KEPT,
+    Group,
+    is_image_name,
+    is_mirror_pattern,
+    is_too_old,
+)
+from strew.protocol.publication import Publication
+from strew.protocol.zones import canonical
+from strew.settings.settings import Settings
+
+WITHDRAWN_MAX = 16
+"""Old images that one push withdraws; the next one goes on."""
+
+
+class ImageName(NamedTuple):
+    """The name under which an image is pushed."""
+
+    name: Name
+    to_count: int
+    """How many mirrors fetch it, if a tracker of an earlier build would overlook some; else 0."""
+
+
+async def name_for(
+    client: NodeClient,
+    image: Image,
+    zone: str,
+    wave: WaveRule | None,
+    second_name: Name | None,
+    out: Listener,
+) -> ImageName:
+    """The name that is meant for the mirrors of a zone and a wave. Warns if there are none: they
+    may join later. A share is one of those that are there now. Raises UsageError if it
+    means no machine."""
+    name, nodes = Group(zone, wave.label if wave else "").name_for(image), await client.nodes()
+    mirrors = [node for node in nodes if follows(node.follows, str(name))]
+    where = f" in the zone {zone}" if zone else ""
+    where += f" with the label wave={wave.label}" if wave and wave.label else ""
+    nobody = f"no node{where} runs with --mirror oci"
+    if wave is not None and wave.share is not None and not wave.is_all:
+        if not (mirrors and wave.share.value):
+            raise UsageError(f"--wave {wave.text} means no machine", hint="" if mirrors else nobody)
+        name = Group(zone, wave.select(mirrors)[0].partition(".")[2]).name_for(image)
+    if missed := _missed_mirrors(nodes, zone, image):
+        out.warn(
+            f"mirrors of an earlier build know only their exact zone, so {missed} in {zone} will "
+            "not fetch the image: upgrade them, or push to their zones too"
+        )
+    elif not mirrors:
+        out.warn(f"{nobody}; those that join later fetch the image")
+    if count := _old_followers(nodes, [str(each) for each in (name, second_name) if each]):
+        out.warn(
+            f"nodes of release 0.1.0 install a small file {PREFIX}.* for this image, and run their "
+            f"hook ({count} may do so): upgrade them, or let them follow fewer names"
+        )
+    meant = [node for node in mirrors if follows(node.follows, str(name))]
+    has_levels = zone and any(canonical(node.zone) != zone for node in meant)
+    return ImageName(name, len(meant) if has_levels else 0)
+
+
+def _missed_mirrors(nodes: Iterable[NodeReport], zone: str, image: Image) -> int:
+    """How many mirrors are in a zone, but do not take an image that is pushed to it."""
+    name = str(Group(zone).name_for(image))
+    return sum(
+        any(map(is_mirror_pattern, node.follows)) and not follows(node.follows, name)
+        for node in nodes
+        if f"{canonical(node.zone)}/".startswith(f"{zone}/")
+    )
+
+
+def _old_followers(nodes: Iterable[NodeReport], references: Sequence[str]) -> int:
+    """How many nodes may be of release 0.1.0, and take one of these names for that of a file."""
+    return sum(
+        any(any_matches(node.follows, reference) for reference in references)
+        for node in nodes
+        if node.machine is None and node.manifest_format == 1
+    )
+
+
+def outdated(names: Iterable[Publication], pushed: Publication) -> list[Publication]:
+    """The names that a push makes obsolete: older tags of its repository for the same machines, and
+    all images that machines no longer fetch. `names` come lowest version first."""
+    nameless = [record for record in names if not record.name]
+    images = [record for record in nameless if is_image_name(record.reference)]
+    repository, now_s = name_of(pushed.reference), pushed.published_s
+    tags = [record for record in images if name_of(record.reference) == repository]
+    old = [record for record in tags[:-TAGS_KEPT] if now_s - record.published_s >= TAG_KEPT_S]
+    old += (record for record in images if is_too_old(record.published_s, now_s))
+    artifacts = {record.artifact for record in old[:WITHDRAWN_MAX]}
+    return [record for record in nameless if record.artifact in artifacts]
+
+
+async def withdraw_outdated(
+    client: NodeClient, pushed: Publication, settings: Settings, out: Listener
+) -> None:
+    """Withdraw these, as far as the caller may."""
+    signatory = own_signatory(settings)
+    for record in outdated(await client.names(), pushed):
+        with suppress(NotFoundError, DeniedError):
+            await withdraw(client, record, settings, signatory)
+            out.note(f"withdrew the older {record.reference}")

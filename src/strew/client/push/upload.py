@@ -1,0 +1,311 @@
+"""Uploads a file to its origin, the process that `strew push` connects to.
+
+A node and its store are imported when the upload begins: the help does not need them, nor does a
+name for a stored artifact."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import CheckReport, CheckRequest, ProbeRequest, TransferReport
+from strew.client.connection import listen_towards, warn_of_node_certificate
+from strew.client.fleet import waiting
+from strew.client.loading import without_collection
+from strew.client.machine.key_lookup import fleet_key
+from strew.client.output.listener import (
+    Listener,
+    TransferListener,
+    TransferState,
+    run_with_progress,
+)
+from strew.client.push.last_push import LastPush
+from strew.client.push.notice import UploadNotice
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.content.paths import display_name
+from strew.content.reference import Address, Name
+from strew.errors import (
+    DiskError,
+    InputChangedError,
+    IntegrityError,
+    NotFoundError,
+    ProtocolError,
+    StrewError,
+    UnavailableError,
+    UsageError,
+)
+from strew.limits.backoff import Backoff
+from strew.net.paths import is_own_address
+from strew.protocol.messages import Dial
+from strew.settings.settings import Settings
+from strew.store.ingest.scanning import PLAIN, KeptAttributes, pattern_warnings
+from strew.tasks import in_thread
+
+if TYPE_CHECKING:
+    from strew.agent.process import Process
+    from strew.security.trust.signing import Signatory
+    from strew.store.disk import DiskStore
+    from strew.store.ingest.known import KnownDigests
+
+PAUSES = Backoff(0.01, 0.1)
+"""Between two questions to the origin about its progress; short at first, for small files."""
+
+LAST_PAUSES = Backoff(0.005, 0.02)
+"""The same at the end of an upload: machines that have everything wait for the name."""
+
+VERIFYING = "the origin verifies its copy"
+
+_ERRORS: dict[str, type[StrewError]] = {
+    DiskError.code: DiskError,
+    IntegrityError.code: IntegrityError,
+    UnavailableError.code: UnavailableError,
+}
+
+
+class LocalInput(msgspec.Struct, frozen=True):
+    """A file or folder to publish. The store serves it from its original place."""
+
+    manifest: Manifest
+    store: DiskStore
+    last: LastPush | None = None
+
+
+class Uploaded(NamedTuple):
+    """The size of the chunks that an origin downloaded, and what packing saved of it."""
+
+    new_bytes: int = 0
+    saved_bytes: int = 0
+
+
+async def check(
+    client: NodeClient, name: Name, path: Path, size_bytes: int, signatory: Signatory | None
+) -> CheckReport:
+    """Ask whether a file or folder of that size may be pushed under that name, before any of it is
+    read. Raises DeniedError, DiskError or UnavailableError."""
+    keys = tuple(key.id for key in signatory.keys) if signatory is not None else ()
+    request = CheckRequest(size_bytes, display_name(path.name), keys)
+    try:
+        return await client.check(name, request)
+    except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
+        await client.node()
+        return CheckReport(free_bytes=0)
+
+
+@asynccontextmanager
+async def ingested(
+    path: Path,
+    folder: Path,
+    out: Listener,
+    kept: KeptAttributes = PLAIN,
+    known: KnownDigests | None = None,
+) -> AsyncIterator[LocalInput]:
+    """Cut and hash a file or folder, into a store in `folder`. Raises UsageError,
+    InputChangedError, NotFoundError or DiskError."""
+    with without_collection():
+        from strew.store.disk import DiskStore
+
+    store = DiskStore(folder)
+    progress = out.progress()
+    try:
+        manifest = await run_with_progress(
+            lambda step: store.ingest(path, on_progress=step, kept=kept, known=known),
+            progress,
+            path.name,
+            "reading",
+        )
+        store.unpin(manifest.id)  # only the origin pins the artifact
+        progress.close()
+        for note in store.notes(manifest.id):
+            out.note(note)
+        if kept.selection:
+            for warning in await in_thread(pattern_warnings, path, manifest.name, kept):
+                out.warn(warning)
+        if known is not None and known.failure:
+            out.warn(
+                f"cannot write {str(known.path)!r}: {known.failure}; the next copy reads all files"
+            )
+        elif known is not None and known.is_new:
+            out.note(
+                f"kept the digests of {manifest.name} in {known.path}; 'strew gc' deletes them"
+            )
+        yield LocalInput(manifest, store)
+    except InputChangedError:
+        if known is not None:
+            known.forget()
+        raise
+    finally:
+        progress.close()
+        await in_thread(store.close)
+
+
+async def upload(
+    settings: Settings, client: NodeClient, source: LocalInput, out: Listener, notice: UploadNotice
+) -> Uploaded:
+    """Let the origin download the chunks it lacks or has lost. `notice` is given if it is worth
+    it.
+
+    Raises UnavailableError if it cannot connect to this machine; DiskError if it has no space;
+    InputChangedError.
+    """
+    manifest = source.manifest
+    known = (await client.node()).swarms.get(manifest.id, {})
+    if known.get("complete") and known.get("state") != "fetching":
+        if not await is_intact_at(client, manifest.id, manifest.size_bytes, notice.name, out):
+            out.warn(
+                f"the copy of {manifest.name} at origin {client.address} is damaged: uploading the "
+                "damaged chunks again; check the disk there"
+            )
+        elif known.get("origin"):
+            return Uploaded()
+    await notice.before_sending(manifest.id)
+    with without_collection():
+        from strew.agent.process import open_process
+        from strew.agent.trust.trusting import trust_nobody
+
+    settings = msgspec.structs.replace(settings, listen=listen_towards(client.address), follow=())
+    key = fleet_key(settings, *settings.at)
+    progress = out.progress()
+    try:
+        async with open_process(
+            settings,
+            source.store,
+            key,
+            trackers=(client.address,),
+            announces=False,
+            trusting=trust_nobody(),
+        ) as agent:
+            warn_of_node_certificate(agent, out)
+            # if the origin is elsewhere, nodes of this machine download from this process
+            agent.port.exempts_own_machine = await _is_elsewhere(client.address, agent)
+            if source.last is not None:
+                source.last.attach(agent.packs)
+            first = await client.upload(manifest, agent.address[1], notice.name)
+            # the origin connects to this machine; if a firewall prevents it, use this connection
+            agent.driver.carry_out([Dial(*client.address)])
+            last = await _wait_for_origin(client, source, first, progress, agent, notice)
+            if source.last and source.last.given and agent.packs.lacks_base(manifest.id):
+                out.warn(f"--base {source.last.given!r} is not the origin's last version: no patch")
+            # the origin's transfer may have begun with a push that was interrupted
+            return Uploaded(
+                max(0, last.fetched_bytes - first.fetched_bytes),
+                max(0, last.saved_bytes - first.saved_bytes),
+            )
+    finally:
+        progress.close()
+
+
+async def is_intact_at(
+    client: NodeClient, artifact: ArtifactId, size_bytes: int, name: Name, out: Listener
+) -> bool:
+    """Have the origin verify its copy, and hold it until it has the name. It would notice damage
+    only when it sends a chunk, and by then the files of this push may be gone."""
+    try:
+        with contextlib.closing(out.progress()) as progress:
+            while (state := (await client.verify(artifact, name)).state) == "verifying":
+                row = TransferState(0, size_bytes, note=VERIFYING, stage="uploading")
+                progress.update(str(name), row)
+    except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
+        return True
+    return state == "intact"
+
+
+async def _is_elsewhere(origin: Address, agent: Process) -> bool:
+    """Whether an origin is on another machine. Without an upload limit that does not matter."""
+    if not agent.buckets.up.limited:
+        return False
+    try:
+        found = await asyncio.get_running_loop().getaddrinfo(*origin, type=socket.SOCK_STREAM)
+    except OSError:
+        return False
+    return not any(is_own_address(str(address[0])) for *_, address in found)
+
+
+async def _wait_for_origin(
+    client: NodeClient,
+    source: LocalInput,
+    report: TransferReport,
+    progress: TransferListener,
+    agent: Process,
+    notice: UploadNotice,
+) -> TransferReport:
+    """Poll until the transfer is done. Returns its last report.
+
+    Raises InputChangedError if the file was modified, as the origin can never complete it then.
+    """
+    manifest = source.manifest
+    now = asyncio.get_running_loop().time
+    timer = waiting.StallTimer(now())
+    reports = waiting.poll(lambda: client.transfer(manifest.id), _pauses, errors=())
+    while report.stage != "done":
+        if report.stage == "failed":
+            raise _refusal(client, report)
+        if not source.store.bitfield(manifest.id).complete:
+            raise InputChangedError(
+                f"{manifest.name!r} changed during the upload",
+                hint="publish it when no program writes to it",
+            )
+        if notice.is_due(manifest.size_bytes):
+            await notice.give(manifest)
+        timer.update(report.have_chunks, now(), is_busy=report.stage in ("reusing", "finishing"))
+        if timer.idle_s(now()) > waiting.UPLOAD_S:
+            raise await _stalled(client, report, agent.address[1])
+        done = report.have_chunks / manifest.chunk_count if manifest.chunk_count else 0.0
+        note = f"to the origin, {report.stage}" if report.stage != "fetching" else "to the origin"
+        row = TransferState(
+            int(done * manifest.size_bytes), manifest.size_bytes, note=note, stage="uploading"
+        )
+        progress.update(manifest.name, row)
+        report = await anext(reports)
+    whole = TransferState(
+        manifest.size_bytes, manifest.size_bytes, note="at the origin", stage="uploading"
+    )
+    progress.update(manifest.name, whole)
+    return report
+
+
+def _pauses(report: TransferReport) -> Backoff:
+    """Short ones when nearly all chunks are there, unless it is the disk that takes long."""
+    is_last = report.stage == "finishing" or report.have_chunks >= 0.98 * report.chunk_count > 0
+    return LAST_PAUSES if is_last and report.stage != "paused" else PAUSES
+
+
+def _refusal(client: NodeClient, report: TransferReport) -> StrewError:
+    kind = _ERRORS.get(report.code, UnavailableError)
+    return kind(f"origin {client.address}: {report.reason}", hint="see its log")
+
+
+async def _stalled(client: NodeClient, report: TransferReport, port: int) -> StrewError:
+    """The most specific error for an upload without progress."""
+    origin = f"origin {client.address}"
+    if report.stage == "paused":
+        return _refusal(client, report)
+    if report.neighbours:
+        return UnavailableError(
+            f"{origin} received nothing for {waiting.UPLOAD_S:.0f} s", hint="try again"
+        )
+    with contextlib.suppress(StrewError):
+        probe = await client.probe(ProbeRequest(port))
+        if probe.tcp:
+            return UnavailableError(
+                f"{origin} can connect to this machine, but downloads nothing from it",
+                hint="if an earlier push of the same files was interrupted, an older version of "
+                "strew may still wait for it: restart it there",
+            )
+        return UnavailableError(
+            f"{origin} cannot connect to port {port} of this machine ({probe.reason}), and "
+            "this machine can reach it by HTTP only",
+            hint="check for a proxy or firewall in between; 'strew doctor' tests the connection",
+        )
+    return UnavailableError(
+        f"{origin} and this machine cannot connect to each other",
+        hint="check that its port accepts connections other than HTTP from this machine",
+    )

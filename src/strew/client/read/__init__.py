@@ -1,0 +1,1 @@
+"""`strew.open`: reads parts of an artifact without downloading it."""

@@ -1,0 +1,319 @@
+"""Makes a version that is already on the machines the active one, wave by wave."""
+
+import asyncio
+from dataclasses import dataclass
+from functools import partial
+from itertools import zip_longest
+from typing import Any
+
+from msgspec.structs import replace
+
+from strew import clocks
+from strew.api.client.client import NodeClient
+from strew.client.connection import Deadline, Reached, connected
+from strew.client.fleet import waiting
+from strew.client.fleet.away import away_from, away_text, finish
+from strew.client.output.listener import Listener
+from strew.client.output.text import counted
+from strew.client.release.pointers import in_force
+from strew.client.release.readiness import Readiness, Wave
+from strew.client.release.rollback import roll_back
+from strew.client.release.rollout import Rollout, require_staging
+from strew.client.release.wave_progress import WaveProgress, hook_results, releases_of
+from strew.client.release.waves import Share, WaveRule, is_in_wave
+from strew.content.digest import ArtifactId
+from strew.content.reference import Name
+from strew.errors import NotFoundError, PartialError, UsageError
+from strew.protocol.history import History
+from strew.protocol.publication import Publication, named_s
+from strew.protocol.releases import CURRENT, is_pointer
+from strew.settings.quantity import format_duration
+from strew.settings.settings import Settings
+
+STAGED_WITHIN_S = 60.0
+"""Machines that lack a version for longer after it was published do not fetch it by themselves.
+Lower: a version that is just being staged is published again."""
+
+REFETCH_PAUSE_S = 0.5
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Activate:
+    """The flags of `strew activate`. Raises UsageError if `name` is a pointer."""
+
+    name: Name
+    quorum: Share
+    max_failed: Share
+    waves: list[WaveRule]
+    pause_s: float
+    fail_if_away: bool
+    rollback_on_failure: bool = False
+
+    def __post_init__(self) -> None:
+        if is_pointer(str(self.name)):
+            raise UsageError(
+                f"{self.name} is not a version: it points to the active one",
+                hint="name the version: strew activate NAME:TAG",
+            )
+
+
+async def run_activate(
+    request: Activate, settings: Settings, out: Listener, limit: Deadline
+) -> int:
+    """Activate, wait until each machine has done so, and give `out` the result. Returns the exit
+    code. Raises PartialError if the rollout cannot begin, or stops."""
+    async with connected(settings) as process:
+        published = await _published(process, request.name)
+        return await _Waves(request, published, process, settings, out, limit).run()
+
+
+async def _published(process: NodeClient, name: Name) -> Publication:
+    """The record of a version. Raises NotFoundError if there is none."""
+    try:
+        return await process.resolve(name)
+    except NotFoundError as unknown:
+        raise NotFoundError(
+            unknown.message, hint="if it was deleted, push it again; 'strew ls' lists all versions"
+        ) from None
+
+
+class _Waves:
+    """Takes one version through its waves."""
+
+    def __init__(
+        self,
+        request: Activate,
+        published: Publication,
+        process: NodeClient,
+        settings: Settings,
+        out: Listener,
+        limit: Deadline,
+    ) -> None:
+        self._request = request
+        self._name = request.name
+        self._published = published
+        self._artifact = ArtifactId(published.artifact)
+        self._process = process
+        self._settings = settings
+        self._out = out
+        self._limit = limit
+        self._rollout = Rollout(process, settings, request.name.name, self._artifact)
+
+    async def run(self) -> int:
+        """See `run_activate`."""
+        request, name, out = self._request, self._name, self._out
+        readiness = await self._until_ready()
+        waves = readiness.waves(request.waves)
+        facts: dict[str, Any] = {"reference": str(name), "artifact": self._artifact}
+        reports: list[dict[str, Any]] = []
+        present = readiness
+        for wave, following in zip_longest(waves, waves[1:]):
+            progress, present = await self._activate(wave, following, readiness, present)
+            reports.append({"wave": wave.rule.text, "tag": wave.tag, **progress.facts()})
+            out.event("wave", **facts, **reports[-1])
+            waiting.tell_of(progress.failed, out.warn, "failed")
+            if progress.has_failed:
+                self._rollout.warn_of_unknown(out)
+                facts |= {"waves": reports, "complete": False}
+                raise await self._stop(wave, progress, len(readiness.nodes), facts)
+        await self._rollout.save_result(out)
+        self._rollout.warn_of_unknown(out)
+        self._note_left_behind(present, waves)
+        known = {node.id for node in readiness.nodes}
+        away = await away_from(self._process, f"{name.name}:{CURRENT}", known)
+        facts |= {"waves": reports, "complete": waves[-1].tag == CURRENT}
+        return finish(out, facts, away, str(name), fails_if_away=request.fail_if_away)
+
+    def _note_left_behind(self, present: Readiness, waves: list[Wave]) -> None:
+        """Say how many machines the waves have not reached."""
+        name = self._name
+        left = sum(
+            not any(is_in_wave(node, wave.tag) for wave in waves)
+            and all(release.artifact != self._artifact for release in releases_of(node, name.name))
+            for node in present.nodes
+        )
+        if left:
+            self._out.note(
+                f"{name} has not reached {counted(left, 'other machine')}; 'strew activate {name}' "
+                "activates it on all"
+            )
+
+    # --- before the first wave -------------------------------------------------------------------
+
+    async def _readiness(self) -> Readiness:
+        report = await self._rollout.swarm(self._out)
+        return Readiness(await self._rollout.machines(), report)
+
+    def _refusal(self, readiness: Readiness) -> PartialError | None:
+        return readiness.refusal(str(self._name), self._request.quorum, self._request.waves)
+
+    async def _until_ready(self) -> Readiness:
+        """Find out which machines have the version. Raises PartialError if too few have it."""
+        readiness, published, now_s = await self._readiness(), self._published, clocks.unix_s()
+        if not all(wave.is_all for wave in self._request.waves):
+            # a machine that installs at once would take part in the first wave
+            await require_staging(self._process, Name(self._name.name, CURRENT))
+        await self._require_labels(readiness)
+        is_old = now_s - named_s(published.published_s, published.version, now_s) > STAGED_WITHIN_S
+        if readiness.lacking and self._refusal(readiness) and (readiness.has_deleted or is_old):
+            readiness = await self._download(readiness)
+        if (refusal := self._refusal(readiness)) is not None:
+            raise refusal
+        if readiness.lacking:
+            self._out.warn(
+                f"these machines do not have {self._name} yet, and activate it when they do: "
+                f"{waiting.listed(readiness.lacking)}"
+            )
+        return readiness
+
+    async def _require_labels(self, readiness: Readiness) -> None:
+        """Raises UsageError if no running machine has the label of a wave. It names the machines
+        that are away, whose labels are not known."""
+        current = f"{self._name.name}:{CURRENT}"
+        for rule in (rule for rule in self._request.waves if rule.label):
+            try:
+                rule.select(readiness.nodes)
+            except UsageError as error:
+                if not (away := await away_from(self._process, current)):
+                    raise
+                raise UsageError(
+                    f"{error.message}; {away_text(away, current)}",
+                    hint=f"start the machines of this wave again, or {error.hint}",
+                ) from None
+
+    async def _download(self, readiness: Readiness) -> Readiness:
+        """Wait until enough machines have the version, or none makes progress. Machines that
+        deleted it because newer ones are kept download it when it is published again."""
+        name, now = self._name, asyncio.get_running_loop().time
+        lacking = f"{len(readiness.lacking)} of {readiness.total} machines"
+        if len(readiness.downloading) < len(readiness.lacking):
+            self._out.note(f"{lacking} download {name} again")
+            await self._rollout.publish(name.tag)
+        else:
+            self._out.note(f"waiting for {lacking} that still download {name}")
+        self._limit.reached = lambda: Reached(
+            f"{len(readiness.lacking)} of {readiness.total} machines do not have {name}",
+            f"not done: {waiting.listed(readiness.lacking)}",
+        )
+        timer = waiting.StallTimer(now())
+        while readiness.lacking and self._refusal(readiness):
+            chunks = [(node.id, node.have_chunks) for node in readiness.downloading]
+            timer.update((chunks, len(readiness.lacking)), now())
+            if timer.idle_s(now()) >= (waiting.STALLED_S if chunks else waiting.REFETCH_S):
+                break
+            await asyncio.sleep(REFETCH_PAUSE_S)
+            readiness = await self._readiness()
+        return readiness
+
+    # --- one wave --------------------------------------------------------------------------------
+
+    async def _activate(
+        self, wave: Wave, following: Wave | None, planned: Readiness, present: Readiness
+    ) -> tuple[WaveProgress, Readiness]:
+        """Activate the version on a wave. Before a `following` one, pause and look at it again. The
+        waves were `planned` earlier than the `present` state; returns the state for the next."""
+        request, rollout = self._request, self._rollout
+        is_only = len(request.waves) == 1
+        awaited, tolerance = planned.demands(
+            wave, present.holders, request.quorum, request.max_failed
+        )
+        members = [node for node in present.nodes if is_in_wave(node, wave.tag)]
+        failed, done = hook_results(members, self._name.name, self._artifact)
+        before = await rollout.history()
+        record = await self._record(wave.tag, before, again=failed > 0)
+        await rollout.save_activation(replace(before, trial=True), self._out)
+        self._limit.reached = partial(rollout.reached, "" if is_only else wave.rule.text)
+        progress = await rollout.wait(record, awaited, tolerance, tag=wave.tag, out=self._out)
+        if not progress.has_failed:
+            self._out.line(_summary(self._name, wave, progress, is_only=is_only))
+            if following is None:
+                return progress, present
+            was_done = not rollout.has_published(record) and done >= progress.done
+            if was_done and in_force(await rollout.pointers(), following.tag, self._artifact):
+                has_paused = False  # an earlier run has gone on to the next wave
+            else:
+                has_paused = await self._pause(wave, record, before if was_done else History())
+            present = await self._readiness()
+            if has_paused and not await self._is_overtaken(wave):
+                progress = await rollout.wait(
+                    record, awaited, tolerance, tag=wave.tag, out=self._out
+                )
+        progress.overtaken |= await self._is_overtaken(wave)
+        return progress, present
+
+    async def _record(self, tag: str, history: History, *, again: bool) -> Publication:
+        """The record that activates the version on a wave: that of an earlier run if it still
+        counts, else a new one. With `again` it is always new, so that failed hooks run again."""
+        rollout = self._rollout
+        known = await rollout.pointers()
+        record = in_force(known, tag, self._artifact)
+        if record is not None and record is known.get(CURRENT):
+            await rollout.withdraw_waves(known)  # an earlier run may have ended before this
+            return await rollout.publish(CURRENT) if again else record
+        if tag == CURRENT:
+            return await rollout.make_current(known, self._out, history)
+        return record if record is not None and not again else await rollout.publish(tag)
+
+    async def _is_overtaken(self, wave: Wave) -> bool:
+        """Whether somebody has rolled the wave back, or has activated another version."""
+        return in_force(await self._rollout.pointers(), wave.tag, self._artifact) is None
+
+    async def _pause(self, wave: Wave, record: Publication, history: History) -> bool:
+        """Wait after a wave has succeeded, and return whether there was a pause. Its beginning is
+        saved as the time of the activation, which is then later than the wave's `record`. A pause
+        that has begun by `history` continues by the wall clock."""
+        left_s, now_s = self._request.pause_s, clocks.unix_s()
+        last = history.activations[-1] if history.activations else None
+        if last and last.is_of(self._artifact) and last.activated_s > record.published_s:
+            left_s -= max(0.0, now_s - last.activated_s)
+        elif left_s > 0:
+            began_s = int(max(now_s, record.published_s)) + 1
+            await self._rollout.save_wave_success(began_s, self._out)
+        if left_s <= 0:
+            return False
+        text = wave.rule.text
+        self._out.event("pause", wave=text, seconds=round(left_s, 1))
+        self._out.note(f"wave {text} is done; the next one follows in {format_duration(left_s)}")
+        await asyncio.sleep(left_s)
+        return True
+
+    async def _stop(
+        self, wave: Wave, progress: WaveProgress, total: int, facts: dict[str, Any]
+    ) -> PartialError:
+        """End a rollout to `total` machines that has failed: roll it back on request, and give the
+        result. Returns the error. The activation of somebody else is never rolled back."""
+        name, out = self._name, self._out
+        error = progress.error(str(name))
+        if progress.overtaken:
+            out.result(**facts)
+            return error
+        message, hint = error.message, "correct the version or the machines, and activate again"
+        if wave.tag != CURRENT:
+            message = f"stopped at wave {wave.rule.text}: {message}"
+            if (others := total - progress.total) > 0:
+                message += f"; it has not reached {counted(others, 'other machine')}"
+        if not self._request.rollback_on_failure:
+            await self._rollout.save_result(out)
+            hint += f", or undo it: strew rollback {name.name}"
+        else:
+            out.note(f"{name} has failed: rolling back")
+            try:
+                back = await roll_back(
+                    self._process, self._settings, name.name, out, self._limit, failed=progress
+                )
+            except NotFoundError as refusal:
+                await self._rollout.save_result(out)
+                message += f"; not rolled back: {refusal.message}"
+            else:
+                message += f"; rolled back: {back.summary}"
+                facts = facts | {"rollback": back.facts()}
+        out.result(**facts)
+        return PartialError(message, hint=hint)
+
+
+def _summary(name: Name, wave: Wave, progress: WaveProgress, *, is_only: bool) -> str:
+    if not wave.members and not progress.total:
+        return f"{name} is the current version; no machine follows it with --layout releases"
+    where = "" if is_only else f"wave {wave.rule.text}: "
+    total = max(progress.total, len(wave.members))
+    return f"{where}{name} is active on {progress.done} of {total} machines"

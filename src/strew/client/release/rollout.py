@@ -1,0 +1,337 @@
+"""Publishes the names that activate a version, and waits for the reports of the machines.
+
+Everything is said by published names (strew.protocol.releases), so a rollout can be continued by
+the same command, from any machine. The decisions are in `pointers`, `readiness` and
+`wave_progress`.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Collection, Iterable
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from strew.api.client.client import NodeClient
+from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
+from strew.client.connection import Reached
+from strew.client.fleet import waiting
+from strew.client.fleet.addresses import label_of
+from strew.client.naming import keep_published, own_signatory, publish, withdraw
+from strew.client.output.listener import Listener
+from strew.client.output.text import first_few
+from strew.client.release.history import read_history, save_history, save_result, version_text
+from strew.client.release.pointers import Pointers, pointers_in, waves_in
+from strew.client.release.wave_progress import WAIT_FOR_ALL, Tolerance, WaveProgress
+from strew.client.release.waves import keeps_versions
+from strew.content.digest import ArtifactId
+from strew.content.reference import Address, Name
+from strew.discovery.announce.patterns import follows
+from strew.errors import ConfigurationError, DeniedError, NotFoundError, UnavailableError
+from strew.limits.backoff import Backoff
+from strew.protocol.history import Activation, History
+from strew.protocol.messages import PeerId
+from strew.protocol.publication import Publication
+from strew.protocol.releases import CURRENT, PREVIOUS, is_pointer
+from strew.settings.quantity import format_duration
+from strew.settings.settings import Settings
+
+POLL_FIRST_S: Final = 0.01
+POLL_S: Final = 0.25
+POLL_S_PER_NODE: Final = 0.002
+"""Interval between two reports of the machines: 500 bytes for each."""
+
+UNKNOWN_LAYOUT: Final = "an older strew, or the machine cannot be asked"
+"""Why a machine's layout is unknown. One that only gossip knows is asked directly, which NAT
+prevents."""
+
+
+class Rollout:
+    """Publishes the names that activate one version of a NAME, and waits for the machines."""
+
+    def __init__(
+        self, client: NodeClient, settings: Settings, name: str, artifact: ArtifactId
+    ) -> None:
+        self.client = client
+        self._settings = settings
+        self._signatory = own_signatory(settings)
+        self._name = name
+        self._artifact = artifact
+        self._named: dict[str, tuple[Publication, Address]] = {}
+        """What was published here by tag, and at which tracker."""
+        self._progress: WaveProgress | None = None
+        """That of the last wait."""
+        self._unknown: list[NodeReport] = []
+        """The followers whose layout was unknown at the last call of `machines`."""
+
+    # --- names -----------------------------------------------------------------------------------
+
+    async def pointers(self) -> Pointers:
+        """The names that say what is active. Raises UnavailableError if the tracker stays away."""
+
+        async def ask() -> Pointers:
+            names, address = await self.client.names(), self.client.address
+            if any(address != known_at for _, known_at in self._named.values()):
+                await self._keep_names()
+                names = await self.client.names()
+            return pointers_in(names, self._name)
+
+        return await waiting.retrying(ask, waiting.FAILOVER)
+
+    async def publish(self, tag: str, artifact: ArtifactId | None = None) -> Publication:
+        """Publish NAME:TAG for this version, or for another artifact."""
+        artifact = artifact or self._artifact
+        record: Publication | None = None
+        if self._signatory is None:
+            with contextlib.suppress(UnavailableError):  # it may lack the manifest
+                record = await self.client.publish(Name(self._name, tag), artifact)
+        if record is None:
+            name, raw = Name(self._name, tag), await self.client.manifest(artifact)
+            record = (await publish(self.client, name, artifact, raw, self._signatory)).publication
+        self._named[tag] = record, self.client.address
+        return record
+
+    def has_published(self, record: Publication) -> bool:
+        """Whether a record is from this run."""
+        return any(record == own for own, _ in self._named.values())
+
+    async def _keep_names(self) -> None:
+        """Have another tracker know what was published at one that died."""
+        for tag, (record, address) in self._named.items():
+            if address != self.client.address:
+                raw = await self.client.manifest(ArtifactId(record.artifact))
+                await keep_published(self.client, record, raw)
+                self._named[tag] = record, self.client.address
+
+    async def history(self) -> History:
+        """The history as it is now. Raises UnavailableError if the tracker stays away."""
+        return (await waiting.retrying(lambda: read_history(self.client, self._name)))[0]
+
+    async def save_activation(self, before: History, out: Listener) -> None:
+        """Save the history as it was `before` the version was activated, with that activation.
+
+        It is not saved first: the record has released nodes apply `keep`, and between `previous`
+        and `current` they would delete the version that is being activated."""
+
+        def change(now: History) -> History:
+            last = now.activations[-1] if now.activations else None
+            if last is None or not last.is_of(self._artifact):
+                return now  # another command has overtaken this one
+            return before.activating(self._artifact, last.activated_s, partial=last.partial)
+
+        await save_history(self.client, self._name, change, self._signatory, out)
+
+    async def save_wave_success(self, at_s: int, out: Listener) -> None:
+        """Date the partial activation to the success of its last wave. If that cannot be saved, a
+        continued rollout pauses for the whole time."""
+
+        def change(now: History) -> History:
+            last = now.activations[-1] if now.activations else None
+            if last is None or not (last.partial and last.is_of(self._artifact)):
+                return now
+            dated = replace(last, activated_s=at_s)
+            return replace(now, activations=(*now.activations[:-1], dated))
+
+        with contextlib.suppress(UnavailableError):
+            await save_history(self.client, self._name, change, self._signatory, out)
+
+    async def save_result(self, out: Listener) -> None:
+        """As strew.client.release.history.save_result."""
+        await save_result(self.client, self._name, self._signatory, out)
+
+    async def make_current(
+        self, known: Pointers, out: Listener, history: History | None = None
+    ) -> Publication:
+        """Activate the version on all machines. `known` are the pointers until now, and `history`
+        is the history, if the caller has read it."""
+        if history is None:
+            history = await self.history()
+        # first: machines with one version of each file install what is published last
+        await self._point_back(known, history.activating(self._artifact, 0).way_back(), out)
+        named = await self.publish(CURRENT)
+        await self.withdraw_waves(known)
+        return named
+
+    async def _point_back(self, known: Pointers, way: Activation | None, out: Listener) -> None:
+        """Have `previous` name the version to which a rollback leads. That keeps its files on all
+        machines, also without a tag, and it is all that released versions know of the history."""
+        before = known.get(PREVIOUS)
+        if way is not None:
+            if before is not None and way.is_of(before.artifact):
+                return
+            try:
+                await self.publish(PREVIOUS, ArtifactId(way.artifact))
+                return
+            except (NotFoundError, UnavailableError) as error:
+                version = version_text(self._name, way)
+                out.warn(f"a rollback to {version} may fail: {error.message}")
+        if before is not None:
+            with contextlib.suppress(NotFoundError):
+                await withdraw(self.client, before, self._settings, self._signatory)
+
+    async def withdraw_waves(self, known: Pointers) -> None:
+        """Withdraw the names of waves: what is current counts on all machines then. The oldest
+        goes first, or its version would become active again for a moment."""
+        for record in sorted(waves_in(known), key=lambda record: record.version):
+            self._named.pop(record.reference.rpartition(":")[2], None)
+            with contextlib.suppress(NotFoundError):
+                await withdraw(self.client, record, self._settings, self._signatory)
+
+    # --- machines --------------------------------------------------------------------------------
+
+    async def machines(self) -> list[NodeReport]:
+        """All machines that activate versions of this NAME, and report it."""
+        nodes = await waiting.retrying(lambda: self.client.nodes(deployments=True))
+        nodes = [node for node in nodes if follows(node.follows, f"{self._name}:{CURRENT}")]
+        self._unknown = [node for node in nodes if node.deployment is None]
+        return [node for node in nodes if node.deployment is not None]
+
+    def warn_of_unknown(self, out: Listener) -> None:
+        """Name the followers that `machines` has left out the last time."""
+        if self._unknown:
+            out.warn(
+                f"not waited for: {waiting.listed(self._unknown)} ({UNKNOWN_LAYOUT}; "
+                "check there what is active)"
+            )
+
+    async def swarm(self, out: Listener) -> SwarmReport:
+        """Which machines have the version. A tracker that has just started knows only some of
+        them, so this waits for the others to reconnect."""
+        reports = waiting.poll(self._swarm, lambda last: _pauses(last.nodes), waiting.FAILOVER)
+        report = await anext(reports)
+        if report.returning_s:
+            out.note(returning_note(report))
+        while report.returning_s:
+            report = await anext(reports)
+        return report
+
+    async def wait(
+        self,
+        record: Publication,
+        nodes: Iterable[NodeReport],
+        tolerance: Tolerance = WAIT_FOR_ALL,
+        *,
+        tag: str = CURRENT,
+        withdrawn: int = 0,
+        given_up: Collection[PeerId] = (),
+        out: Listener | None = None,
+    ) -> WaveProgress:
+        """Wait until an activation is over; WaveProgress explains the arguments. If that takes
+        long, `out` is told once for whom. Raises UnavailableError if the tracker stays away."""
+        now = asyncio.get_running_loop().time
+        began_s = now()
+        progress = WaveProgress(
+            record, nodes, began_s, tolerance, tag=tag, withdrawn=withdrawn, given_up=given_up
+        )
+        self._progress = progress
+        async for reports in waiting.poll(self._reports, _pauses, waiting.FAILOVER):
+            is_slow = now() - began_s >= waiting.QUIET_S and any(node.fetching for node in reports)
+            progress.update(reports, await self._downloads() if is_slow else (), now())
+            if progress.given_up and progress.is_over and await self._is_returning():
+                progress.restart_timeouts(now())
+            elif progress.is_over:
+                break
+            elif out is not None and now() - began_s >= waiting.QUIET_S:
+                awaited = waiting.listed(machine.node for machine in progress.awaited)
+                out.note(f"waiting for the activation on {awaited}")
+                out = None
+        return progress
+
+    def reached(self, wave: str = "") -> Reached:
+        """How far the last wait has come, which was for this `wave` if there are several."""
+        progress = self._progress
+        if progress is None:
+            return Reached()
+        start, where = ("the rollout is unfinished: ", f" of wave {wave}") if wave else ("", "")
+        missing = waiting.listed(machine.node for machine in progress.missing)
+        return Reached(
+            f"{start}{progress.done} of {progress.total} machines{where} have activated it",
+            f"not done: {missing}" if missing else "",
+        )
+
+    async def _is_returning(self) -> bool:
+        report = await waiting.retrying(self._swarm, waiting.FAILOVER)
+        return report.returning_s > 0.0
+
+    async def _swarm(self) -> SwarmReport:
+        return await self.client.swarm(self._artifact)
+
+    async def _downloads(self) -> Collection[SwarmNode]:
+        with contextlib.suppress(*waiting.FAILOVER):  # the next report has them
+            return (await self._swarm()).nodes
+        return ()
+
+    async def _reports(self) -> list[NodeReport]:
+        reports = await self.client.nodes(deployments=True)
+        await self._keep_names()
+        return reports
+
+
+def _pauses(reports: Collection[object]) -> Backoff:
+    return Backoff(POLL_FIRST_S, max(POLL_S, POLL_S_PER_NODE * len(reports)))
+
+
+def returning_note(report: SwarmReport) -> str:
+    """Why a command waits after the start of a tracker."""
+    return (
+        f"the tracker has just started: waiting {format_duration(report.returning_s)} for its "
+        "machines to reconnect"
+    )
+
+
+class PushActivation(msgspec.Struct, frozen=True):
+    """The activation of a version that was pushed without --stage. `nodes` were running then."""
+
+    rollout: Rollout
+    record: Publication
+    nodes: Collection[NodeReport]
+
+    async def wait(self, holders: Collection[PeerId], out: Listener) -> WaveProgress:
+        """Wait until each machine that has downloaded the version has activated it, or failed."""
+        nodes = {node.id: node for node in (*self.nodes, *await self.rollout.machines())}
+        awaited = [node for node in nodes.values() if node.id in holders and keeps_versions(node)]
+        self.rollout.warn_of_unknown(out)
+        return await self.rollout.wait(self.record, awaited, out=out)
+
+
+async def activate_pushed(
+    client: NodeClient, settings: Settings, name: Name, artifact: ArtifactId, out: Listener
+) -> PushActivation | None:
+    """Activate a version that was just published, for machines that keep versions side by side.
+    None if there are none, and no earlier version was activated either: other machines install it
+    without that."""
+    if is_pointer(str(name)):
+        return None
+    rollout = Rollout(client, settings, name.name, artifact)
+    nodes = [node for node in await rollout.machines() if keeps_versions(node)]
+    if not nodes:
+        try:  # they may all be away, or about to reconnect
+            await client.resolve(Name(name.name, CURRENT))
+        except (NotFoundError, DeniedError):
+            return None
+    try:
+        record = await rollout.make_current(await rollout.pointers(), out)
+    except DeniedError as error:  # of a token or key that is limited to some names
+        out.warn(f"{name} is published, but not activated: {error}")
+        return None
+    return PushActivation(rollout, record, nodes)
+
+
+async def require_staging(client: NodeClient, name: Name) -> None:
+    """Raises ConfigurationError if a machine would install a version as soon as it is published."""
+    at_once = [
+        node
+        for node in await client.nodes(deployments=True)
+        if follows(node.follows, str(name)) and not keeps_versions(node)
+    ]
+    if not at_once:
+        return
+    labels = [label_of(n) + ("" if n.deployment else f" ({UNKNOWN_LAYOUT})") for n in at_once]
+    remedy = "start them with --layout releases"
+    if not all(node.deployment for node in at_once):
+        remedy = f"upgrade the older ones and {remedy}, name a tracker of the others with --at"
+    raise ConfigurationError(
+        f"these machines would install {name} at once: {first_few(labels, waiting.NAMED_MAX)}",
+        hint=f"{remedy}, or push without --stage",
+    )

@@ -1,0 +1,260 @@
+"""Shares a file, a folder or what is at an address: the first node of a ticket's fleet.
+
+The source is published at that node as `strew push` does it. A path is served from where it is.
+"""
+
+import asyncio
+import os
+import secrets
+import socket
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final, Never
+from urllib.parse import urlsplit
+
+from msgspec import structs
+
+from strew.agent.process import Process
+from strew.client.connection import Deadline
+from strew.client.get.get import Get, getting_patiently
+from strew.client.machine.data_folders import from_this_machine
+from strew.client.machine.temp_folder import temporary_folder
+from strew.client.output.listener import Listener
+from strew.client.push.known_digests import known_digests
+from strew.client.push.last_push import LastPush, last_push
+from strew.client.push.push import Push, is_path, run_push, spool_input
+from strew.client.push.upload import LocalInput, ingested
+from strew.client.remote_sources import is_address
+from strew.client.tickets.fleet import NAME, TicketFleet, all_interfaces, fleet_settings, hosts_of
+from strew.client.tickets.ticket import Ticket
+from strew.content.digest import ArtifactId
+from strew.content.manifest import Manifest
+from strew.content.paths import broken_name_rule
+from strew.content.reference import LOCALHOST, Address
+from strew.errors import InputChangedError, UsageError, quoted
+from strew.fleet_key import SECRET_BYTES, FleetKey
+from strew.net.listening import ALL_V4, ALL_V6
+from strew.protocol.prefetches import is_image_address
+from strew.security.access.confinement import Confinement
+from strew.security.vault import Vault
+from strew.settings.settings import Settings
+from strew.store.disk import DiskStore
+from strew.store.system.textfile import expanded
+from strew.tasks import in_thread
+
+ANY_PORT: Final = Address(ALL_V4, 0)
+
+LOOK_EVERY_S: Final = 0.5
+"""How often the sharer checks whether its node has found the files changed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Share:
+    """What to share, and how. Raises UsageError if the source cannot be shared."""
+
+    push: Push
+    """The source, and what is kept of its files."""
+    input_name: str | None = None
+    """The name that the file on standard input gets."""
+    listen: Address = ANY_PORT
+    encrypts: bool = True
+    remembers: bool = False
+    """Whether the digests of a path are kept, so that its unchanged files are not read again."""
+    reads_all: bool = True
+    """Whether they are read all the same."""
+
+    def __post_init__(self) -> None:
+        source = self.push.source
+        if not isinstance(source, str):
+            if self.input_name is None:
+                raise UsageError("standard input needs a name", hint="give --file-name NAME")
+            if rule := broken_name_rule(self.input_name):
+                raise UsageError(f"--file-name {quoted(self.input_name)}: {rule}")
+        elif not source:
+            raise UsageError("the source is empty", hint="name a file or a folder")
+        elif is_image_address(source):
+            raise UsageError(
+                "a container image is not a file",
+                hint="save it as one first, or use 'strew push' in a fleet with mirrors",
+            )
+
+
+@dataclass(frozen=True, slots=True)
+class Shared:
+    """An artifact that this process shares."""
+
+    ticket: Ticket
+    manifest: Manifest
+    process: Process
+    last: LastPush | None
+    """A caller that ends the context by cancelling it says here that it has succeeded."""
+
+    @property
+    def sent_bytes(self) -> int:
+        """The payload that this machine has sent."""
+        return self.process.swarms.traffic(self.manifest.id).get("sent_bytes", 0)
+
+    @property
+    def saved_bytes(self) -> int:
+        """The part of `sent_bytes` that packing kept off the links."""
+        return self.process.swarms.traffic(self.manifest.id).get("sent_saved_bytes", 0)
+
+    async def watch(self) -> Never:
+        """Run until cancelled. Raises InputChangedError once the files were modified, as no machine
+        could complete them any more."""
+        while self.process.store.bitfield(self.manifest.id).complete:
+            await asyncio.sleep(LOOK_EVERY_S)
+        raise InputChangedError(
+            f"{self.manifest.name!r} changed while it was shared",
+            hint="start again when no program writes to it",
+        )
+
+
+@asynccontextmanager
+async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[Shared]:
+    """Share the source while the context is open. Raises what `run_push` raises, and
+    UnavailableError if the port cannot be used."""
+    key, push = FleetKey(secrets.token_bytes(SECRET_BYTES)), replace(request.push, name=str(NAME))
+    source = push.source if isinstance(push.source, str) else ""
+    async with AsyncExitStack() as stack:
+        need_bytes = 0 if is_path(source) else None
+        folder = stack.enter_context(temporary_folder(own.data, need_bytes, own.keep_free))
+        listen = await _resolved(request.listen)
+        hosts = hosts_of(listen)
+        certified = tuple(dict.fromkeys((*hosts, LOCALHOST)))  # where tunnels begin
+        settings = await in_thread(
+            fleet_settings, own, key, folder, listen, certified, encrypts=request.encrypts
+        )
+        local: LocalInput | None = None
+        if is_address(source):
+            store = DiskStore(folder / "store", keep_free=own.keep_free)
+            stack.push_async_callback(in_thread, store.close)
+            settings = await _allowing(source, settings)
+        else:
+            path = await _local_path(request, own, folder, out)
+            known = None
+            if request.remembers and is_path(source):
+                known = await in_thread(known_digests, own, path, reads_all=request.reads_all)
+            local = await stack.enter_async_context(
+                ingested(path, folder / "store", out, push.kept, known=known)
+            )
+            store, push = local.store, Push(source=str(path), name=push.name, kept=push.kept)
+            store.pin(local.manifest.id)  # this process is the origin
+        vault = await in_thread(Vault, folder)
+        fleet = TicketFleet(key, settings, Confinement(str(NAME)))
+        process = await stack.enter_async_context(
+            _first_node(fleet, store, vault, reads_addresses=local is None)
+        )
+        last = None
+        if local is not None:
+            process.artifacts.hold(local.manifest.id)  # it has no name yet
+            keeping = last_push(own, f"/{local.manifest.name}", local, request.push, push.kept, out)
+            last = await stack.enter_async_context(keeping)
+            last.attach(process.packs)
+        artifact = fleet.confinement.artifact = await _publish(push, local, process, vault, out)
+        ticket = Ticket(key, artifact, hosts, process.address[1], request.encrypts)
+        yield Shared(ticket, await in_thread(store.manifest, artifact), process, last)
+
+
+async def _local_path(request: Share, own: Settings, folder: Path, out: Listener) -> Path:
+    """The source as a path. Standard input, and an artifact of the user's fleet, are saved in
+    `folder` first."""
+    source = request.push.source
+    if not isinstance(source, str):
+        path = folder / "input" / str(request.input_name)
+        await spool_input(source, path, request.push, own)
+        return path
+    if is_path(source):
+        return expanded(source)
+    fetch = Get(reference=source, output=f"{folder}/input/")
+    async with getting_patiently(fetch, own, out) as got:
+        return Path(got.outcome.path)
+
+
+@asynccontextmanager
+async def _first_node(
+    fleet: TicketFleet, store: DiskStore, vault: Vault, *, reads_addresses: bool
+) -> AsyncIterator[Process]:
+    """The sharer's node."""
+    if not reads_addresses:
+        async with fleet.node(store, vault) as process:
+            yield process
+        return
+    from strew.mirrors.service import Mirrors  # takes long to import
+
+    mirrors = Mirrors(fleet.settings)
+    async with fleet.node(store, vault, mirrors.handlers()) as process, mirrors.running(process):
+        yield process
+
+
+async def _publish(
+    push: Push, local: LocalInput | None, process: Process, vault: Vault, out: Listener
+) -> ArtifactId:
+    """Push to the node of this process."""
+    _, token = await in_thread(vault.make, "publish")
+    settings = structs.replace(process.settings, at=(own_address(process),), token=token)
+    report = _PushReport(out)
+    await run_push(push, settings, report, Deadline(), local)
+    return ArtifactId(report.facts["artifact"])
+
+
+def own_address(process: Process) -> Address:
+    """Where this machine reaches its own node. Loopback may lack IPv6 though others have it."""
+    host, port = process.address
+    return from_this_machine(Address(ALL_V4 if host == ALL_V6 else host, port))
+
+
+class _PushReport:
+    """Passes on the progress and the warnings of a push, and keeps its result. Its other messages
+    are about a name that the user never sees."""
+
+    def __init__(self, out: Listener) -> None:
+        self.progress, self.watch = out.progress, out.watch
+        self.warn, self.failure = out.warn, out.failure
+        self.facts: dict[str, Any] = {}
+
+    def event(self, kind: str, **fields: Any) -> None:
+        pass
+
+    def note(self, text: str) -> None:
+        pass
+
+    line = note
+
+    def result(self, **fields: Any) -> None:
+        self.facts = fields
+
+
+async def _allowing(address: str, settings: Settings) -> Settings:
+    """Settings with which the node may read an address that its own user has typed: from that host,
+    wherever it is, and from the hosts on the internet to which it redirects."""
+    from strew.mirrors.sources.aws import profile_in
+
+    allowed = ["*", *settings.mirror_upstream]
+    with suppress(OSError, ValueError):  # reading it fails with a better message
+        url = urlsplit(address)
+        if url.scheme == "s3":
+            url = urlsplit((await in_thread(profile_in, os.environ)).config.get("endpoint", ""))
+        if url.scheme.startswith("http") and url.hostname:
+            allowed += await _ip_addresses(url.hostname)
+    return structs.replace(settings, mirror_upstream=tuple(allowed))
+
+
+async def _resolved(listen: Address) -> Address:
+    """The address to listen on, with an IP address as its host. Raises UsageError."""
+    if listen.host == ALL_V4:
+        return all_interfaces(listen.port)
+    try:
+        return listen._replace(host=(await _ip_addresses(listen.host))[0])
+    except (OSError, ValueError):
+        raise UsageError(
+            f"cannot listen on {listen.host!r}: unknown host",
+            hint="give an address of this machine",
+        ) from None
+
+
+async def _ip_addresses(host: str) -> list[str]:
+    found = await asyncio.get_running_loop().getaddrinfo(host, 0, type=socket.SOCK_STREAM)
+    return [str(address[0]).partition("%")[0] for *_, address in found]

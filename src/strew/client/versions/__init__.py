@@ -1,0 +1,1 @@
+"""Finds the version that a reference means: at the tracker, or among earlier downloads."""

@@ -1,0 +1,197 @@
+"""Finds the version that a reference means, and its manifest.
+
+What is on this machine is found without the tracker. A program may run for weeks, and an outage
+must not end it, so it repeats other requests until the tracker is back."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from strew.api.client.connection import NoAnswerError
+from strew.client.access import Access
+from strew.client.connection import (
+    Deadline,
+    Found,
+    Reached,
+    require_trusted,
+    resolve_trusted,
+)
+from strew.client.fleet import waiting
+from strew.client.versions.records import remembered_manifest, remembered_names
+from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
+from strew.content.manifest import Manifest
+from strew.content.reference import Address, Link, Name, Reference, parse_name
+from strew.discovery.announce.patterns import follows
+from strew.errors import DatabaseAwayError, DeniedError, NotFoundError, StrewError, UnavailableError
+from strew.limits.bounded import BoundedMap
+from strew.logs import Logger
+from strew.protocol.publication import Publication
+from strew.protocol.releases import is_pointer
+from strew.tasks import in_thread
+
+OUTAGE: Final = (NoAnswerError, DatabaseAwayError)
+
+FIRST_ANSWER_S = 10.0
+"""How long to retry an address that has never answered this process, and may be mistyped."""
+
+_T = TypeVar("_T")
+
+Warn = Callable[[str], None]
+
+_answered: BoundedMap[tuple[Address, ...], None] = BoundedMap(64)
+
+_last_used: BoundedMap[str, ArtifactId | None] = BoundedMap(64)
+"""What each name or pattern has meant in the present outage. A program that waits for the next
+version asks every second, and is warned only once."""
+
+_log = Logger(__name__)
+
+
+async def patiently(
+    work: Callable[[], Awaitable[_T]], trackers: Sequence[Address], limit: Deadline | None = None
+) -> _T:
+    """The result of work, which begins again while these trackers do not answer. A caller that has
+    set a timeout gets the full time also for the first answer."""
+    limit = limit or Deadline()
+    reached, is_reported = limit.reached, False
+
+    async def attempt() -> _T:
+        nonlocal is_reported
+        try:
+            return await work()
+        except OUTAGE as error:
+            state = Reached(error.message, error.hint)
+            limit.reached = lambda: state
+            if not is_reported:
+                _log.warning("no answer, trying again", reason=error.message)
+                is_reported = True
+            raise
+        except NotFoundError:
+            _answered[tuple(trackers)] = None
+            raise
+
+    is_patient = tuple(trackers) in _answered or limit.within_s is not None
+    result = await waiting.retrying(attempt, OUTAGE, None if is_patient else FIRST_ANSWER_S)
+    _answered[tuple(trackers)] = None
+    if is_reported:
+        limit.reached = reached
+    return result
+
+
+async def find_version(access: Access, reference: Reference, warn: Warn = _log.warning) -> Found:
+    """What a reference means. During an outage it is the latest version on this machine, if that is
+    still trusted. Raises what `resolve_trusted` raises."""
+    if not isinstance(reference, Name | Link):
+        return Found(reference, "", None)
+    name = reference.name if isinstance(reference, Link) else reference
+    if str(name).startswith(ARTIFACT_ID_PREFIX):
+        return Found(ArtifactId(str(name)), "", None)
+
+    async def ask() -> Found:
+        async with access.tracker() as client:
+            return await resolve_trusted(client, name, access.settings, access.key)
+
+    return await _asked_or_here(
+        ask, str(name), lambda known: known.reference == str(name), access, warn
+    )
+
+
+async def find_newest(access: Access, pattern: str) -> Found:
+    """The name that was published last of those that match; during an outage, of those on this
+    machine. Raises NotFoundError if none matches, and what `resolve_trusted` raises."""
+
+    def is_meant(known: Publication) -> bool:
+        is_of_files = bool(known.name) and not is_pointer(known.reference)
+        return is_of_files and follows([pattern], known.reference)
+
+    async def ask() -> Found:
+        async with access.tracker() as client:
+            meant = filter(is_meant, await client.names())
+            if (newest := max(meant, key=lambda known: known.version, default=None)) is None:
+                raise NotFoundError(f"no version matches {pattern}")
+            name = parse_name(newest.reference)
+            return await resolve_trusted(client, name, access.settings, access.key)
+
+    return await _asked_or_here(ask, pattern, is_meant, access, _log.warning)
+
+
+async def _asked_or_here(
+    ask: Callable[[], Awaitable[Found]],
+    text: str,
+    is_meant: Callable[[Publication], bool],
+    access: Access,
+    warn: Warn,
+) -> Found:
+    """The tracker's answer for a name or a pattern. During an outage it is the latest trusted
+    version on this machine that is meant."""
+    try:
+        found = await ask()
+    except OUTAGE as error:
+        for known in await versions_here(access, is_meant):
+            with suppress(StrewError):
+                await require_trusted(known, access.settings, access.key)
+                if _last_used.get(text) != known.artifact:
+                    _last_used[text] = known.artifact
+                    warn(f"using the version on this machine of {known.reference}: {error.message}")
+                return Found(known.artifact, known.reference, known)
+        raise
+    _last_used[text] = None
+    return found
+
+
+async def versions_here(
+    access: Access, is_meant: Callable[[Publication], bool]
+) -> list[Publication]:
+    """The versions that are meant, of those that were downloaded or that the own nodes have, the
+    latest first. Their signatures are not checked."""
+    data = access.settings.data
+    found = [
+        known
+        for known in filter(is_meant, await in_thread(remembered_names, data, access.fleet))
+        if await in_thread(remembered_manifest, data, known.artifact) is not None
+    ]
+    async with access.clients() as clients:
+        for node, state in await access.snapshots(clients):
+            with suppress(StrewError):
+                meant = filter(is_meant, await node.names())
+                found += (known for known in meant if known.artifact in state.swarms)
+    return sorted(found, key=lambda publication: publication.version, reverse=True)
+
+
+async def find_manifest(access: Access, found: Found) -> Manifest:
+    """The manifest of a download on this machine, or else that of the tracker. The own nodes are
+    asked during an outage, and in place of the tracker if the download is to link to only them.
+    Raises NotFoundError, UnavailableError or DeniedError."""
+    raw = await in_thread(remembered_manifest, access.settings.data, found.artifact)
+    if raw is None and access.sources and access.key is not None:
+        raw = await _manifest_at_own_node(access, found)
+    elif raw is None:
+        try:
+            async with access.tracker() as client:
+                raw = await client.manifest(found.artifact)
+        except OUTAGE as outage:
+            try:
+                raw = await _manifest_at_own_node(access, found)
+            except StrewError:
+                raise outage from None
+    return await in_thread(Manifest.parse, raw)
+
+
+async def _manifest_at_own_node(access: Access, found: Found) -> bytes:
+    failure: StrewError = NotFoundError(f"{found.shown}: no node to download from")
+    async with access.clients() as clients:
+        for address in access.own_nodes():
+            try:
+                return await access.client_at(clients, address).held_manifest(found.artifact)
+            except NotFoundError:
+                failure = NotFoundError(
+                    f"{address} does not have {found.shown}",
+                    hint=f"'strew status {found.shown}' shows which nodes have it",
+                )
+            except NoAnswerError as error:  # the client calls every server a tracker
+                reason = error.message.partition(str(address))[2]
+                hint = "check that strew runs there"
+                failure = NoAnswerError(f"node {address}{reason}", hint=hint)
+            except (UnavailableError, DeniedError) as error:
+                failure = error
+    raise failure
