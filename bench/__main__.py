@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from contextlib import closing
 from pathlib import Path
 
-from bench import (
+from bench.cases import (
     fallback,
     floor,
     memory,
@@ -25,9 +25,9 @@ from bench import (
     trees,
     update,
 )
-from bench.figures import Figure, surroundings, table
-from bench.processes import Ended
-from bench.scratch import Bench, NoRoomError
+from bench.harness.figures import Figure, surroundings, table
+from bench.harness.processes import Ended
+from bench.harness.scratch import Bench, NoRoomError
 from strew.errors import UsageError
 from strew.settings.quantity import parse_size
 

@@ -1,4 +1,4 @@
-"""A real `strew serve` whose machines are played by bench.crowd."""
+"""A real `strew serve` whose machines are played by bench.tracker.crowd."""
 
 import re
 import subprocess
@@ -31,7 +31,7 @@ class Crowd:
         self.env |= {"STREW_AT": str(self.address), "STREW_FLEET_KEY": self.key.text}
         self.process = subprocess.Popen(
             [
-                *(sys.executable, "-m", "bench.crowd", "--at", str(self.address)),
+                *(sys.executable, "-m", "bench.tracker.crowd", "--at", str(self.address)),
                 *("--nodes", str(NODES), "--chunks", "60", "--size", "60MB", "--rate", "100Mbit"),
                 *(
                     "--racks",

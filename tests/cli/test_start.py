@@ -1,4 +1,5 @@
-"""A command imports only what it needs, as imports are most of its time; see bench.startup."""
+"""A command imports only what it needs, as imports are most of its time; see
+bench.cases.startup."""
 
 import ssl
 import subprocess

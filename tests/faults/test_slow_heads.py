@@ -16,7 +16,7 @@ from tests.members import Members
 
 SLOW = 500
 HONEST_WITHIN_S = 2.0
-"""On a machine that does other things as well; bench/attacks.py measures it."""
+"""On a machine that does other things as well; bench/tracker/attacks.py measures it."""
 
 
 @pytest.fixture(autouse=True)

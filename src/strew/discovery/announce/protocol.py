@@ -66,7 +66,7 @@ NODES_AT_ONCE = 50
 spread over time, at SPREAD_NODES_PER_S."""
 
 SPREAD_NODES_PER_S = 1500.0
-"""Announces per second that one core can handle, with a reserve (see bench/announce.py)."""
+"""Announces per second that one core can handle, with a reserve (see bench/tracker/announce.py)."""
 
 _SAME_VERSION = "both sides should run the same version of strew"
 

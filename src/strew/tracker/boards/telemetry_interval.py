@@ -12,7 +12,7 @@ NEXT_MAX_S: Final = 300.0
 """Longest interval of one node, which the largest fleet needs at this cost."""
 
 TELEMETRY_COST_S: Final = 0.0005
-"""What one message costs this process, HTTP and all (`python -m bench.board`)."""
+"""What one message costs this process, HTTP and all (`python -m bench.tracker.board`)."""
 
 TELEMETRY_SHARE: Final = 0.022
 """Share of one core for the telemetry of a whole fleet. Events for dashboards, curves and the

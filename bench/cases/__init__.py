@@ -1,0 +1,1 @@
+"""The cases of `python -m bench`, which measure strew on this machine."""

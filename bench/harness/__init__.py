@@ -1,0 +1,1 @@
+"""What benchmarks share: processes, fleets, temporary files and figures."""

@@ -1,0 +1,1 @@
+"""Programs that measure strew over shaped or simulated links."""

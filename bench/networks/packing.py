@@ -1,0 +1,165 @@
+"""Pushes versions of real content over shaped links, and counts the bytes on each link. Needs root.
+
+    python -m bench.networks.packing v1/env v2/env --rate 50Mbit --rsync
+
+Each path is pushed in turn under one NAME, to machines that have the one before. The time counts
+from the start of `strew push --wait` to its end, packing included. F is the size of the content.
+"""
+
+import argparse
+import asyncio
+import json
+import shlex
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from strew.fleet_key import FleetKey
+from strew.settings.quantity import parse_rate
+from strew.store.ingest.scanning import size_of
+from strew_experiments.lab.config import LabConfig
+from strew_experiments.lab.network import Bench, Host, open_bench
+from strew_experiments.lab.ways import PUBLISHED, WAYS
+
+KEY = FleetKey(bytes(range(32)))
+PORT, RSYNC_PORT = 7300, 8873
+SETTLE_S = 3.0
+"""Time for the nodes to connect to each other, and to end the work of the last push."""
+
+
+class Pushes:
+    """A fleet on a bench. The publisher is the origin's machine, or the bench's outside one."""
+
+    def __init__(self, bench: Bench, program: Sequence[str]) -> None:
+        self._bench = bench
+        self._program = program
+        self._at = f"{bench.origin.address}:{PORT}"
+
+    async def _strew(self, host: Host, *words: str) -> asyncio.subprocess.Process:
+        environment = (f"STREW_FLEET_KEY={KEY.text}", f"STREW_DATA={host.folder / words[0]}")
+        command = ("env", *environment, *self._program, *words, "--json")
+        if words[0] == "push":
+            return await self._bench.spawn(host, command, stdout=asyncio.subprocess.PIPE)
+        with (host.folder / "log").open("wb") as log:
+            process = await self._bench.spawn(host, command, stdout=log, stderr=log)
+        while b'"listening"' not in (host.folder / "log").read_bytes():
+            if process.returncode is not None:
+                raise SystemExit((host.folder / "log").read_text())
+            await asyncio.sleep(0.1)
+        return process
+
+    async def serve(self) -> None:
+        """Start `serve`."""
+        await self._strew(self._bench.origin, "serve", "--listen", self._at)
+
+    async def start(self) -> None:
+        """Start `serve` and the nodes."""
+        await self.serve()
+        for host in self._bench.machines:
+            await self._strew(
+                *(host, "node", "--listen", f"{host.address}:{PORT}", "--join", self._at),
+                *("--follow", "app:*", "--into", str(host.folder / "into")),
+            )
+
+    async def push(self, path: Path, tag: int, flags: Sequence[str]) -> float:
+        """Returns the time until all machines have it."""
+        bench = self._bench
+        await asyncio.sleep(SETTLE_S)
+        bench.count_traffic()
+        bench.mark()
+        began_s = time.monotonic()
+        push = await self._strew(
+            *(bench.outside or bench.origin, "push", str(path), f"app:{tag}", "--at", self._at),
+            *("--expect", str(len(bench.machines)), *flags),
+        )
+        output, _ = await push.communicate()
+        seconds = time.monotonic() - began_s
+        if push.returncode:
+            raise SystemExit(f"the push failed: {json.loads(output.splitlines()[-1])}")
+        return seconds
+
+    async def check(self, path: Path) -> None:
+        """Exit unless all machines have a true copy."""
+        for host in self._bench.machines:
+            copy = host.folder / "into" / path.name
+            await _run(self._bench, host, "diff", "-rq", str(path), str(copy))
+
+
+async def _run(bench: Bench, host: Host, *command: str) -> None:
+    if await (await bench.spawn(host, command)).wait():
+        raise SystemExit(f"{shlex.join(command)} failed")
+
+
+async def _start_rsync(bench: Bench) -> str:
+    """Start a daemon on the first machine, and return its address."""
+    host = bench.machines[0]
+    (host.folder / "rsync").mkdir()
+    module = f"[to]\npath={host.folder}/rsync\nread only=no\nuse chroot=no\nuid=0\ngid=0\n"
+    (host.folder / "rsyncd.conf").write_text(module)
+    daemon = ("rsync", "--daemon", "--no-detach", "--config=rsyncd.conf", f"--port={RSYNC_PORT}")
+    await bench.spawn(host, daemon)
+    return f"rsync://{host.address}:{RSYNC_PORT}/to/"
+
+
+def _print(bench: Bench, what: str, size_bytes: int, seconds: float) -> None:
+    hosts = [*bench.hosts, *filter(None, [bench.outside])]
+    most_bytes = max(max(bench.sent_bytes(host), bench.received_bytes(host)) for host in hosts)
+    rate = bench.goodput_bytes_per_s
+    over = f"{seconds * rate / size_bytes:5.3f} F/B" if rate else ""
+    uploaded = f"{bench.sent_bytes(bench.outside) / size_bytes:6.4f} F" if bench.outside else ""
+    print(
+        f"{what:44} busiest link {most_bytes / size_bytes:6.4f} F  {seconds:6.1f} s  {over}  "
+        f"CPU {bench.cpu_s():5.1f} s  {bench.rss_peak_bytes() >> 20} MiB  "
+        f"{uploaded and 'publisher'} {uploaded}",
+        flush=True,
+    )
+
+
+async def measure(options: argparse.Namespace, program: str, folder: Path) -> None:
+    """One fleet of one build gets all versions."""
+    config = LabConfig(
+        nodes=options.nodes,
+        size_bytes=3 * sum(size_of(path) or 0 for path in options.version),
+        rate_bytes_per_s=parse_rate(options.rate),
+        way=WAYS["push-outside"] if options.outside else PUBLISHED,
+    )
+    async with open_bench(config, folder) as bench:
+        pushes = Pushes(bench, [sys.executable, "-m", "strew"] if program == "this" else [program])
+        await pushes.start()
+        target = await _start_rsync(bench) if options.rsync else ""
+        for tag, path in enumerate(options.version, 1):
+            size_bytes = size_of(path) or 1
+            seconds = await pushes.push(path, tag, shlex.split(options.push_flags))
+            _print(bench, f"{Path(program).name}: version {tag}", size_bytes, seconds)
+            await pushes.check(path)
+            if target:
+                bench.count_traffic()
+                bench.mark()
+                began_s = time.monotonic()
+                await _run(bench, bench.origin, "rsync", "-azI", "--delete", str(path), target)
+                seconds = time.monotonic() - began_s
+                _print(bench, "rsync -z to one machine", size_bytes, seconds)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench.networks.packing", description=__doc__)
+    parser.add_argument("version", nargs="+", type=lambda text: Path(text).absolute())
+    parser.add_argument("--nodes", type=int, default=4)
+    parser.add_argument("--rate", default="50Mbit", help="of each link, or 'unlimited'")
+    parser.add_argument("--outside", action="store_true", help="publish from another machine")
+    parser.add_argument("--rsync", action="store_true", help="also run rsync -z to one machine")
+    parser.add_argument("--push-flags", default="")
+    parser.add_argument(
+        "--build", default="this", help="strew programs to run in turns, with commas"
+    )
+    parser.add_argument("--rounds", type=int, default=1)
+    options = parser.parse_args()
+    for program in options.rounds * options.build.split(","):
+        with tempfile.TemporaryDirectory(prefix="strew-bench-") as folder:
+            asyncio.run(measure(options, program, Path(folder)))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""Programs that put the load of a large fleet on trackers and on the dashboard."""
