@@ -116,7 +116,7 @@ def build_wheel(
     scratch = source.with_name("tmp")
     scratch.mkdir()
     env = os.environ | PINS | {"STREW_COMPILE": "1", "SOURCE_DATE_EPOCH": "1700000000"}
-    command = [*PIP, "--python", python, "wheel", "--no-deps", "-w", source.with_name("wheel")]
+    command = [python, *PIP[1:], "wheel", "--no-deps", "-w", source.with_name("wheel")]
     env |= {"TMPDIR": str(scratch), **variables}
     return subprocess.run([*command, source], env=env, capture_output=True, text=True)
 

@@ -33,7 +33,8 @@ def follow_guide(cluster: Cluster, folder: Path) -> None:
     for step, output in zip(steps, outputs, strict=True):
         print(f"$ {step.command}\n{output}")
         assert not lines_missing(step.shown, output)
-        assert "strew: warning" not in output
+        # the container that configures the runtime may start before its node
+        assert "strew: warning" not in output.replace("strew: warning: no mirror for now", "")
 
 
 def _line(command: str) -> str:

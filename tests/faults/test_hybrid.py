@@ -16,7 +16,7 @@ from aiohttp import web
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.protocol import Handout, Peer, decode_announce, encode
 from strew.fleet_key import SECRET_BYTES, FleetKey
-from strew.node.peers import FAILURES_MAX
+from strew.node.peers import FAILURES_MAX, RETRY
 from strew.security.access.signing import REPLAY_NONCE
 from strew_experiments.lab import namespaces
 from strew_experiments.lab.config import LabConfig
@@ -300,7 +300,9 @@ def test_a_tracker_that_lies_costs_little_and_its_dead_are_forgotten(
         assert took_s < DEATH_COSTS_RATIO * SIZE_BYTES / 12e6 + 2 * BUSY_S
         called = [listener.calls for listener in refusing]
         assert liar.lies and sum(called)  # or this would show nothing
-        assert max(called) <= len(nodes) * FAILURES_MAX * CONNECTIONS
+        # an address is forgotten after its last failure, and the liar then names it again
+        rounds = 1 + took_s // sum(RETRY.pause_s(n + 1) for n in range(1, FAILURES_MAX))
+        assert max(called) <= rounds * len(nodes) * FAILURES_MAX * CONNECTIONS
 
         # nobody calls the dead once there is nothing to fetch, however often nodes announce
         announced = dict(liar.announces)
