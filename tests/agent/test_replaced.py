@@ -7,12 +7,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from strew.agent.artifacts.readers import IDLE_S
+from strew.agent.artifacts.http_readers import IDLE_S
 from strew.agent.artifacts.retention import CHECK_EVERY_S
 from strew.errors import NoRoomError
 from strew.lifecycle.holds import Hold, HoldKind
 from tests.agent.gossiping_fleet import content, member, publish, until, write
-from tests.agent.test_readers import DATA, chunk
+from tests.agent.test_http_readers import DATA, chunk
 from tests.members import Members, make_file
 
 pytestmark = pytest.mark.virtual

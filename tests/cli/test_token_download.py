@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from strew.client.chunks import chunk_sources
+from strew.client.chunks import reader
 from strew.fleet_key import FleetKey
 from strew.security.trust.keys import member_key
 from tests.cli.processes import Done, call, environment
@@ -63,7 +63,7 @@ def test_the_chunks_come_from_a_node(
 def test_what_a_source_lacks_comes_from_the_next_or_not_at_all(
     outsider: Outsider, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(chunk_sources, "NO_PEER_S", 0.0)
+    monkeypatch.setattr(reader, "NO_PEER_S", 0.0)
     lacking = ("--from", outsider.node.at)
     assert outsider.get(tmp_path, "model:2", *lacking).code == 5
     assert not (tmp_path / "other").exists()

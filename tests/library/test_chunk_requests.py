@@ -5,7 +5,7 @@ from unittest import mock
 
 import pytest
 
-from strew.client.chunks.chunk_requests import CONNECTIONS_MAX, ChunkRequests
+from strew.client.chunks.requests import CONNECTIONS_MAX, ChunkRequests
 from strew.errors import UnavailableError
 
 pytestmark = pytest.mark.virtual

@@ -19,7 +19,7 @@ import strew
 from strew.api.client.client import NodeClient
 from strew.api.handlers import files
 from strew.client import access
-from strew.client.chunks import chunk_sources
+from strew.client.chunks import reader
 from strew.client.read import reading
 from strew.client.versions import finding
 from strew.content.bitfield import Bitfield
@@ -297,7 +297,7 @@ def fails_loudly(fs: Any, version: str, kind: type[Exception]) -> None:
 def test_a_version_that_is_gone_is_no_missing_file(
     far: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(chunk_sources, "GONE_AFTER_S", -1.0)
+    monkeypatch.setattr(reader, "GONE_AFTER_S", -1.0)
     Path("array").mkdir()
     Path("array/w.bin").write_bytes(b"chunk")
     strew.push("array", "array:1")

@@ -6,7 +6,7 @@ from pathlib import Path
 from strew.security.vault import ADMIN_FILE
 from tests.cli.processes import until
 from tests.members import Members, make_file
-from tests.security.access.test_readers import new_token, works
+from tests.security.access.test_node_tokens import new_token, works
 from tests.test_copied_requests import Recorder
 
 

@@ -42,7 +42,7 @@ from strew.agent.fleet.gossip_events import GossipEvents
 from strew.agent.fleet.gossip_fleet import NodeGossip
 from strew.agent.fleet.gossiping import Gossiping, first_host, next_incarnation
 from strew.agent.fleet.known_names import KnownNames
-from strew.agent.fleet.known_readers import KnownReaders
+from strew.agent.fleet.known_tokens import KnownTokens
 from strew.agent.fleet.publishing import GossipPublisher
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.fleet.site_reporter import SiteReporter
@@ -188,9 +188,9 @@ class Process:
         self.saved_names: SavedNames | None = None
         if seeds is not None and is_member:
             self.saved_names = SavedNames(self.driver, trusting, settings.data_folder)
-        self._readers: KnownReaders | None = None
+        self._readers: KnownTokens | None = None
         if self.saved_names is not None and tracker is None and confinement is None:
-            self._readers = KnownReaders(self.driver, key, settings.data_folder)
+            self._readers = KnownTokens(self.driver, key, settings.data_folder)
         self._connect_artifacts(into)
         self._connect_links(trackers, rates, announces=announces)
         self._connect_transfers(on_transfer)

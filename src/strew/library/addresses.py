@@ -12,7 +12,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from strew.client.access import Access
-from strew.client.chunks.chunk_sources import GoneError
+from strew.client.chunks.reader import GoneError
 from strew.client.connection import Deadline, Found, trackers_of
 from strew.client.versions.finding import find_version, patiently
 from strew.content.digest import ARTIFACT_ID_PREFIX, parse_artifact_id

@@ -27,7 +27,7 @@ from fsspec.implementations.local import make_path_posix
 from fsspec.spec import AbstractBufferedFile
 
 from strew.client.access import Access
-from strew.client.chunks.chunk_sources import GoneError, gone
+from strew.client.chunks.reader import GoneError, gone
 from strew.client.connection import Deadline, Found
 from strew.client.read.reading import Located, locate
 from strew.client.read.tree import NoEntryError

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from strew import clocks
 from strew.fleet_key import LETTER, FleetKey, Role, bearer_of
 from strew.security.access.links import SESSION, is_open
-from strew.security.access.readers import derive, salt_of
+from strew.security.access.node_tokens import derive, salt_of
 from strew.security.access.signing import SIGNATURE, Freshness, Nonces, Signed, read, seal
 from strew.security.access.tokens import Fault, Grant, Tokens, id_of, is_token, verifier_of
 from strew.security.vault import Vault
@@ -35,7 +35,7 @@ class Shown(NamedTuple):
 class Credentials:
     """Credentials that a process accepts: those derived from the fleet key, and the tokens in its
     vault. If `strict`, publishing needs a token. At a node, `readers` returns the tokens of its
-    trackers (strew.security.access.readers)."""
+    trackers (strew.security.access.node_tokens)."""
 
     def __init__(
         self,

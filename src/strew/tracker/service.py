@@ -75,7 +75,7 @@ from strew.logs import Logger
 from strew.protocol.history import is_history
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature, is_withdrawn, stand_in_for
-from strew.security.access.readers import Readers, readers_of, salt_of
+from strew.security.access.node_tokens import Readers, readers_of, salt_of
 from strew.security.access.tokens import Record
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.tasks import Work, in_detached_thread, in_thread, running

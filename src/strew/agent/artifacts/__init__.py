@@ -9,5 +9,5 @@ release holds at the `runner`, which carries out what the machines decide:
     reports    what the fleet, the log and the metrics learn of transfers
 
 `retention` and `space` choose what to delete. `repairs`, `cached`, `feeding` and `streaming` hold
-artifacts for their purposes, and `readers` knows the programs that hold them over HTTP.
+artifacts for their purposes, and `http_readers` knows the programs that hold them over HTTP.
 """

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Protocol
 
 from strew.agent.artifacts.holds import HoldHandle, Place, Wish
-from strew.agent.artifacts.readers import Readers
+from strew.agent.artifacts.http_readers import Readers
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.targets import Followed, GivenPath
 from strew.agent.artifacts.transfer import STAGES, Transfer, set_result

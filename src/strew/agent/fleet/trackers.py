@@ -13,7 +13,7 @@ import msgspec
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
-from strew.agent.fleet.known_readers import KnownReaders
+from strew.agent.fleet.known_tokens import KnownTokens
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.fleet.site_reporter import SiteReporter
 from strew.agent.install.hooks import REPORT_WITHIN_S
@@ -125,7 +125,7 @@ class Trackers:
         is_tracker: bool,
         on_published: Callable[[Publication], None],
         on_date: Callable[[float], None],
-        readers: KnownReaders | None,
+        readers: KnownTokens | None,
     ) -> None:
         self._readers = readers
         self._settings = settings

@@ -100,7 +100,7 @@ from strew.security.access.joining import (
     prove,
     unseal,
 )
-from strew.security.access.readers import Readers
+from strew.security.access.node_tokens import Readers
 from strew.security.access.signing import SIGNATURE, RequestKey, open_sealed
 from strew.security.access.tokens import TokenRole, id_of, verifier_of
 from strew.security.trust import dsse

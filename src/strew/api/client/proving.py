@@ -5,7 +5,7 @@ at most the fleet's token to read; every other request is signed (strew.security
 
 A client that has only a token signs its reading requests over TLS too, so that a node does not
 learn the token. If the other end names a salt, it signs with the derived verifier that nodes know
-(strew.security.access.readers).
+(strew.security.access.node_tokens).
 
 strew 0.1.0 takes no signatures, and is shown the bearer token as before. But anybody who answers in
 a server's place could claim to be so old. So the other end is asked to introduce itself over the
@@ -30,7 +30,7 @@ from strew.content.reference import Address
 from strew.errors import DeniedError, ProtocolError, UnavailableError
 from strew.fleet_key import FleetKey, bearer_of
 from strew.limits.bounded import BoundedMap
-from strew.security.access.readers import TOKEN_SALT, derive
+from strew.security.access.node_tokens import TOKEN_SALT, derive
 from strew.security.access.signing import (
     NONCE_USED_S,
     RANDOM_BYTES,

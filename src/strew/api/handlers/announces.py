@@ -17,7 +17,7 @@ from strew.discovery.announce.protocol import (
     decode_announce,
     encode,
 )
-from strew.security.access.readers import Readers
+from strew.security.access.node_tokens import Readers
 from strew.security.certificates.identity import require_certified
 from strew.telemetry.protocol import (
     TELEMETRY_BYTES_MAX,

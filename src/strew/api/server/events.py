@@ -72,8 +72,8 @@ class Opened(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class ReadersChanged(msgspec.Struct, frozen=True):
-    """The new version of a tracker's read tokens (strew.security.access.readers), and the time over
-    which nodes should spread their requests for them."""
+    """The new version of a tracker's read tokens (strew.security.access.node_tokens), and the time
+    over which nodes should spread their requests for them."""
 
     version: str
     spread_s: float

@@ -41,7 +41,7 @@ from strew.protocol.history import HISTORY
 from strew.protocol.name_index import NameIndex
 from strew.security.access.budgets import Budgets
 from strew.security.access.confinement import OPERATIONS, Confinement
-from strew.security.access.readers import DOWNLOADING, TOKEN_SALT
+from strew.security.access.node_tokens import DOWNLOADING, TOKEN_SALT
 from strew.security.access.reading import Limit
 from strew.security.access.routes import POST_TYPES, Pass, Route, route_of
 from strew.security.access.signing import REPLAY_NONCE

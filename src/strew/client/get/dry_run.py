@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
 from typing import Final
 
-from strew.client.chunks.chunk_sources import NO_PEER_S, chunk_reader
+from strew.client.chunks.reader import NO_PEER_S, chunk_reader
 from strew.client.get.download import Downloaded, Job, target_of
 from strew.content.digest import digest_of
 from strew.errors import IntegrityError, StrewError

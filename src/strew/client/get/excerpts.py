@@ -12,7 +12,7 @@ import random
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 
-from strew.client.chunks.chunk_sources import Accept, ChunkReader, chunk_reader
+from strew.client.chunks.reader import Accept, ChunkReader, chunk_reader
 from strew.client.get.ways import Way
 from strew.client.machine.temp_folder import temporary_folder
 from strew.client.output.listener import Listener, TransferState

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from strew.client.access import Access
-from strew.client.chunks.chunk_sources import chunk_reader
+from strew.client.chunks.reader import chunk_reader
 from strew.client.connection import Deadline, Found
 from strew.client.get.download import Downloaded, Job, download, found_at_target, recorded_at
 from strew.client.get.ways import ModelWay, TicketWay, TokenWay, Way

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Never
 from msgspec import structs
 
 from strew.client.access import Access
-from strew.client.chunks.chunk_sources import NO_PEER_S, Supply
+from strew.client.chunks.reader import NO_PEER_S, Supply
 from strew.client.connection import Found, listen_towards, warn_of_node_certificate
 from strew.client.loading import without_collection
 from strew.client.machine.data_folders import is_local

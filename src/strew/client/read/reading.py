@@ -17,7 +17,7 @@ from typing import Never
 from strew import clocks
 from strew.api.client.client import Clients, NodeClient
 from strew.client.access import Access
-from strew.client.chunks.chunk_sources import (
+from strew.client.chunks.reader import (
     HOLDERS_FOR_S,
     UNDER_WAY_BYTES_MAX,
     ChunkReader,

@@ -169,7 +169,7 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     `manifests` has their manifests, if small. `peers` has an entry for each wanted artifact and for
     each one in `publications`. `seen` goes into the next announce to this tracker. `node` is the id
     of the node in the tracker's process and `date_s` its unix time; older trackers say neither.
-    `readers` is the version of its read tokens (strew.security.access.readers)."""
+    `readers` is the version of its read tokens (strew.security.access.node_tokens)."""
 
     lease_s: Seconds
     interval_s: Seconds

@@ -13,9 +13,9 @@ from strew import clocks
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.client.access import Access
-from strew.client.chunks.chunk_requests import ChunkRequests
 from strew.client.chunks.holders import HOLDERS_MAX, closest_holders, round_trips_to
 from strew.client.chunks.request_window import RequestWindow
+from strew.client.chunks.requests import ChunkRequests
 from strew.client.connection import Found
 from strew.client.versions.finding import OUTAGE
 from strew.content.digest import digest_of

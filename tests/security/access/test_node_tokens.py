@@ -12,14 +12,14 @@ import aiohttp
 import msgspec
 import pytest
 
-from strew.agent.fleet.known_readers import READERS_FILE, Saved
+from strew.agent.fleet.known_tokens import READERS_FILE, Saved
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import ClientTls
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, parse_name
 from strew.errors import DeniedError
 from strew.fleet_key import FleetKey, Role
-from strew.security.access.readers import DOWNLOADING, derive, salt_of
+from strew.security.access.node_tokens import DOWNLOADING, derive, salt_of
 from strew.security.access.routes import ROUTES, Pass
 from strew.security.access.signing import REPLAY_NONCE, RequestKey, sign
 from strew.security.access.tokens import id_of, verifier_of

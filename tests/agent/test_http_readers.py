@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import aiohttp
 import pytest
 
-from strew.agent.artifacts import readers
-from strew.agent.artifacts.readers import COPIES_MAX, FINISH_S, IDLE_S, Readers
+from strew.agent.artifacts import http_readers
+from strew.agent.artifacts.http_readers import COPIES_MAX, FINISH_S, IDLE_S, Readers
 from strew.agent.artifacts.retention import CHECK_EVERY_S
 from strew.api.handlers.files import PART_WITHIN_S
 from strew.errors import NotFoundError
@@ -180,7 +180,7 @@ def test_a_response_that_was_cut_can_be_resumed(clock):
 
 
 def test_addresses_beyond_the_limit_are_not_remembered(clock, monkeypatch):
-    monkeypatch.setattr(readers, "CLIENTS_MAX", 1)
+    monkeypatch.setattr(http_readers, "CLIENTS_MAX", 1)
     record = Readers(lambda: clock.now)
     assert read(record, "a") and read(record, "b")
     record.close("id")

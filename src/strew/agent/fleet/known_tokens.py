@@ -1,4 +1,4 @@
-"""The read tokens of trackers at a node (strew.security.access.readers).
+"""The read tokens of trackers at a node (strew.security.access.node_tokens).
 
 A tracker names the version of its list in its event stream and in each response to an announce.
 The node asks for the list only if it has another version, and saves it for its next start.
@@ -19,7 +19,7 @@ from strew.discovery.announce.announcer import SPREAD_MAX_S
 from strew.errors import NotFoundError, StrewError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
-from strew.security.access.readers import Readers, salt_of
+from strew.security.access.node_tokens import Readers, salt_of
 from strew.security.access.tokens import Tokens
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
@@ -36,7 +36,7 @@ class Saved(msgspec.Struct, frozen=True):
     lists: dict[str, Readers]
 
 
-class KnownReaders:
+class KnownTokens:
     """The lists of all trackers, kept in `folder`. `tokens` has the records of all of them."""
 
     def __init__(self, driver: Driver, key: FleetKey, folder: Path) -> None:
