@@ -85,3 +85,45 @@ def test_a_trusted_key_is_obeyed(outsider: Outsider, tmp_path: Path) -> None:
     assert outsider.get(tmp_path, "model:2", "--trust", other).code == 4
     publisher = outsider.serve.running.event("listening")["publisher"]
     assert outsider.get(tmp_path, "model:2", "--trust", publisher).code == 0
+
+
+@pytest.mark.virtual
+def test_only_one_of_two_trackers_knows_the_token(tmp_path: Path) -> None:
+    with Members(tmp_path) as fleet:
+        first = fleet.tracker("first")
+        second = fleet.tracker("second", "--join", first.at)
+        node = fleet.member("node", by=[first.at, second.at], follow="app:*")
+        new = ("token", "new", "--role=read", "--scope=app:*", "--at", first.at)
+        token = fleet.call(*new, "--data", str(first.data)).final["token"]
+        make_file(tmp_path / "app", 1000)
+        assert fleet.call("push", "app", "app:1", "--at", first.at, "--expect", "1").code == 0
+        (pod := tmp_path / "pod").mkdir()
+        env = environment(pod, STREW_TOKEN=token, STREW_AT=f"{second.at},{first.at}")
+
+        def get(*words: str) -> Done:
+            return call("get", *words, "--from", node.at, env=env, cwd=pod)
+
+        assert get("app:1", "-o", "one").code == 0
+        refused = get("web:1")
+        assert refused.code == 6 and "does not include web:1" in refused.err
+        first.running.kill()
+        during = get("app:1", "-o", "two")
+        assert during.code == 0 and "last known version" in during.err, during.err
+        lacking = get("app:2")
+        assert lacking.code == 5 and f"{node.at} lacks app:2, or does not accept" in lacking.err
+
+
+@pytest.mark.virtual
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_an_earlier_download_is_confirmed_without_a_tracker_unless_it_is_known_to_be_removed(
+    tmp_path: Path, is_removed: bool
+) -> None:
+    with Members(tmp_path) as fleet:
+        serve = fleet.tracker("serve")
+        fleet.env["STREW_AT"] = serve.at
+        fleet.publish(make_file(tmp_path / "source/app", 1000), "app:1", serve)
+        assert fleet.call("get", "app:1").code == 0
+        if is_removed:
+            assert (fleet.call("rm", "app:1").code, fleet.call("get", "app:1").code) == (0, 3)
+        serve.running.kill()
+        assert fleet.call("get", "app:1").code == (5 if is_removed else 0)

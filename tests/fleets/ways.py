@@ -4,6 +4,7 @@ own: `python -m tests.fleets.ways RULE [WAY ...]`."""
 import itertools
 import json
 import random
+import signal
 import sys
 import threading
 import time
@@ -194,9 +195,26 @@ def no_tracker(cell: Cell) -> None:
     assert cell.download(NODE).seconds < 5.0
 
 
+def silent_tracker(cell: Cell) -> None:
+    """One that hangs is waited for once."""
+    cell.publish(_random(SIZE))
+    cell.fleet.hosts["tracker1"].service.send_signal(signal.SIGSTOP)
+    assert (seconds := cell.download(NODE).seconds) < 12.0, seconds
+
+
+def frozen_node(cell: Cell) -> None:
+    """The same for the node of the machine."""
+    cell.publish(_random(SIZE))
+    cell.fleet.hosts[NODE].service.send_signal(signal.SIGSTOP)
+    assert (seconds := cell.download(NODE).seconds) < 22.0, seconds
+
+
 RULES = {
     rule.__name__: rule
-    for rule in (distance, rate_down, site_rate, hold, reuse, retries, progress, no_tracker)
+    for rule in (
+        *(distance, rate_down, site_rate, hold, reuse, retries, progress),
+        *(no_tracker, silent_tracker, frozen_node),
+    )
 }
 
 

@@ -20,6 +20,7 @@ import structlog._config
 import strew.logs
 from strew.agent import supervision
 from strew.api.server import parsing
+from strew.client import access
 from strew.client.read import reading
 from strew.client.versions import finding
 from strew.limits.bounded import BoundedMap
@@ -45,6 +46,7 @@ OWN_STATE: list[tuple[object, str, Callable[["Process"], object]]] = [
     (strew.logs, "_factory", lambda _: None),
     (supervision, "_restarting", lambda _: False),
     (parsing, "_parsed", lambda _: weakref.WeakValueDictionary()),
+    (access, "_silent", lambda _: BoundedMap(64)),
     (finding, "_answered", lambda _: BoundedMap(64)),
     (finding, "_last_used", lambda _: BoundedMap(64)),
     (reading, "_memory", lambda _: reading._Memory()),

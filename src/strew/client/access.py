@@ -2,22 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from typing import Final, TypeVar
 
 from msgspec import structs
 
+from strew import clocks
 from strew.agent.trust.profile import security_for
 from strew.api.client.client import Clients, NodeClient
+from strew.api.client.connection import CONNECT_WITHIN_S, NoAnswerError
 from strew.api.formats.values import NodeSnapshot
 from strew.client.connection import connected, trackers_of
 from strew.client.machine.key_lookup import fleet_key
 from strew.client.machine.local_nodes import nodes_here
 from strew.content.reference import Address, Reference
-from strew.errors import ConfigurationError, StrewError
+from strew.errors import ConfigurationError, DatabaseAwayError, DeniedError, StrewError
 from strew.fleet_key import FleetKey
+from strew.limits.bounded import BoundedMap
 from strew.settings.settings import Settings
+
+OUTAGE: Final = (NoAnswerError, DatabaseAwayError)
+
+SILENT_S: Final = 60.0
+"""How long this machine answers in place of trackers that have not answered in time. Lower: a
+program that opens many files waits more often; higher: it learns later that a tag has moved."""
+
+_T = TypeVar("_T")
+
+_silent: BoundedMap[tuple[Address, ...], tuple[float, StrewError]] = BoundedMap(64)
+"""Until when these trackers are asked last, and their error."""
 
 
 @dataclass(slots=True)
@@ -62,6 +77,43 @@ class Access:
             if self._kept is None:
                 self._kept = await self.keeper.enter_async_context(connecting)
             yield self._kept
+
+    async def ask(
+        self,
+        work: Callable[[NodeClient], Awaitable[_T]],
+        instead: Callable[[StrewError], Awaitable[_T]] | None = None,
+    ) -> _T:
+        """The result of work at a tracker. During an outage `instead` gets its error, and answers
+        from this machine or raises. It goes first if a tracker has just hung."""
+        at, began_s = self.settings.at, clocks.monotonic_s()
+        if instead is not None and (silent := _silent.get(at)) and began_s < silent[0]:
+            with suppress(StrewError):
+                return await instead(silent[1])
+        try:
+            result = await self._ask(work)
+        except OUTAGE as outage:
+            if (now := clocks.monotonic_s()) - began_s >= CONNECT_WITHIN_S / 2:
+                _silent[at] = now + SILENT_S, outage
+            if instead is None:
+                raise
+            return await instead(outage)
+        _silent.pop(at, None)
+        return result
+
+    async def _ask(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
+        """Without a database, only one of several trackers knows a token."""
+        async with self.tracker() as client:
+            try:
+                return await work(client)
+            except DeniedError as error:
+                others = tuple(at for at in self.settings.at if at != client.address)
+                if self.key is not None or not others:
+                    raise
+                refusal = error
+        try:
+            return await Access(structs.replace(self.settings, at=others), None)._ask(work)
+        except DeniedError as error:
+            raise DeniedError(f"{refusal.message}; {error.message}", hint=error.hint) from None
 
     def unopened_clients(self) -> Clients:
         """Clients for any machines. Raises ConfigurationError if certificates are missing. A token

@@ -31,7 +31,7 @@ from strew.client.chunks.reader import GoneError, gone
 from strew.client.connection import Deadline, Found
 from strew.client.read.reading import Located, locate
 from strew.client.read.tree import NoEntryError
-from strew.client.versions.finding import OUTAGE, patiently, versions_here
+from strew.client.versions.finding import patiently, versions_here
 from strew.content.digest import ARTIFACT_ID_PREFIX
 from strew.content.reference import LATEST, LINK_PREFIX, Link, Reference, refuse_ticket
 from strew.errors import NotFoundError, StrewError
@@ -276,15 +276,15 @@ class StrewFileSystem(AbstractFileSystem):  # type: ignore[misc]  # fsspec has n
     def _references(self, settings: Settings, wanted: Collection[str] = ()) -> list[str]:
         """All names. During an outage those of `wanted` that are on this machine will do."""
 
+        access = Access.of(settings)
+
+        async def here(outage: StrewError) -> list[Publication]:
+            if found := await versions_here(access, lambda at: at.reference in wanted):
+                return found
+            raise outage
+
         async def names() -> list[Publication]:
-            access = Access.of(settings)
-            try:
-                async with access.tracker() as client:
-                    return await client.names()
-            except OUTAGE:
-                if here := await versions_here(access, lambda at: at.reference in wanted):
-                    return here
-                raise
+            return await access.ask(lambda client: client.names(), here)
 
         async def work(_out: Reporter, limit: Deadline) -> list[str]:
             return [record.reference for record in await patiently(names, settings.at, limit)]

@@ -3,21 +3,22 @@ its swarm: downloads with a token for reading or of some files, dry runs, and `s
 
 import asyncio
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Protocol
 
 from strew import clocks
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
+from strew.api.formats.values import SwarmNode
 from strew.client.access import Access
 from strew.client.chunks.holders import HOLDERS_MAX, closest_holders, round_trips_to
 from strew.client.chunks.request_window import RequestWindow
 from strew.client.chunks.requests import ChunkRequests
 from strew.client.connection import Found
-from strew.client.versions.finding import OUTAGE
+from strew.client.machine.data_folders import is_local
 from strew.content.digest import digest_of
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
@@ -123,6 +124,8 @@ class Holders:
 
     addresses: list[Address] = field(default_factory=list)
     """The closest first (strew.client.chunks.holders)."""
+    senders: dict[Address, None] = field(default_factory=dict)
+    """Those that have sent a chunk. They hold a replaced version without being listed for it."""
     origins: set[Address] = field(default_factory=set)
     round_trips_s: dict[Address, float] = field(default_factory=dict)
     zones: dict[Address, str] = field(default_factory=dict)
@@ -206,7 +209,13 @@ class ChunkReader:
                 return
             addresses = self._own_nodes
             if not self._access.sources:
-                addresses = [*await self.holders(), *addresses]
+                own_ports = {address.port for address in addresses}
+                others = [
+                    address
+                    for address in (*await self.holders(), *self._holders.senders)
+                    if not (address.port in own_ports and is_local(address))
+                ]
+                addresses = [*others, *addresses]
             for avoids in (True, False):
                 if await self._from_one(addresses, index, accept, errors, avoids=avoids):
                     return
@@ -256,6 +265,7 @@ class ChunkReader:
                 holders.avoided_until_s[address] = now_s + for_s
             else:
                 is_origin = address in holders.origins or address in self._access.settings.at
+                holders.senders[address] = None
                 self.fetched_bytes += len(chunk)
                 self.origin_bytes += len(chunk) * is_origin
                 return True
@@ -302,16 +312,19 @@ class ChunkReader:
         """Machines to read from, the closest first. Without an answer of the tracker they are the
         earlier ones."""
         holders, settings = self._holders, self._access.settings
+
+        async def listed(tracker: NodeClient) -> tuple[str, Sequence[SwarmNode]]:
+            return tracker.address.host, (await tracker.swarm(self._found.artifact)).nodes
+
         async with self._asking:
             if clocks.monotonic_s() >= holders.listed_until_s:
                 holders.listed_until_s = clocks.monotonic_s() + HOLDERS_FOR_S
                 with suppress(StrewError):
-                    async with self._access.tracker() as tracker:
-                        nodes = (await tracker.swarm(self._found.artifact)).nodes
+                    tracker_host, nodes = await self._access.ask(listed)
                     holders.origins = {Address(n.host, n.port) for n in nodes if n.origin}
                     holders.zones = {Address(n.host, n.port): n.zone for n in nodes}
                     holders.addresses, holders.round_trips_s = await closest_holders(
-                        nodes, tracker.address.host, settings.zone
+                        nodes, tracker_host, settings.zone
                     )
         return [*holders.addresses, *settings.at]
 
@@ -320,17 +333,16 @@ class ChunkReader:
         holders, access, artifact = self._holders, self._access, self._found.artifact
         if access.key is not None:
             return access.key.read_token(artifact)
+        ask = partial(_files_token_at, self._found)
+
+        async def here(outage: StrewError) -> str:
+            for address in self._own_nodes:
+                with suppress(StrewError):
+                    return await ask(self._client_at(address))
+            raise outage
+
         async with self._asking:
-            try:
-                if not holders.files_token:
-                    async with access.tracker() as tracker:
-                        holders.files_token = await _files_token_at(tracker, self._found)
-            except OUTAGE:
-                for node in map(self._client_at, self._own_nodes):
-                    with suppress(StrewError):
-                        holders.files_token = await _files_token_at(node, self._found)
-                        return holders.files_token
-                raise
+            holders.files_token = holders.files_token or await access.ask(ask, here)
         return holders.files_token
 
     async def _is_far(self, address: Address) -> bool:
@@ -355,8 +367,7 @@ class ChunkReader:
     async def _is_gone(self) -> bool:
         """Whether the tracker says that the artifact has no name, and that no machine has it."""
         try:
-            async with self._access.tracker() as tracker:
-                report = await tracker.artifact(self._found.artifact)
+            report = await self._access.ask(lambda tracker: tracker.artifact(self._found.artifact))
         except StrewError as error:
             return isinstance(error, NotFoundError)
         return not report.held and not report.references
@@ -367,7 +378,7 @@ def _is_coming(error: StrewError) -> bool:
     return isinstance(error, UnavailableError) and not isinstance(error, NoAnswerError)
 
 
-async def _files_token_at(process: NodeClient, found: Found) -> str:
+async def _files_token_at(found: Found, process: NodeClient) -> str:
     """What opens the files of an artifact at every node. Raises DeniedError."""
     if token := (await process.artifact(found.artifact)).files_token:
         return token

@@ -14,7 +14,6 @@ from strew.client.chunks.reader import chunk_reader
 from strew.client.connection import Deadline, Found
 from strew.client.get.download import Downloaded, Job, download, found_at_target, recorded_at
 from strew.client.get.ways import ModelWay, TicketWay, TokenWay, Way
-from strew.client.machine.key_lookup import fleet_key
 from strew.client.machine.state_folder import short_digest
 from strew.client.output.listener import Listener
 from strew.client.remote_sources import Import, is_address, unversioned
@@ -25,7 +24,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, is_ticket, parse_reference
 from strew.content.selection import EVERYTHING, Selection
-from strew.errors import IntegrityError, UnavailableError, UsageError
+from strew.errors import ConfigurationError, IntegrityError, UnavailableError, UsageError
 from strew.settings.settings import Settings
 from strew.store.merge.rules import MergeRules
 from strew.store.system.textfile import expanded
@@ -155,8 +154,12 @@ async def _way_in_fleet(
     missing."""
     reference = None if request.is_model else parse_reference(request.reference)
     access = replace(Access.of(settings, reference), sources=request.sources, keeper=running)
-    if reference is None or request.stays:
-        access.key = fleet_key(settings, *access.settings.at)  # a token is not enough
+    if access.key is None and (reference is None or request.stays):
+        what = "to serve others" if request.stays else "for a model at the hub"
+        raise ConfigurationError(
+            f"a read token is not enough {what}",
+            hint="give the fleet key with STREW_FLEET_KEY",
+        )
     if reference is None:
         origin = await running.enter_async_context(access.tracker())
         model = Import(

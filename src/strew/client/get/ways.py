@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Never
 
 from msgspec import structs
 
+from strew.api.client.client import NodeClient
 from strew.client.access import Access
 from strew.client.chunks.reader import NO_PEER_S, Supply
 from strew.client.connection import Found, listen_towards, warn_of_node_certificate
@@ -116,11 +117,17 @@ class Way:
 
     async def _speaks_openly(self) -> bool:
         """Whether the hash table is open to others (--dht-open), according to the tracker."""
+
+        async def asked(tracker: NodeClient) -> bool:
+            return (await tracker.node()).dht_open
+
+        async def as_set(_outage: StrewError) -> bool:
+            return self.access.settings.dht_open
+
         try:
-            async with self.access.tracker() as client:
-                return (await client.node()).dht_open
-        except StrewError:
-            return self.access.settings.dht_open  # a tracker without a node, or no answer
+            return await self.access.ask(asked, as_set)
+        except StrewError as error:  # a tracker without a node
+            return await as_set(error)
 
     async def wish(self, agent: Process, place: Place, show: Show) -> Wish:
         """Have the node download the artifact."""

@@ -5,10 +5,11 @@ must not end it, so it repeats other requests until the tracker is back."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import TypeVar
 
+from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
-from strew.client.access import Access
+from strew.client.access import OUTAGE, Access
 from strew.client.connection import (
     Deadline,
     Found,
@@ -17,19 +18,17 @@ from strew.client.connection import (
     resolve_trusted,
 )
 from strew.client.fleet import waiting
-from strew.client.versions.records import remembered_manifest, remembered_names
+from strew.client.versions.records import forget_name, remembered_manifest, remembered_names
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Link, Name, Reference, parse_name
 from strew.discovery.announce.patterns import follows
-from strew.errors import DatabaseAwayError, DeniedError, NotFoundError, StrewError, UnavailableError
+from strew.errors import DeniedError, NotFoundError, StrewError, UnavailableError
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
 from strew.tasks import in_thread
-
-OUTAGE: Final = (NoAnswerError, DatabaseAwayError)
 
 FIRST_ANSWER_S = 10.0
 """How long to retry an address that has never answered this process, and may be mistyped."""
@@ -87,9 +86,12 @@ async def find_version(access: Access, reference: Reference, warn: Warn = _log.w
     if str(name).startswith(ARTIFACT_ID_PREFIX):
         return Found(ArtifactId(str(name)), "", None)
 
-    async def ask() -> Found:
-        async with access.tracker() as client:
+    async def ask(client: NodeClient) -> Found:
+        try:
             return await resolve_trusted(client, name, access.settings, access.key)
+        except NotFoundError:
+            await in_thread(forget_name, access.settings.data, access.fleet, str(name))
+            raise
 
     return await _asked_or_here(
         ask, str(name), lambda known: known.reference == str(name), access, warn
@@ -104,19 +106,18 @@ async def find_newest(access: Access, pattern: str) -> Found:
         is_of_files = bool(known.name) and not is_pointer(known.reference)
         return is_of_files and follows([pattern], known.reference)
 
-    async def ask() -> Found:
-        async with access.tracker() as client:
-            meant = filter(is_meant, await client.names())
-            if (newest := max(meant, key=lambda known: known.version, default=None)) is None:
-                raise NotFoundError(f"no version matches {pattern}")
-            name = parse_name(newest.reference)
-            return await resolve_trusted(client, name, access.settings, access.key)
+    async def ask(client: NodeClient) -> Found:
+        meant = filter(is_meant, await client.names())
+        if (newest := max(meant, key=lambda known: known.version, default=None)) is None:
+            raise NotFoundError(f"no version matches {pattern}")
+        name = parse_name(newest.reference)
+        return await resolve_trusted(client, name, access.settings, access.key)
 
     return await _asked_or_here(ask, pattern, is_meant, access, _log.warning)
 
 
 async def _asked_or_here(
-    ask: Callable[[], Awaitable[Found]],
+    ask: Callable[[NodeClient], Awaitable[Found]],
     text: str,
     is_meant: Callable[[Publication], bool],
     access: Access,
@@ -124,19 +125,32 @@ async def _asked_or_here(
 ) -> Found:
     """The tracker's answer for a name or a pattern. During an outage it is the latest trusted
     version on this machine that is meant."""
-    try:
-        found = await ask()
-    except OUTAGE as error:
+
+    async def asked(client: NodeClient) -> Found:
+        found = await ask(client)
+        _last_used[text] = None
+        return found
+
+    async def here(outage: StrewError) -> Found:
+        why = ""
+        if access.key is None and (nodes := ", ".join(map(str, access.own_nodes()))):
+            why = f"{nodes} lacks {text}, or does not accept the token"
         for known in await versions_here(access, is_meant):
-            with suppress(StrewError):
+            try:
                 await require_trusted(known, access.settings, access.key)
-                if _last_used.get(text) != known.artifact:
-                    _last_used[text] = known.artifact
-                    warn(f"using the version on this machine of {known.reference}: {error.message}")
-                return Found(known.artifact, known.reference, known)
-        raise
-    _last_used[text] = None
-    return found
+            except StrewError as error:
+                why = error.message
+                continue
+            if _last_used.get(text) != known.artifact:
+                _last_used[text] = known.artifact
+                warn(
+                    f"using the last known version of {known.reference}, whose tag may have been "
+                    f"moved or removed since: {outage.message}"
+                )
+            return Found(known.artifact, known.reference, known)
+        raise type(outage)("; ".join(filter(None, (outage.message, why))), hint=outage.hint)
+
+    return await access.ask(asked, here)
 
 
 async def versions_here(
@@ -162,18 +176,17 @@ async def find_manifest(access: Access, found: Found) -> Manifest:
     """The manifest of a download on this machine, or else that of the tracker. The own nodes are
     asked during an outage, and in place of the tracker if the download is to link to only them.
     Raises NotFoundError, UnavailableError or DeniedError."""
+
+    async def here(outage: StrewError) -> bytes:
+        with suppress(StrewError):
+            return await _manifest_at_own_node(access, found)
+        raise outage
+
     raw = await in_thread(remembered_manifest, access.settings.data, found.artifact)
     if raw is None and access.sources and access.key is not None:
         raw = await _manifest_at_own_node(access, found)
     elif raw is None:
-        try:
-            async with access.tracker() as client:
-                raw = await client.manifest(found.artifact)
-        except OUTAGE as outage:
-            try:
-                raw = await _manifest_at_own_node(access, found)
-            except StrewError:
-                raise outage from None
+        raw = await access.ask(lambda client: client.manifest(found.artifact), here)
     return await in_thread(Manifest.parse, raw)
 
 
