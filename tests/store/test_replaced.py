@@ -133,3 +133,22 @@ def test_no_file_of_a_user_is_deleted_with_it(store, origin, into, tmp_path, mon
     store.uninstall(old.id)
     assert os.listdir(into) == ["app"]
     assert {(target / name).read_text() for name in ("before", "after", "bin/run")} == {"mine"}
+
+
+def test_a_start_does_not_give_a_hidden_version_its_target_back(origin, versions, into, tmp_path):
+    store = DiskStore(tmp_path / "data")
+    fetch(store, origin, versions[0], into / "app")
+    assert store.hide(versions[0].id) and is_readable(store, origin, versions[0])
+    store.begin(versions[1], into / "app")
+    store.close()
+    DiskStore(tmp_path / "data").close()
+    assert all(name.endswith((".part", ".have")) for name in os.listdir(into))
+
+
+def test_it_stays_at_its_target_if_the_index_cannot_hide_it(store, origin, versions, into):
+    fetch(store, origin, versions[0], into / "app")
+    failing = mock.patch.object(store._catalogue.index, "set_place", side_effect=DiskError("full"))
+    with failing, pytest.raises(DiskError):
+        store.hide(versions[0].id)
+    assert os.listdir(into) == ["app"] and is_readable(store, origin, versions[0])
+    assert store.uninstall(versions[0].id) == () and not os.listdir(into)

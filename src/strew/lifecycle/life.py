@@ -174,10 +174,10 @@ class Life:
                 self._on_found(serving)
             case CopyLost(seen_s) if seen_s > self._changed_s:
                 self.serving = None
-            case DeletionWanted(seen_s, standing):
+            case DeletionWanted(seen_s, standing, keeps_serving):
                 is_free = self.state is LifeState.IDLE and not (self.holds or standing)
                 if is_free and seen_s > self._changed_s:
-                    self.serving = None
+                    self.serving = self.serving if keeps_serving else None
                     self._work(LifeState.DELETING, Delete(only_incomplete=False))
             case Abandoned() if not self.wishes:
                 self._is_abandoned = True

@@ -88,10 +88,12 @@ class CopyLost(Struct, frozen=True):
 class DeletionWanted(Struct, frozen=True):
     """Delete the artifact, unless it is held or has changed since the store was read at `seen_s`.
 
-    `standing` are the holds that names, peers and readers over HTTP have on it at this moment."""
+    `standing` are the holds that names, peers and readers over HTTP have on it at this moment.
+    With `keeps_serving`, the work may only hide the files, so the swarm stays until `CopyLost`."""
 
     seen_s: float
     standing: frozenset[HoldKind] = frozenset()
+    keeps_serving: bool = False
 
 
 class Abandoned(Struct, frozen=True):

@@ -427,7 +427,7 @@ class DiskStore:
             return Path(copy.root)
 
     def replaced(self) -> list[StoredArtifact]:
-        """The versions that `finish` has left beside their targets."""
+        """The versions that `finish` and `hide` have left beside their targets."""
         found = map(self.find, self._catalogue.replaced.copy())
         return [stored for stored in found if stored is not None and stored.replaced]
 
@@ -574,6 +574,15 @@ class DiskStore:
         """The status of a regular file at the artifact's path, if all of it was verified there, and
         nobody has written to it since."""
         return self._catalogue.places(artifact)[0].intact_file(entry_index)
+
+    def hide(self, artifact: ArtifactId) -> bool:
+        """Take an installed version from its target with one rename. It is among `replaced` then.
+
+        Returns False, and moves nothing, if it is pinned or kept, or if a user has edited or added
+        files. Raises DiskError if it cannot be renamed."""
+        catalogue = self._catalogue
+        with self._changing(artifact, "remove"), catalogue.placing:
+            return installing.hide(catalogue, catalogue.row(artifact))
 
     def uninstall(self, artifact: ArtifactId) -> tuple[str, ...]:
         """Delete installed files that are unchanged, and remove the artifact from the store.

@@ -4,6 +4,9 @@ Whoever wants an artifact gone has read the store earlier, so its reasons may be
 the artifact's state machine decides: it refuses if anything holds the artifact, or if the artifact
 has changed since. The holds of names, peers and readers over HTTP are read in the same step. While
 the files are deleted, new wishes wait.
+
+Downloaders do not keep a version at its target. For them it gets a hidden name, and is a replaced
+version from then on. If that is not possible, only peers hold it.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from strew.agent.artifacts.targets import FollowedFolder
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.artifacts.versions import Versions
 from strew.agent.fleet.known_names import KnownNames
-from strew.agent.install.places import remove_empty_folder, remove_unused_folders
+from strew.agent.install.places import has_own_folder, remove_empty_folder, remove_unused_folders
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import StrewError
@@ -28,6 +31,7 @@ from strew.lifecycle.holds import HoldKind
 from strew.lifecycle.messages import Serving, WorkDone
 from strew.logs import Logger
 from strew.store.disk import DiskStore
+from strew.store.target import hidden
 from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
 
@@ -98,7 +102,10 @@ class Deleter:
         deletion = Deletion(stored, seen_s, why)
         if stored not in self._named:
             self._artifacts.readers.close(stored.artifact)
-            self._order(deletion, () if cuts else _DOWNLOADERS)
+            holds = self._holds(stored, () if cuts else _DOWNLOADERS)
+            if _is_at_target(stored):
+                deletion.downloaders, holds = holds, ()
+            self._artifacts.delete(deletion, holds)
         await self._artifacts.until_deleted(stored.artifact)
         return deletion.is_done
 
@@ -121,7 +128,7 @@ class Deleter:
                 if evicts:
                     self._artifacts.revoke(deletion.stored.artifact, CACHE_HOLDS)
                     self._artifacts.stop_serving(deletion.stored.artifact, seen_s)
-                self._order(deletion, spared)
+                self._artifacts.delete(deletion, self._holds(deletion.stored, spared))
             for deletion in batch:
                 await self._artifacts.until_deleted(deletion.stored.artifact)
         return [deletion.stored for deletion in deletions if deletion.is_done]
@@ -133,20 +140,24 @@ class Deleter:
         replaced = {stored.artifact for stored in self._store.replaced()}
         self._swarms.withhold(replaced | (returning - {settled}))
 
-    def _order(self, deletion: Deletion, spared: Iterable[HoldKind]) -> None:
-        """Of those that download the artifact from here, the `spared` kinds hold it."""
-        artifact, is_complete = deletion.stored.artifact, deletion.stored.state == "complete"
+    def _holds(self, stored: StoredArtifact, spared: Iterable[HoldKind]) -> tuple[HoldKind, ...]:
+        """Those of the `spared` kinds that download an artifact from here."""
+        artifact, is_complete = stored.artifact, stored.state == "complete"
         holds = {
             HoldKind.PEER: self._swarms.is_requested(artifact),
             HoldKind.PROGRAM: is_complete and artifact in self._artifacts.readers,
         }
-        self._artifacts.delete(deletion, [kind for kind in spared if holds[kind]])
+        return tuple(kind for kind in spared if holds[kind])
 
     # --- the work --------------------------------------------------------------------------------
 
     async def remove(self, owned: Owned, *, only_incomplete: bool) -> WorkDone:
         """Delete the files of an artifact whose state machine has ordered it."""
         deletion, transfer = owned.deletion, owned.transfer
+        if deletion is not None and deletion.downloaders and not only_incomplete:
+            if await in_thread(self._hide, deletion) or HoldKind.PEER in deletion.downloaders:
+                return WorkDone()
+            self._artifacts.stop_serving(owned.artifact)
         stored = None
         try:
             if only_incomplete:
@@ -176,16 +187,43 @@ class Deleter:
             self._store.abandon(artifact)
         return stored
 
-    def _remove_listed(self, deletion: Deletion) -> StoredArtifact | None:
-        """Delete an artifact, unless it was completed, installed, pinned or kept since it was
-        listed."""
-        listed, artifact = deletion.stored, deletion.stored.artifact
-        stored = self._store.find(artifact)
+    def _unchanged(self, listed: StoredArtifact) -> StoredArtifact | None:
+        """What the store has of an artifact now; None if it was completed, installed, pinned or
+        kept since it was listed."""
+        stored = self._store.find(listed.artifact)
         if stored is None or (stored.state, stored.kind) != (listed.state, listed.kind):
             return None
         if stored.pinned > listed.pinned or stored.kept > listed.kept:
             return None
-        if stored.replaced < listed.replaced:
+        return None if stored.replaced < listed.replaced else stored
+
+    def _hide(self, deletion: Deletion) -> bool:
+        """Take a version from its target, and keep it for its downloaders. Returns False if it has
+        to be deleted instead. The folder of a release of one file would stay behind."""
+        try:
+            stored = self._unchanged(deletion.stored)
+            if stored is None or not _is_at_target(stored):
+                return True
+            assert stored.path is not None
+            if has_own_folder(stored.path) and self._has_releases:
+                return False
+            if not self._store.hide(stored.artifact):
+                return False
+        except StrewError as error:
+            _log.debug("cannot hide a version", name=deletion.stored.name, reason=str(error))
+            return False
+        _log.info(
+            "hidden until its downloads end",
+            artifact=stored.artifact,
+            name=stored.name,
+            why=deletion.why,
+        )
+        return True
+
+    def _remove_listed(self, deletion: Deletion) -> StoredArtifact | None:
+        """Delete an artifact, unless it has changed since it was listed."""
+        artifact, stored = deletion.stored.artifact, self._unchanged(deletion.stored)
+        if stored is None:
             return None
         left: tuple[str, ...] = ()
         if stored.state == "partial":
@@ -226,6 +264,12 @@ class Deleter:
             remove_unused_folders(path)
         elif path.parent not in in_use:
             remove_empty_folder(path)
+
+
+def _is_at_target(stored: StoredArtifact) -> bool:
+    """Whether an artifact is installed where programs find it."""
+    is_installed = (stored.kind, stored.state) == ("installed", "complete")
+    return is_installed and stored.path is not None and not hidden.is_old(stored.path.name)
 
 
 def abandon_elsewhere(store: DiskStore, artifact: ArtifactId, target: Path | None) -> None:

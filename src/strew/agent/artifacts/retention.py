@@ -5,7 +5,8 @@ An artifact with a name stays: its origin pins it. One without a name stays unti
 `keep_for`, all machines delete its artifact as soon as nothing holds it. An incomplete push is kept
 for a while, so that it can be resumed, and so is what a machine downloaded early of it.
 
-A version that the next one has replaced at its target is deleted as soon as nothing holds it.
+A version that the next one has replaced at its target is deleted as soon as nothing holds it. So
+is a removed one that has left its target while others download it.
 
 An installed version that a program or container uses (strew.store.system.usage) is deleted later,
 when nobody uses it any more.
@@ -233,7 +234,7 @@ class Retention:
         elif artifact in self._pushes:
             pass
         elif stored.replaced:
-            await self._deleter.delete(stored, seen_s, "the next version has replaced it")
+            await self._deleter.delete(stored, seen_s, "it was replaced or removed")
         elif self._named.is_surplus(artifact):
             await self._let_go(stored, seen_s, "newer versions are kept")
         elif names.was_withdrawn(artifact):

@@ -84,6 +84,8 @@ class Deletion:
     stored: StoredArtifact
     seen_s: float
     why: str
+    downloaders: tuple[HoldKind, ...] = ()
+    """Those that hold an installed version. For them it is hidden instead of deleted."""
     is_done: bool = False
 
 
@@ -309,7 +311,9 @@ class Artifacts:
         owned = self._own(deletion.stored.artifact)
         if not _is_deleting(owned):
             owned.deletion = deletion
-            self.tell(owned.artifact, DeletionWanted(deletion.seen_s, frozenset(standing)))
+            keeps_serving = bool(deletion.downloaders)
+            wanted = DeletionWanted(deletion.seen_s, frozenset(standing), keeps_serving)
+            self.tell(owned.artifact, wanted)
             if not _is_deleting(owned):
                 owned.deletion = None
 

@@ -216,10 +216,17 @@ def release_folder(path: Path, into: Path) -> Path | None:
 
 def _release_below(root: Path, path: Path) -> Path | None:
     """Like `release_folder`, for a `root` without links."""
+    if hidden.is_old(path.name):
+        return None
     for folder in (path, path.parent):
         if folder.parent.name == RELEASES and folder.parent.parent.is_relative_to(root):
             return folder if folder.parent.parent != root else None
     return None
+
+
+def has_own_folder(path: Path) -> bool:
+    """Whether a path is that of a release of one file, for which a folder was made."""
+    return path.parent.parent.name == RELEASES and not path.is_dir()
 
 
 def remove_empty_folder(path: Path) -> None:

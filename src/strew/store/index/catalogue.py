@@ -386,7 +386,7 @@ class Catalogue:
         self.index.set_place(copy.artifact, kind, root)
 
     def leave_beside(self, copy: LocalCopy, old: OldVersion) -> None:
-        """Record that the next version has taken the place of a copy, which is `old` now."""
+        """Record that a copy was replaced or removed at its target, and is `old` now."""
         target = copy.root
         self.move(copy, "installed", os.path.join(os.path.dirname(target), old.name))
         self.replaced[copy.artifact] = _Replaced(target, old, clocks.monotonic_s())

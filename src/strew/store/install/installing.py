@@ -19,7 +19,8 @@ from strew.store.index.database import IndexRow
 from strew.store.install import keeping
 from strew.store.system.folders import folder_of, opened_folder, remove_in
 from strew.store.system.posix import disk_error, sync_folder
-from strew.store.target import parts, repair, shape
+from strew.store.target import hidden, parts, repair, shape
+from strew.store.target.changes import Changes
 from strew.store.target.mark import Mark
 from strew.store.target.swap import take_place
 from strew.store.target.user_files import delete_links_in_part
@@ -203,6 +204,32 @@ def _leave_replaced(catalogue: Catalogue, copy: LocalCopy) -> None:
     if copy.replaced is not None and former is not None and former.state is CopyState.COMPLETE:
         catalogue.leave_beside(former, copy.replaced)
         copy.replaced = None
+
+
+def hide(catalogue: Catalogue, row: IndexRow) -> bool:
+    """See `DiskStore.hide`. The caller has locked `Catalogue.placing`. Raises OSError if the files
+    cannot be read or renamed, and DiskError if the index cannot be written."""
+    copy = catalogue.copy_at(row)
+    if copy is None or copy.state is not CopyState.COMPLETE:
+        return False
+    if not row.is_installed or row.is_beside_target or row.stays or row.kept_name:
+        return False
+    with folder_of(row.root) as (folder_fd, name):
+        changes = Changes(Mark.read(folder_fd, name, name), copy)
+        if not changes or changes.users_paths(folder_fd, name):
+            return False
+        changes.save(folder_fd, name)
+        inode = os.stat(name, dir_fd=folder_fd, follow_symlinks=False).st_ino
+        old = OldVersion(hidden.of_inode(name, inode, hidden.OLD), len(changes.mark))
+        with copy.placement.moving():
+            os.rename(name, old.name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+            try:
+                catalogue.leave_beside(copy, old)
+            except StrewError:
+                os.rename(old.name, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
+                copy.root = copy.placement.root = row.root
+                raise
+    return True
 
 
 def _shares_with_one_that_stays(catalogue: Catalogue, copy: LocalCopy) -> bool:

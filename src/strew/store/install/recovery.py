@@ -32,12 +32,12 @@ def recover(catalogue: Catalogue) -> None:
     _resolve_roots(catalogue)
     _find_own(catalogue)
     _delete_provisional(catalogue)
-    _delete_replaced(catalogue)
+    ended = _delete_replaced(catalogue)
     targets = defaultdict(set)
     for row in catalogue.index.all():
         targets[os.path.dirname(row.root)].add(os.path.basename(row.root))
     for folder in catalogue.index.output_folders():
-        restore_old(folder, targets[folder])
+        restore_old(folder, targets[folder], ended)
         catalogue.leftovers.cleaned.add(folder)
     find_without_name(catalogue)
     clean_up(catalogue)
@@ -93,13 +93,14 @@ def _delete_provisional(catalogue: Catalogue) -> None:
                 catalogue.forget(row)
 
 
-def _delete_replaced(catalogue: Catalogue) -> None:
+def _delete_replaced(catalogue: Catalogue) -> set[str]:
     """Forget the replaced versions, whose holds have ended with their process. `clean_up` then
-    finds their files."""
-    for row in catalogue.index.all():
-        if row.is_replaced:
-            with contextlib.suppress(StrewError):  # then it ends as in a running process
-                catalogue.delete_entry(row.artifact)
+    finds their files. Returns their hidden names."""
+    rows = [row for row in catalogue.index.all() if row.is_replaced]
+    for row in rows:
+        with contextlib.suppress(StrewError):  # then it ends as in a running process
+            catalogue.delete_entry(row.artifact)
+    return {os.path.basename(row.root) for row in rows}
 
 
 def _resolve_roots(catalogue: Catalogue) -> None:

@@ -56,7 +56,7 @@ class Leftovers:
         folder, target = os.path.split(root)
         with self._lock:
             if folder not in self.cleaned and folder not in self._found:
-                restore_old(folder, {target})
+                restore_old(folder, {target}, known)
                 self._deletion.find(folder, known)
         for name in self._names_in(folder):
             if _PROBE.fullmatch(name):

@@ -18,7 +18,7 @@ import contextlib
 import errno
 import os
 import stat
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Container
 
 from strew.errors import DiskError
 from strew.store.chunks.copy import LocalCopy, OldVersion
@@ -230,9 +230,10 @@ def _swap_in_steps(folder_fd: int, part_name: str, name: str, away: str) -> None
         raise
 
 
-def restore_old(folder: str, targets: Collection[str]) -> None:
+def restore_old(folder: str, targets: Collection[str], ended: Container[str] = ()) -> None:
     """Give old versions their names back, which a kill between the steps of a swap left without.
-    `targets`: names in this folder, according to the index."""
+    `targets`: names in this folder, according to the index. `ended`: the hidden names of versions
+    that were replaced or removed for good."""
     try:
         folder_fd = open_folder(folder)
     except OSError:
@@ -243,7 +244,8 @@ def restore_old(folder: str, targets: Collection[str]) -> None:
         for old in filter(hidden.is_old, names):
             name = hidden.target_in(old, targets)
             is_taken = any(hidden.is_of(old, present) for present in names)
-            if name in parts and not is_taken and not old.endswith(hidden.KEPT):
+            is_ended = old in ended or old.endswith(hidden.KEPT)
+            if name in parts and not is_taken and not is_ended:
                 with contextlib.suppress(OSError):
                     os.rename(old, name, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
                     parts.remove(name)  # an older one would replace it
