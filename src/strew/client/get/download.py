@@ -78,6 +78,7 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
     Raises UnavailableError if no peer is found, IntegrityError if peers only send corrupt chunks,
     DiskError."""
     with without_collection():
+        from strew.client.machine.unfinished import list_unfinished
         from strew.store.disk import DiskStore
         from strew.store.merge.store import MergingStore
 
@@ -105,6 +106,8 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
             else MergingStore(folder, at, job.rules, settings.keep_free)
         )
         try:
+            if job.keeps_state and settings.data is not None and at is not None:
+                await in_thread(list_unfinished, settings.data, at.anchor)
             if isinstance(store, MergingStore) and not manifest.is_provisional:
                 await stoppable(partial(store.compare, manifest))
             async with way.node(store, out) as agent:
