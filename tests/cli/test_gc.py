@@ -7,9 +7,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
+from strew.cli.commands.gc import _why
 from strew.cli.main import main
 from strew.store.disk import DiskStore
+from strew.store.inspection import StoreInspection
 from tests.memory_store import MemoryStore
 from tests.store.makers import fetch, write_file
 
@@ -61,6 +64,16 @@ def test_all_is_told_with_its_reason(data: Path, capsys: pytest.CaptureFixture[s
         "free": "deleted when space is needed",
         "begun": "incomplete",
     }
+
+
+@pytest.mark.parametrize(
+    ("suffix", "reason"),
+    [(".old", "while somebody downloads it"), (".kept", "until it is copied into the store")],
+)
+def test_a_replaced_version_says_why_it_stays(data: Path, suffix: str, reason: str) -> None:
+    [row] = [row for row in StoreInspection(data).rows if row.is_installed]
+    root = f"/srv/.strew-installed-1f{suffix}"
+    assert _why(replace(row, root=root), [], is_in_use=True) == f"replaced, at {root} {reason}"
 
 
 def test_a_limit_drops_what_nobody_needs(data: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -32,6 +32,7 @@ from strew.store.disk import DiskStore, in_use
 from strew.store.index.database import IndexRow
 from strew.store.inspection import StoreInspection
 from strew.store.system.room import KeepFree
+from strew.store.target import hidden
 from strew.store.values import CacheUsage
 
 app = command_app(
@@ -213,6 +214,10 @@ def _why(row: IndexRow, names: list[str], *, is_in_use: bool) -> str:
         return "downloading" if is_in_use else "incomplete"
     if row.kind == "external":
         return f"published from {row.root}"
+    if row.is_beside_target:
+        if row.root.endswith(hidden.KEPT):
+            return f"replaced, at {row.root} until it is copied into the store"
+        return f"replaced, at {row.root} while somebody downloads it"
     if row.kind == "installed":
         return f"installed at {row.root}"
     if row.pinned:
