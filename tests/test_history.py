@@ -116,6 +116,7 @@ def test_a_push_of_an_id_warns_if_only_nodes_have_the_files(tmp_path: Path) -> N
         rot(copy)
         done = fleet.run("push", artifact, "app:3")
         assert done.code == 0 and "has no intact copy" in done.err
+        assert "0 B uploaded" in done.err and "were there" not in done.err
 
 
 def test_a_rollback_reaches_a_machine_that_follows_only_the_tag_current(tmp_path: Path) -> None:

@@ -196,7 +196,7 @@ class Tracker(NodeClient):
     async def set_priority(self, artifact: ArtifactId, name: object, request: object) -> None:
         pass
 
-    async def away(self) -> list[NodeReport]:
+    async def away(self, *, returning: bool = False) -> list[NodeReport]:
         return [machine.report(away_s=90.0) for machine in self._away]
 
     async def swarm(self, artifact: ArtifactId) -> SwarmReport:

@@ -214,8 +214,8 @@ class World(NodeClient):
     async def nodes(self, *, deployments: bool = False) -> list[NodeReport]:
         return list(self.fleet.nodes())
 
-    async def away(self) -> list[NodeReport]:
-        return self.fleet.away()
+    async def away(self, *, returning: bool = False) -> list[NodeReport]:
+        return self.fleet.away(returning=returning)
 
     async def swarm(self, artifact: ArtifactId) -> SwarmReport:
         return await self.observer.swarm(artifact)

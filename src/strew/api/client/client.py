@@ -51,6 +51,7 @@ from strew.api.formats.values import (
     PLACE,
     PORT,
     RECORDING,
+    RETURNING,
     ArtifactReport,
     CheckReport,
     CheckRequest,
@@ -237,9 +238,12 @@ class NodeClient(Connection):
         query = f"?{DEPLOYMENTS}=1" if deployments else ""
         return await self._get_json(f"/api/v1/nodes{query}", list[NodeReport])
 
-    async def away(self) -> list[NodeReport]:
-        """Machines that follow names and are away; none from a version that does not know them."""
-        reports = await self._get_json(f"/api/v1/nodes?{AWAY}=1", list[NodeReport])
+    async def away(self, *, returning: bool = False) -> list[NodeReport]:
+        """Machines that follow names and are away; none from a version that does not know them.
+        With `returning`, also those that have not reconnected to a tracker that has just
+        started."""
+        query = f"&{RETURNING}=1" if returning else ""
+        reports = await self._get_json(f"/api/v1/nodes?{AWAY}=1{query}", list[NodeReport])
         return [report for report in reports if report.away_s]
 
     async def releases(self) -> list[ReleaseReport]:

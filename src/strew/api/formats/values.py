@@ -63,6 +63,9 @@ has it either."""
 AWAY: Final = "away"
 """GET the nodes: only machines that follow names and are away."""
 
+RETURNING: Final = "returning"
+"""With `away`: also those that have not reconnected to a tracker that has just started."""
+
 CHUNK: Final = "chunk"
 """GET /files/{id}/: the chunk with this index. A caller on the same machine waits a while for one
 that is being downloaded, which is then requested first."""
@@ -280,7 +283,7 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     manifest_format: int = 1
     """The newest format of manifests that it reads, as far as is known."""
     deployment: Deployment | None = None
-    """What it installs how, as far as is known."""
+    """What it installs how, as far as is known. Of a machine that is away, only the layout."""
     machine: MachineFacts | None = None
     trouble: str = ""
     """Why a download there has failed or is paused."""

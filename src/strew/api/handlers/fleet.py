@@ -20,6 +20,7 @@ from strew.api.formats.values import (
     DEPLOYMENTS,
     HELD,
     RECORDING,
+    RETURNING,
     ArtifactReport,
     NodeReport,
     SwarmReport,
@@ -63,8 +64,9 @@ class Fleet(Protocol):
         """Ask some members that have failed with a container image why, for the next report.
         Returns whether there were any that had not been asked."""
 
-    def away(self) -> list[NodeReport]:
-        """The machines that follow names and are away."""
+    def away(self, *, returning: bool = False) -> list[NodeReport]:
+        """The machines that follow names and are away. With `returning`, also those that have not
+        reconnected to a tracker that has just started."""
 
     def targets(self, caller: Caller) -> Steps[list[TargetGroup]]:
         """Addresses for Prometheus to scrape."""
@@ -198,7 +200,7 @@ class FleetHandlers:
 
     async def _nodes(self, request: web.Request) -> web.StreamResponse:
         if AWAY in request.query:
-            nodes: Iterable[NodeReport] = self._fleet.away()
+            nodes: Iterable[NodeReport] = self._fleet.away(returning=RETURNING in request.query)
         elif DEPLOYMENTS in request.query:
             nodes = await self._with_deployments()
         else:

@@ -36,6 +36,7 @@ from strew.api.formats.values import (
     PEM,
     PORT,
     RECORDING,
+    RETURNING,
     ArtifactReport,
     CheckReport,
     CheckRequest,
@@ -156,7 +157,7 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "nodes": DescribedOperation(
         "All living nodes, or those away.",
         list[FleetNode],
-        query=(AWAY, DEPLOYMENTS),
+        query=(AWAY, DEPLOYMENTS, RETURNING),
     ),
     "members": DescribedOperation(
         "The members by gossip, and the state of gossip and hash table.", MembersReport

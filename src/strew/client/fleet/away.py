@@ -22,12 +22,13 @@ SHOWN_MAX: Final = 5
 
 
 async def away_from(
-    client: NodeClient, reference: str, known: Collection[str] = ()
+    client: NodeClient, reference: str, known: Collection[str] = (), *, returning: bool = False
 ) -> list[NodeReport]:
-    """Machines that follow a name and are away, those that left last first, without `known` ids."""
+    """Machines that follow a name and are away, those that left last first, without `known` ids.
+    NodeClient.away explains `returning`."""
     found = [
         machine
-        for machine in await client.away()
+        for machine in await client.away(returning=returning)
         if machine.id not in known and follows(machine.follows, reference)
     ]
     return sorted(found, key=lambda machine: machine.away_s)

@@ -123,7 +123,7 @@ async def run_push(
     signatory = own_signatory(settings)  # first, as the key file may be missing
     async with connected(settings) as tracker, AsyncExitStack() as stack:
         if request.stage:
-            await require_staging(tracker, name)
+            await require_staging(tracker, name, out, "push without --stage")
         if isinstance(source, str) and _is_id(source):
             hand_over = partial(_stored, _artifact(source), out)
         elif isinstance(source, str) and is_address(source):
@@ -137,7 +137,8 @@ async def run_push(
         pushing.activates, pushing.waits = not request.stage, request.waits
         pushing.stages, pushing.background = request.stage, request.background
         published = await pushing.run()
-        facts = _report_published(published.publication, pushing, out)
+        is_by_id = isinstance(source, str) and _is_id(source)
+        facts = _report_published(published.publication, pushing, out, is_by_id=is_by_id)
         if pushing.waits and len(settings.at) == 1:  # nothing can be sent again
             await stack.aclose()
         return await _finish(pushing, published, request, facts, limit)
@@ -345,16 +346,20 @@ def _facts_of(publication: Publication, pushing: Pushing) -> dict[str, Any]:
     }
 
 
-def _report_published(publication: Publication, pushing: Pushing, out: Listener) -> dict[str, Any]:
-    """Print the publication; returns the fields of the result."""
+def _report_published(
+    publication: Publication, pushing: Pushing, out: Listener, *, is_by_id: bool
+) -> dict[str, Any]:
+    """Print the publication; returns the fields of the result. A push by id uploads nothing,
+    whether or not the origin has the files."""
     facts = _facts_of(publication, pushing)
     out.event("published", **facts)
     out.line(f"{publication.reference} {publication.artifact}")
     sent = format_size(pushing.new_bytes - pushing.saved_bytes)
+    reused_bytes = 0 if is_by_id else publication.size_bytes - pushing.new_bytes
     out.note(
         f"published {format_size(publication.size_bytes)} in "
         f"{counted(publication.chunk_count, 'chunk')}, {sent} uploaded"
-        f"{savings(publication.size_bytes - pushing.new_bytes, pushing.saved_bytes)}"
+        f"{savings(reused_bytes, pushing.saved_bytes)}"
     )
     return facts
 

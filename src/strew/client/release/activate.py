@@ -152,7 +152,8 @@ class _Waves:
         readiness, published, now_s = await self._readiness(), self._published, clocks.unix_s()
         if not all(wave.is_all for wave in self._request.waves):
             # a machine that installs at once would take part in the first wave
-            await require_staging(self._process, Name(self._name.name, CURRENT))
+            current = Name(self._name.name, CURRENT)
+            await require_staging(self._process, current, self._out, "activate without --waves")
         await self._require_labels(readiness)
         is_old = now_s - named_s(published.published_s, published.version, now_s) > STAGED_WITHIN_S
         if readiness.lacking and self._refusal(readiness) and (readiness.has_deleted or is_old):

@@ -18,6 +18,7 @@ from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
 from strew.client.connection import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import label_of
+from strew.client.fleet.away import away_from
 from strew.client.naming import keep_published, own_signatory, publish, withdraw
 from strew.client.output.listener import Listener
 from strew.client.output.text import first_few
@@ -318,12 +319,34 @@ async def activate_pushed(
     return PushActivation(rollout, record, nodes)
 
 
-async def require_staging(client: NodeClient, name: Name) -> None:
-    """Raises ConfigurationError if a machine would install a version as soon as it is published."""
+async def require_staging(client: NodeClient, name: Name, out: Listener, otherwise: str) -> None:
+    """Raises ConfigurationError if a machine would install a version as soon as it is published, or
+    as soon as the machine returns. `otherwise` says how to run the command without staging.
+
+    Machines that are away and whose layout is unknown only cause a warning."""
+    nodes = await client.nodes(deployments=True)
+    _require_releases(nodes, name, otherwise)
+    here = {node.id for node in nodes}
+    away = await away_from(client, str(name), here, returning=True)
+    if flat := [node for node in away if node.deployment and not keeps_versions(node)]:
+        raise ConfigurationError(
+            f"these machines are away and have the layout flat, so they would install {name} as "
+            f"soon as they return: {waiting.listed(flat)}",
+            hint="start them with --layout releases, run 'strew forget HOST' for those that will "
+            f"not return, or {otherwise}",
+        )
+    if unknown := [node for node in away if node.deployment is None]:
+        out.warn(
+            f"these machines are away and their layout is unknown: {waiting.listed(unknown)}; "
+            f"unless they run with --layout releases, they will install {name} as soon as they "
+            "return, without waiting for its activation"
+        )
+
+
+def _require_releases(nodes: Iterable[NodeReport], name: Name, otherwise: str) -> None:
+    """Raises ConfigurationError unless all running followers of a name keep versions."""
     at_once = [
-        node
-        for node in await client.nodes(deployments=True)
-        if follows(node.follows, str(name)) and not keeps_versions(node)
+        node for node in nodes if follows(node.follows, str(name)) and not keeps_versions(node)
     ]
     if not at_once:
         return
@@ -333,5 +356,5 @@ async def require_staging(client: NodeClient, name: Name) -> None:
         remedy = f"upgrade the older ones and {remedy}, name a tracker of the others with --at"
     raise ConfigurationError(
         f"these machines would install {name} at once: {first_few(labels, waiting.NAMED_MAX)}",
-        hint=f"{remedy}, or push without --stage",
+        hint=f"{remedy}, or {otherwise}",
     )

@@ -239,6 +239,7 @@ class FleetView:
             nodes[node.id] = node
             if node.deployment is not None:
                 self._deployments[node.id] = msgspec.structs.replace(node.deployment, releases=())
+                self.followers.set_layout(node.id, node.deployment.layout)
             if node.machine is not None:
                 self.followers.set_host_name(node.id, node.machine.name)
         self.sites.set_members(answers)
@@ -248,9 +249,9 @@ class FleetView:
             await pace.step()
         return list(map(self._with_site, nodes.values()))
 
-    def away(self) -> list[NodeReport]:
+    def away(self, *, returning: bool = False) -> list[NodeReport]:
         self.update_followers()  # one that left just now is not in `nodes`
-        return self.followers.away()
+        return self.followers.away(returning=returning)
 
     def targets(self, caller: Caller) -> Steps[list[TargetGroup]]:
         members = self.gossip.members() if self.gossip is not None else []

@@ -27,6 +27,7 @@ from strew.discovery.gossip.protocol import Member
 from strew.protocol.forgotten import is_forgotten
 from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
+from strew.protocol.releases import Deployment
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
 
@@ -53,7 +54,8 @@ FORGET_AFTER_S: Final = 3600.0
 
 class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     """What is remembered of a machine. `heard_s`: the unix time at which it last showed that it
-    lives; 0 while it is here. `came_s`: when it came here last, if that is known."""
+    lives; 0 while it is here. `came_s`: when it came here last, if that is known. `layout`: the
+    one that it reported last; empty if it has reported none."""
 
     host: str
     port: int
@@ -62,6 +64,7 @@ class KnownFollower(msgspec.Struct, frozen=True, omit_defaults=True):
     name: str = ""
     heard_s: float = 0.0
     came_s: float = 0.0
+    layout: str = ""
 
 
 Saved = dict[PeerId, KnownFollower | tuple[str, ...]]
@@ -133,9 +136,11 @@ class Followers:
             self._replaced.remove(peer.id)
             self._changed()
         name = machine.name if machine is not None else ""
-        self._set_here(
-            peer.id, KnownFollower(peer.host, peer.port, record.follows, peer.zone, name)
+        layout = record.deployment.layout if record.deployment is not None else ""
+        follower = KnownFollower(
+            peer.host, peer.port, record.follows, peer.zone, name, layout=layout
         )
+        self._set_here(peer.id, follower)
         self._is_first &= not record.follows
 
     def on_leave(self, peer: PeerId, heard_s: float) -> None:
@@ -180,6 +185,12 @@ class Followers:
         if follower is not None and name:
             self._set_here(peer, msgspec.structs.replace(follower, name=name))
 
+    def set_layout(self, peer: PeerId, layout: str) -> None:
+        """A member was asked for its layout, which gossip does not carry."""
+        follower = self._here.get(peer)
+        if follower is not None:
+            self._set_here(peer, msgspec.structs.replace(follower, layout=layout))
+
     def forget(self, machine: str) -> None:
         """A machine was evicted: it is given by its id, host name, HOST or HOST:PORT."""
         for known in self._known():
@@ -208,10 +219,12 @@ class Followers:
 
     def _set_member(self, member: Member) -> None:
         known = next((known[member.id] for known in self._known() if member.id in known), None)
-        name = known.name if known is not None else ""
+        name, layout = (known.name, known.layout) if known is not None else ("", "")
         was_here = self._returning.pop(member.id, None) is not None
         self._is_first &= not (member.follows and (was_here or self.joins_others))
-        follower = KnownFollower(member.host, member.port, member.follows, member.zone, name)
+        follower = KnownFollower(
+            member.host, member.port, member.follows, member.zone, name, layout=layout
+        )
         self._set_here(member.id, follower)
 
     def _set_here(self, peer: PeerId, follower: KnownFollower) -> None:
@@ -291,11 +304,13 @@ class Followers:
 
     # --- machines that are away -------------------------------------------------------------------
 
-    def away(self) -> list[NodeReport]:
-        """All machines that are away."""
+    def away(self, *, returning: bool = False) -> list[NodeReport]:
+        """All machines that are away. With `returning`, also those that have not reconnected since
+        the start of this process and are still waited for."""
         now = self._clock()
         self._forget_old()
-        return [_report(peer, follower, now) for peer, follower in self._away.items()]
+        absent = self._away | self._returning if returning else self._away
+        return [_report(peer, follower, now) for peer, follower in absent.items() if follower.port]
 
     def away_count(self, references: Sequence[str] | None = None) -> int:
         """How many machines that follow one of these names are away; without names, any."""
@@ -384,6 +399,7 @@ def _report(peer: PeerId, follower: KnownFollower, now: float) -> NodeReport:
         up_s=0.0,
         heard_s=silent_s,
         lease_s=0.0,
+        deployment=Deployment(layout=follower.layout) if follower.layout else None,
         machine=MachineFacts(name=follower.name),
         away_s=silent_s,
     )
