@@ -339,6 +339,7 @@ async def test_a_version_that_is_replaced_before_it_was_reported_is_not(
         async with asyncio.timeout(90.0):
             await fetch(old).finished
         assert reported == [new.id]
+        await node.retention.check()
         assert new.id in node.swarms and old.id not in node.swarms
     theirs.close()
     ours.close()

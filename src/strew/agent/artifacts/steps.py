@@ -240,23 +240,22 @@ class Steps:
         elif HoldKind.REPAIR in settle.kinds:
             await in_thread(self._store.pin, artifact)
         await self._space.keep_store_limit()
+        await self._leave_lost()
         stored = await in_thread(self._store.find, artifact)
-        is_here = artifact in await self._leave_lost()
-        if is_here and stored is not None and stored.pinned:
-            self._artifacts.tell(artifact, Pinned())
-        if is_here:  # otherwise a newer version has taken its place meanwhile
+        if stored is not None and not stored.replaced:  # else a newer version has its place by now
+            if stored.pinned:
+                self._artifacts.tell(artifact, Pinned())
             self._reports.placed(transfer)
         self._deleter.withhold_replaced(artifact)
         await self._retention.arrived()
 
-    async def _leave_lost(self) -> set[ArtifactId]:
+    async def _leave_lost(self) -> None:
         """Stop serving the artifacts that have lost their place without being deleted, as when
-        edited files are moved aside. Returns those that are in the store."""
+        edited files are moved aside."""
         seen_s = self._driver.now()
         stored = await in_thread(self._store.ids)
         for artifact in self._swarms.listed() - stored:
             self._artifacts.stop_serving(artifact, seen_s)
-        return stored
 
 
 def _open_copy(
