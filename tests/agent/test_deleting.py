@@ -198,7 +198,7 @@ def test_which_artifacts_a_name_holds(change, is_held):
         **{"state": "complete", "kind": "installed", "is_named": True, "is_surplus": False}
         | {"is_wanted": False, **change}
     )
-    index = SimpleNamespace(has_artifact=lambda artifact: facts.is_named)
+    index = SimpleNamespace(has_artifact=lambda artifact: facts.is_named, of_artifact=lambda _: [])
     holds = NameHolds(
         SimpleNamespace(index=lambda: index),
         SimpleNamespace(is_surplus=lambda artifact: facts.is_surplus),

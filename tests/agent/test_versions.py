@@ -2,11 +2,14 @@
 
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
+from strew.agent.artifacts.deleting import NameHolds
 from strew.agent.artifacts.safe_clock import CONFIRMED_S, SafeClock
+from strew.agent.artifacts.targets import NoFolder
 from strew.agent.artifacts.versions import Versions
 from strew.content.digest import ArtifactId
 from strew.discovery.announce.naming import withdrawal_of
@@ -70,6 +73,21 @@ async def test_the_staged_version_stays_while_it_is_being_activated(tmp_path: Pa
     tags = (("1", 1), ("current", 1), ("2", 2), ("previous", 1))
     names = [published(f"app:{tag}", n, NOW_S + at) for at, (tag, n) in enumerate(tags)]
     assert await deleted(Versions(tmp_path, 1, None), *names) == []
+
+
+@pytest.mark.parametrize("tag", ["1", "3", "current"])
+async def test_an_old_version_is_not_surplus_from_the_moment_at_which_it_is_named_again(
+    tmp_path: Path, tag: str
+) -> None:
+    """A tracker would withdraw the new name too, and all machines would delete the version."""
+    names, versions = NameIndex(), Versions(tmp_path, 1, None)
+    holds = NameHolds(SimpleNamespace(index=lambda: names), versions, NoFolder())
+    for number in (1, 2):
+        names.put(published(f"app:{number}", number, NOW_S + number))
+    await versions.update(names)
+    assert holds.is_surplus(artifact(1))
+    names.put(published(f"app:{tag}", 1, NOW_S + 3))
+    assert not holds.is_surplus(artifact(1))
 
 
 async def test_the_history_is_kept_until_the_active_version_has_succeeded(tmp_path: Path) -> None:

@@ -67,8 +67,10 @@ class NameHolds:
         return is_named and not self.is_surplus(stored.artifact)
 
     def is_surplus(self, artifact: ArtifactId) -> bool:
-        """Whether the settings `keep` and `keep_for` no longer keep a version."""
-        return self._versions.is_surplus(artifact)
+        """Whether the settings `keep` and `keep_for` no longer keep a version. One that was pushed
+        or activated again since they were applied is kept."""
+        records = self._names.index().of_artifact(artifact)
+        return self._versions.is_surplus(artifact) and all(map(self._versions.has_judged, records))
 
 
 class Deleter:

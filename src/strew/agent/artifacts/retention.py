@@ -397,9 +397,8 @@ class Retention:
         if self._tracker is not None:
             for artifact in self._versions.surplus():
                 for record in names.of_artifact(artifact):
-                    named = self._names.index().of_artifact(artifact)
-                    if any(is_pointer(other.reference) for other in named):
-                        break  # it was activated since the versions were judged
+                    if not self._named.is_surplus(artifact):
+                        break
                     with contextlib.suppress(NotFoundError):  # it was withdrawn already
                         await self._tracker.withdraw(record.reference)
         return marked

@@ -61,6 +61,8 @@ class _Verdict(NamedTuple):
 
     kept: set[ArtifactId]
     old: set[ArtifactId]
+    judged: Collection[tuple[str, int]] = ()
+    """The reference and the version of each record that it rests on."""
 
 
 class Versions:
@@ -111,6 +113,11 @@ class Versions:
     def is_surplus(self, artifact: str) -> bool:
         """Whether no setting keeps an artifact, under any NAME it has."""
         return artifact in self._old and artifact not in self._kept
+
+    def has_judged(self, record: Publication) -> bool:
+        """False for a record that has come since the last `update`."""
+        verdict = self._verdicts.get(name_of(record.reference))
+        return verdict is not None and (record.reference, record.version) in verdict.judged
 
     def surplus(self) -> set[ArtifactId]:
         """All these artifacts."""
@@ -181,7 +188,8 @@ class Versions:
             if place < max(1, self._keep) or is_young:
                 kept.add(version.artifact)
             newer_s = named_s(version.published_s, version.version, now_s)
-        verdict = _Verdict(kept, {version.artifact for version in versions} - kept)
+        judged = {(record.reference, record.version) for record in present}
+        verdict = _Verdict(kept, {version.artifact for version in versions} - kept, judged)
         self._old_up_to.pop(name, None)
         if verdict.old:
             self._old_up_to[name] = max(v.version for v in versions if v.artifact in verdict.old)

@@ -84,7 +84,7 @@ class Pushing:
         origin = bound(self.tracker)
         if origin.address == self.origin:
             with suppress(UnavailableError, MovedError):
-                return await _sent_bytes(origin, artifact) - self.earlier_bytes
+                return max(0, await _sent_bytes(origin, artifact) - self.earlier_bytes)
         return sum(node.received_origin_bytes for node in nodes)
 
     async def run(self) -> PublishedName:
