@@ -113,10 +113,11 @@ REPLIES: dict[str, tuple[Answer, int, str]] = {
 
 
 def get(daemons: Daemons, liar: Liar, reference: str = "app:1") -> Done:
-    """`strew get` at the liar, in this process."""
+    """`strew get` at the liar, in this process, as on a machine without a node."""
     where = daemons.fleet.folder
+    (home := where / "lied to").mkdir(exist_ok=True)
     words = ("get", reference, "-o", "lied.bin", "--at", str(liar.address))
-    env = daemons.fleet.env | {"STREW_FLEET_KEY": daemons.key.text}
+    env = daemons.fleet.env | {"STREW_FLEET_KEY": daemons.key.text, "HOME": str(home)}
     return call(*words, env=env, cwd=where)
 
 

@@ -31,7 +31,11 @@ class Reports:
         self._fleet.violated("false-success", f"{command}, but {text}")
 
     def _possible(self, command: Command) -> set[Content | None]:
-        return possible(self._fleet, command.version, command.began_s, command.ended_s)
+        """While its trackers are away, a download takes the last version that it knows."""
+        times, origins = (command.began_s, command.ended_s), self._fleet.shape.origins
+        is_away = not all(self._records.is_calm(*times, origin) for origin in origins)
+        began_s = 0.0 if is_away and command.kind == "get" else command.began_s
+        return possible(self._fleet, command.version, began_s, command.ended_s)
 
     def _rivals(self, command: Command, *kinds: str) -> list[Command]:
         others = self._records.of(*kinds or CHANGING, name=command.name)

@@ -2,8 +2,8 @@
 
 import contextlib
 import os
+import socket
 from collections.abc import Iterable
-from socket import gethostname
 from typing import NamedTuple
 
 from strew.api.client.client import NodeClient
@@ -30,12 +30,12 @@ class OnDisk(NamedTuple):
 def nodes_here(key: FleetKey | None = None) -> list[Address]:
     """The running processes of this machine, the most recently started first, without those that
     are known to have another key. A shared home folder also lists those of other machines."""
-    found = []
+    found, own_name = [], socket.gethostname().split(".")[0]
     for folder, address in listening_processes():
         from strew.store.inspection import is_in_use  # takes long to import
 
         with contextlib.suppress(StrewError):
-            is_here = is_local(address) or address.host.split(".")[0] == gethostname().split(".")[0]
+            is_here = is_local(address) or address.host.split(".")[0] == own_name
             if (
                 is_here
                 and is_in_use(folder)
