@@ -201,7 +201,7 @@ def test_which_artifacts_a_name_holds(change, is_held):
     index = SimpleNamespace(has_artifact=lambda artifact: facts.is_named, of_artifact=lambda _: [])
     holds = NameHolds(
         SimpleNamespace(index=lambda: index),
-        SimpleNamespace(is_surplus=lambda artifact: facts.is_surplus),
+        SimpleNamespace(is_surplus=lambda artifact: facts.is_surplus, has_judged=bool),
         SimpleNamespace(wants=lambda artifact: facts.is_wanted),
     )
     stored = StoredArtifact("id", "app", False, 1, 1, 1, facts.state, facts.kind, None, False, 0.0)
