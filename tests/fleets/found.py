@@ -37,10 +37,18 @@ def _racing(shape: Shape, first: list[Step], last: Step, *after_s: float) -> lis
 
 
 _RESTART = Step("restart", {"machine": "node1", "for_s": 1.0}, overlaps=True)
+_FAILING = {"machine": "node1", "for_s": 8.0, "failing": 0.2, "call_s": 0.001}
 _KEEP_ONE = {name: {"keep": 1} for name in ("node1", "node2")}
 
 FOUND: dict[str, list[Plan]] = {
     "a removed folder goes in one step": plans(Shape(), push(1, FOLDER), remove(1)),
+    "a removed folder stays whole on a failing disk": plans(
+        Shape(nodes=1),
+        push(1, FOLDER),
+        Step("bad_disk", _FAILING, overlaps=True),
+        remove(1, 0.01),
+        seeds=12,
+    ),
     "keep leaves a version until the next replaces it": plans(
         Shape(has_hooks=True, disk_call_s=0.005, settings=_KEEP_ONE),
         *(push(1, BAD, waits=False), push(2, SMALL, 4.0)),

@@ -219,9 +219,12 @@ def delete_installed(folder_fd: int, name: str, changes: Changes) -> tuple[str, 
     doomed = name
     if changes and not left and kind_in(folder_fd, name) == "dir":
         old = hidden.of_inode(name, inode, hidden.OLD)
-        with contextlib.suppress(OSError):  # a mount point, or a lower layer of overlayfs
+        try:
             os.rename(name, old, src_dir_fd=folder_fd, dst_dir_fd=folder_fd)
             doomed = old
+        except OSError as error:  # a mount point, a lower layer of overlayfs, or a full disk
+            if error.errno == errno.EIO:  # the next attempt may succeed
+                raise
     if changes:
         delete_ours_at(folder_fd, doomed, changes.by_mark_only())
     if kind_in(folder_fd, doomed):
