@@ -4,6 +4,7 @@ process a stream that follows from the seed. So does OpenSSL, whose signatures v
 import _ssl
 import contextlib
 import ctypes
+import inspect
 import os
 import random
 from collections.abc import Iterator
@@ -42,7 +43,9 @@ def replacements(scheduler: Scheduler) -> Replacements:
         return ec.derive_private_key(1 + int.from_bytes(urandom(curve.key_size // 8 - 1)), curve)
 
     def signing_without_chance(builder: type) -> object:
-        return partialmethod(builder.sign, ecdsa_deterministic=True)
+        """The oldest cryptography that strew takes cannot do that."""
+        is_able = "ecdsa_deterministic" in inspect.signature(builder.sign).parameters
+        return partialmethod(builder.sign, ecdsa_deterministic=True) if is_able else builder.sign
 
     builders = (x509.CertificateBuilder, x509.CertificateRevocationListBuilder)
     return {
