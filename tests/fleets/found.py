@@ -89,6 +89,14 @@ FOUND: dict[str, list[Plan]] = {
         Step("full_disk", {"machine": "node1", "for_s": 9.0, "free_bytes": 1_000_000}, 0.0, True),
         *(push(1, FILE, overlaps=True, stages=True), remove(1, 2.0)),
     ),
+    "a failed push of an id does not keep its removed files for long": plans(
+        Shape(trackers=0, nodes=1, disk_call_s=0.005),
+        push(1, FOLDER),
+        push(2, FOLDER, 4.0, overlaps=True, source="id"),
+        Step("full_disk", {"machine": "node1", "for_s": 8.0, "free_bytes": 0}, 0.01, True),
+        remove(1),
+        seeds=3,
+    ),
     "two stop signals at once": plans(Shape(disk_call_s=0.005), _RESTART, _RESTART),
 }
 

@@ -63,6 +63,10 @@ UNNAMED_S = 600.0
 publisher that loses its network just then has to push again; higher: failed pushes fill the disk
 for longer."""
 
+VERIFIED_S = 60.0
+"""The same for a copy that a push has only verified. Higher: after a failed push, a removed version
+with the same files stays installed for longer."""
+
 USED_S = 20.0
 """How long a version that was in use counts as such without another look. Lower: /proc is read more
 often; higher: it is deleted later."""
@@ -83,7 +87,7 @@ class _Push(NamedTuple):
     """A complete push that waits for its name."""
 
     hold: HoldHandle
-    since_s: float
+    until_s: float
 
 
 class _Used(NamedTuple):
@@ -163,12 +167,14 @@ class Retention:
     async def pushed(self, artifact: ArtifactId) -> None:
         """An artifact was pushed to this process, which is its origin now. It is held until it has
         a name. Raises DiskError if it cannot be pinned."""
-        self.hold_for_name(artifact)
+        self.hold_for_name(artifact, UNNAMED_S)
         await in_thread(self._store.pin, artifact)
 
-    def hold_for_name(self, artifact: ArtifactId) -> None:
-        """Hold a complete artifact that a push is about to name, for UNNAMED_S at most."""
-        push = _Push(self._artifacts.hold(artifact, HoldKind.PUSH), self._driver.now())
+    def hold_for_name(self, artifact: ArtifactId, for_s: float = VERIFIED_S) -> None:
+        """Hold a complete artifact that a push is about to name, for this time at most."""
+        earlier_s = self._pushes[artifact].until_s if artifact in self._pushes else 0.0
+        until_s = max(earlier_s, self._driver.now() + for_s)
+        push = _Push(self._artifacts.hold(artifact, HoldKind.PUSH), until_s)
         self._end_push(artifact)
         self._pushes[artifact] = push
 
@@ -281,7 +287,7 @@ class Retention:
     ) -> None:
         """Delete the complete pushes that have not got a name in time."""
         for artifact, push in list(self._pushes.items()):
-            if seen_s - push.since_s >= UNNAMED_S and self._pushes.get(artifact) is push:
+            if seen_s >= push.until_s and self._pushes.get(artifact) is push:
                 self._end_push(artifact)
                 if artifact in listed:
                     await self._deleter.delete(listed[artifact], seen_s, "it was not resumed")
