@@ -38,6 +38,7 @@ def _racing(shape: Shape, first: list[Step], last: Step, *after_s: float) -> lis
 
 _RESTART = Step("restart", {"machine": "node1", "for_s": 1.0}, overlaps=True)
 _FAILING = {"machine": "node1", "for_s": 8.0, "failing": 0.2, "call_s": 0.001}
+_REPAIRED_EDIT = {"machine": "node1", "name": "app", "how": "edit", "repairs": True}
 _KEEP_ONE = {name: {"keep": 1} for name in ("node1", "node2")}
 
 FOUND: dict[str, list[Plan]] = {
@@ -96,6 +97,12 @@ FOUND: dict[str, list[Plan]] = {
         Step("full_disk", {"machine": "node1", "for_s": 8.0, "free_bytes": 0}, 0.01, True),
         remove(1),
         seeds=3,
+    ),
+    "a repair does not undo the next version": _racing(
+        Shape(trackers=0, nodes=2, far_nodes=1),
+        [push(1, SMALL), Step("touch", _REPAIRED_EDIT, 1.0, overlaps=True)],
+        push(2, FILE, waits=False),
+        *(0.0, 0.02, 0.05),
     ),
     "two stop signals at once": plans(Shape(disk_call_s=0.005), _RESTART, _RESTART),
 }

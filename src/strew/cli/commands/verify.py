@@ -58,6 +58,7 @@ from strew.settings.quantity import format_size
 from strew.store.inspection import Damage, inspect
 from strew.store.merge.place import Place
 from strew.store.merge.rules import MergeRules
+from strew.store.system.posix import inode_at
 from strew.store.target.mark import Record
 
 app = command_app(
@@ -108,7 +109,7 @@ async def verify(
     configure_logs(found, quiet=True)
     async with interruptible(), deadline(deadline_in(within)):
         subject = await _subject(found, what, expected, out)
-        progress = out.progress()
+        inode, progress = inode_at(subject.path), out.progress()
         try:
             damage = await run_with_progress(
                 lambda step: inspect(subject.manifest, subject.path, step),
@@ -124,7 +125,7 @@ async def verify(
         if signers:
             out.note(f"its manifest is signed by {shown(signers)}")
         if damage and repair:
-            facts |= await _repair(found, subject, out)
+            facts |= await _repair(found, subject, inode, out)
     out.result(**facts)
     if damage and not repair:
         out.error(
@@ -257,8 +258,10 @@ def _is_there(path: Path) -> bool:
         raise UsageError(f"{str(path)!r} is not a path") from None
 
 
-async def _repair(found: Configuration, subject: _Subject, out: Output) -> dict[str, Any]:
-    """Download damaged parts and repair the files."""
+async def _repair(
+    found: Configuration, subject: _Subject, inode: int, out: Output
+) -> dict[str, Any]:
+    """Download damaged parts and repair the files, unless their path has another inode by then."""
     settings = found.settings
     trackers = trackers_of(settings, subject.reference)
     if found.origins["at"].source is Precedence.DEFAULT and not isinstance(subject.reference, Link):
@@ -268,7 +271,7 @@ async def _repair(found: Configuration, subject: _Subject, out: Output) -> dict[
     job = Job(
         way=Way(access=access, found=shown, manifest=subject.manifest),
         target=subject.path,
-        rules=MergeRules(deletes="none", reads_all=True, replaces=True),
+        rules=MergeRules(deletes="none", reads_all=True, replaces=True, only_over=inode),
     )
     async with download(job, out) as outcome:
         pass

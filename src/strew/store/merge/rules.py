@@ -31,6 +31,9 @@ class MergeRules(msgspec.Struct, frozen=True):
     """Whether the artifact may take the place of another source, and of a folder in its way."""
     selection: Selection = EVERYTHING
     """Files at the target that it leaves out stay there."""
+    only_over: int | None = None
+    """The inode of the target that a repair has checked; 0 if there was none. The repair must not
+    undo a version that was installed since."""
 
     @property
     def flag(self) -> str:

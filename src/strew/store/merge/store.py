@@ -14,7 +14,7 @@ from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId
 from strew.content.listing import Entry
 from strew.content.manifest import Manifest
-from strew.errors import NoRoomError
+from strew.errors import InputChangedError, NoRoomError
 from strew.store.chunks.copy import LocalCopy, OldVersion
 from strew.store.chunks.placement import SIGNATURE_WORDS, Placement, sign
 from strew.store.disk import DiskStore
@@ -28,7 +28,7 @@ from strew.store.reuse.conversion import Conversion
 from strew.store.reuse.copying import Filling, OnContent
 from strew.store.system.folders import kind_at
 from strew.store.system.linking import have_same_content
-from strew.store.system.posix import as_disk_errors
+from strew.store.system.posix import as_disk_errors, inode_at
 from strew.store.system.room import KeepFree
 from strew.store.target import leftovers, parts, repair
 from strew.store.target.hard_links import Linker, chunks_without, link_same
@@ -98,7 +98,7 @@ class MergingStore(DiskStore):
             if copy is not None and survey is not None and copy.have.complete:
                 _decide(survey, copy)
                 survey.mark = self._place.read_mark()
-                self._merging = Merging(Plan(survey, self._rules))
+                self._merging = Merging(self._plan(survey))
         super().finish(artifact)
         merging, self._merging = self._merging, None
         if merging is not None:
@@ -124,7 +124,7 @@ class MergingStore(DiskStore):
         self._catalogue.manifest_files.add(manifest, durable=False)
         if (survey := self._survey) is None or survey.manifest.id != manifest.id:
             survey = self.compare(manifest)
-        plan = Plan(survey, self._rules)
+        plan = self._plan(survey)
         if not (plan.has_new_entries or plan.leaving):
             self._adopt_planned(plan)
             return None
@@ -138,6 +138,15 @@ class MergingStore(DiskStore):
             if self._remove_other_parts(manifest.id):
                 return self._begin_at(manifest, root, kind, None)
             raise messages.with_way_on(error, plan) from None
+
+    def _plan(self, survey: Survey) -> Plan:
+        """Raises InputChangedError if a repair finds something else at its target."""
+        plan, root, checked = Plan(survey, self._rules), self._place.root, self._rules.only_over
+        if checked is not None and plan.has_new_entries and inode_at(root) != checked:
+            raise InputChangedError(
+                f"{root!r} was replaced or removed during the repair", hint="verify it again"
+            )
+        return plan
 
     def _open_part(self, survey: Survey) -> LocalCopy:
         manifest, linker = survey.manifest, None

@@ -260,3 +260,11 @@ def start_writing(fd: int) -> None:
     """sync_file_range(2) with SYNC_FILE_RANGE_WRITE: start writing all dirty pages."""
     zero = ctypes.c_int64(0)
     call(libc.sync_file_range(fd, zero, zero, ctypes.c_uint(2)))
+
+
+def inode_at(path: str | Path) -> int:
+    """The inode of what a path leads to; 0 if it cannot be found."""
+    try:
+        return os.stat(path).st_ino
+    except OSError:
+        return 0
