@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from typing import Protocol
 
 from strew import clocks
@@ -162,6 +162,8 @@ class ChunkReader:
         self._source: Address | None = None
         """The machine that was asked last."""
         self._requests = defaultdict[Address, ChunkRequests](lambda: ChunkRequests(manifest))
+        self._is_local = cache(is_local)
+        """Each answer takes system calls, and each chunk asks for all holders."""
         self._asking = asyncio.Lock()
 
     @property
@@ -213,7 +215,7 @@ class ChunkReader:
                 others = [
                     address
                     for address in (*await self.holders(), *self._holders.senders)
-                    if not (address.port in own_ports and is_local(address))
+                    if not (address.port in own_ports and self._is_local(address))
                 ]
                 addresses = [*others, *addresses]
             for avoids in (True, False):
@@ -333,6 +335,8 @@ class ChunkReader:
         holders, access, artifact = self._holders, self._access, self._found.artifact
         if access.key is not None:
             return access.key.read_token(artifact)
+        if holders.files_token:  # without the lock, which a listing may hold for seconds
+            return holders.files_token
         ask = partial(_files_token_at, self._found)
 
         async def here(outage: StrewError) -> str:
