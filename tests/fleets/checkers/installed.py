@@ -124,7 +124,7 @@ class Installed:
                 content, _ = self._tampered.get((machine, name, files), (None, False))
             if content is not None:
                 contents[path] = content
-            elif files and not self._is_rest(machine, name, files):
+            elif files and not self._is_rest(machine, name, files - edited):
                 fleet.violated("mixture", f"{path} is no published version: {sorted(files)}")
         active = root = f"{fleet.hosts[machine].into}/{name}"
         if self._has_releases:
