@@ -104,6 +104,16 @@ FOUND: dict[str, list[Plan]] = {
         push(2, FILE, waits=False),
         *(0.0, 0.02, 0.05),
     ),
+    "a moved tag leaves the active release of a node that has lost its data": [
+        plan
+        for active, staged in ((FOLDER, SMALL), (SMALL, FOLDER), (SMALL, EMPTY))
+        for plan in plans(
+            Shape(layout="releases", nodes=1),
+            push(1, active),
+            Step("lose_data", {"machine": "node1"}, overlaps=True),
+            push(1, staged, waits=False, stages=True),
+        )
+    ],
     "two stop signals at once": plans(Shape(disk_call_s=0.005), _RESTART, _RESTART),
 }
 

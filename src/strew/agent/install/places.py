@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Collection, Iterable
-from itertools import chain
+from itertools import chain, islice
 from pathlib import Path
 from typing import Protocol
 
@@ -22,6 +22,7 @@ from strew.protocol.publication import Publication
 from strew.protocol.releases import CURRENT, is_pointer, is_previous
 from strew.store.disk import DiskStore
 from strew.store.target import hidden
+from strew.store.target.changes import mark_at
 from strew.store.values import StoredArtifact
 
 RELEASES = "releases"
@@ -29,6 +30,9 @@ CURRENT_LINK = "current"
 
 DIGEST_CHARS = 8
 """Added to the folder of a version whose tag named another artifact before."""
+
+_FILES_LOOKED_AT = 16
+"""The folder of a release of one file has that file, and a few that are hidden or a user's."""
 
 
 class Places(Protocol):
@@ -119,7 +123,7 @@ class VersionPlaces:
         self, publications: Collection[Publication], under_way: Collection[str]
     ) -> list[Followed]:
         """The folder is named by the tag. If another version has that folder, because the tag was
-        moved, it keeps it."""
+        moved, it keeps it, also if the index was lost."""
         root = Path(os.path.realpath(self._into))
         if self._folders is None:
             self._folders = {}
@@ -141,7 +145,8 @@ class VersionPlaces:
         folder = Path(os.path.realpath(self._into), name, RELEASES, tag)
         others = self._store.artifacts_below(folder.parent)
         paths = [stored.path for stored in others if stored.path and stored.state == "complete"]
-        if any(folder in (path, path.parent) for path in paths):
+        is_taken = any(folder in (path, path.parent) for path in paths)
+        if is_taken or _has_version(folder, notice.artifact) is False:
             folder = _with_digest(folder, notice.artifact)
         return Followed(folder, notice, is_release=True)
 
@@ -155,7 +160,13 @@ class VersionPlaces:
         begun = self._begun.get((artifact, folder.parent))
         if begun is not None and self._occupant_of(begun) == artifact:
             return begun
-        if self._occupant_of(folder) not in (None, artifact):
+        active = Path(os.path.realpath(root / name / CURRENT_LINK))
+        is_unknown = active.parent == folder.parent and self._occupant_of(active) is None
+        if is_unknown and _has_version(active, artifact):
+            folder = active
+        elif (occupant := self._occupant_of(folder)) != artifact and (
+            occupant is not None or _has_version(folder, artifact) is False
+        ):
             folder = _with_digest(folder, artifact)
         self._take(folder, artifact)
         return folder
@@ -192,6 +203,16 @@ class VersionPlaces:
             tag = CURRENT  # it got here because it was active, or the one before
         record = names.get(f"{name}:{tag}") or names.get(f"{name}:{tag[: -DIGEST_CHARS - 1]}")
         return record is not None and record.artifact != stored.artifact
+
+
+def _has_version(folder: Path, artifact: ArtifactId) -> bool | None:
+    """Whether the version in a release's folder is this one, by the mark of its files. None if the
+    folder has no version, or one whose mark does not tell."""
+    with contextlib.suppress(OSError), os.scandir(folder) as entries:
+        files = (entry.path for entry in islice(entries, _FILES_LOOKED_AT) if entry.name[0] != ".")
+        if mark := next(filter(None, map(mark_at, chain([str(folder)], files))), None):
+            return mark.is_of(artifact)
+    return None
 
 
 def _with_digest(folder: Path, artifact: ArtifactId) -> Path:

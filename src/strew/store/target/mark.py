@@ -9,8 +9,8 @@ file beside the target, with the inode in its name.
 
 If times were published, other files may have the same. Then a mark also has hashes with the inodes.
 
-A mark also has a hash of the name with which the artifact was published, unless it is from a
-version before 0.2.0.
+A mark also has hashes of the artifact's id and of the name with which it was published, unless it
+is from a version before 0.2.0.
 
 The mark of a command (strew.store.merge) also has hashes of the files and folders that were there
 already, and ends with a `Record`. Released versions take that for more hashes, which match nothing.
@@ -82,6 +82,7 @@ class Mark:
         chunks of it or have another length."""
         has_times = manifest.root.time_ns is not None
         stamps = array("Q", [_stamp("root", ""), _stamp("name", manifest.name)])
+        stamps.extend((_stamp("artifact", ""), _stamp("artifact", manifest.id)))
         for index, entry in enumerate(manifest.entries):
             if entry.kind in ("file", "hard"):
                 start = index * SIGNATURE_WORDS
@@ -148,6 +149,12 @@ class Mark:
     def has_root(self) -> bool:
         """Whether strew created the file or folder itself."""
         return self._has(_stamp("root", ""))
+
+    def is_of(self, artifact: str) -> bool | None:
+        """Whether this is the artifact that strew installed. None if the mark does not tell."""
+        return (
+            self._has(_stamp("artifact", artifact)) if self._has(_stamp("artifact", "")) else None
+        )
 
     def knows_file(self, path: str, status: os.stat_result) -> bool:
         """Whether a regular file is as strew left it, whoever put it there."""
