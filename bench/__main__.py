@@ -13,6 +13,7 @@ from pathlib import Path
 from bench.cases import (
     fallback,
     floor,
+    in_fleet,
     memory,
     one_to_many,
     one_to_one,
@@ -36,6 +37,7 @@ CASES: dict[str, Callable[[Bench], Iterable[Figure]]] = {
     "floor": floor.run,
     "one_to_one": one_to_one.run,
     "relay": relay.run,
+    "in_fleet": in_fleet.run,
     "secured": secured.run,
     "one_to_many": one_to_many.run,
     "tiny": tiny.run,

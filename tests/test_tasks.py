@@ -270,3 +270,20 @@ async def test_stoppable_work_ends_at_its_next_step(tmp_path: Path) -> None:
     with pytest.raises(asyncio.CancelledError):
         await task
     assert trace.read_text() == "last words"
+
+
+@pytest.mark.virtual
+async def test_regular_work_wakes_at_the_same_moments_whenever_it_began() -> None:
+    loop = asyncio.get_running_loop()
+
+    async def wakes(after_s: float, every_s: float, times: int) -> list[float]:
+        await asyncio.sleep(after_s)
+        found = []
+        for _ in range(times):
+            await tasks.next_beat(every_s)
+            found.append(round(loop.time(), 3))
+        return found
+
+    often, seldom = await asyncio.gather(wakes(0.13, 0.5, 10), wakes(0.71, 1.0, 3))
+    assert often == [often[0] + 0.5 * number for number in range(10)]
+    assert len(set(seldom)) == 3 and set(seldom) < set(often)

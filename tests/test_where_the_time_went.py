@@ -74,6 +74,19 @@ def test_a_transfer_is_recorded_shown_and_simulated_again(tmp_path: Path) -> Non
         assert len(kept) == 2 and json.loads(kept[0].read_bytes())
 
 
+def test_a_machine_is_compared_with_its_own_limit_beside_one_without(tmp_path: Path) -> None:
+    file = make_file(tmp_path / "file", SIZE_BYTES)
+    with Fleet(tmp_path) as fleet:
+        fleet.node("free")
+        slow = fleet.node("slow", "--rate-down", "200K")
+        fleet.knows("free", "slow")
+        manifest = fleet.push(file, "app:1")
+        slow.done(manifest.id, within_s=90.0)
+        report = report_at(fleet.api, manifest.id)
+        assert (report["link_bytes_per_s"], report["link_from"]) == (200 << 10, "rate")
+        assert report["ratio_to_line"] < 1.2
+
+
 def test_without_a_tracker_a_node_asks_the_members(tmp_path: Path) -> None:
     file = make_file(tmp_path / "file", SIZE_BYTES)
     with Members(tmp_path) as fleet:

@@ -63,7 +63,7 @@ class Link:
 
     def __init__(self, port: int, on_message: Callable[[Wire], None]) -> None:
         self._on_message = on_message
-        self._node, self._epoch, self._session = (secrets.token_hex(16) for _ in range(3))
+        self.node, self._epoch, self._session = (secrets.token_hex(16) for _ in range(3))
         self._control, rest = self._dial(port, "control")
         self.data, _ = self._dial(port, "data")
         self._sending = threading.Lock()
@@ -71,11 +71,14 @@ class Link:
 
     def _dial(self, port: int, channel: str) -> tuple[socket.socket, bytes]:
         connection, nonce = connect(port), secrets.token_bytes(32)
-        me = (PROTOCOL_VERSION, self._node, self._epoch, self._session)
+        me = (PROTOCOL_VERSION, self.node, self._epoch, self._session)
         handshake = Handshake(KEY, Hello(*me, channel, 0, "", nonce))
         connection.sendall(handshake.start())
         while not handshake.done:
             connection.sendall(handshake.feed(connection.recv(4096)))
+        assert handshake.peer is not None
+        self.other = handshake.peer.node
+        """The id of the node."""
         return connection, handshake.rest
 
     def _listen(self, data: bytes) -> None:
@@ -94,14 +97,16 @@ class Link:
             self._control.sendall(encode(message))
 
 
-def push(data: socket.socket, fd: int, manifest: Manifest, indexes: range) -> None:
+def push(
+    data: socket.socket, fd: int, manifest: Manifest, indexes: range, role: Role = Role.COPIED
+) -> None:
     """Send chunks, one after the other."""
     swarm = swarm_key_of(manifest.id)
     for index in indexes:
         total, start = manifest.lengths[index], manifest.offset(index)
         for offset in range(0, total, SLICE_BYTES_MAX):
             size = min(SLICE_BYTES_MAX, total - offset)
-            header = ChunkHeader(TYPE_CHUNK, swarm, index, offset, total, Role.COPIED, 0, size)
+            header = ChunkHeader(TYPE_CHUNK, swarm, index, offset, total, role, 0, size)
             data.sendall(pack_chunk_header(header), socket.MSG_MORE)
             done = 0
             while done < size:

@@ -3,9 +3,6 @@
 The peers (bench.cases.peers) are counted separately. The floor is the same work in bare threads,
 two for each pair of connections: one receives, hashes and writes, and one sends from the file. Its
 file is allocated before the clock starts, which strew cannot do.
-
-With payload threads from the start, the main thread moves no payload. That run gives the costs for
-`strew sim --cpu-chunk` and `--cpu-gib`.
 """
 
 import asyncio
@@ -49,8 +46,6 @@ Written = queue.SimpleQueue[ChunkHeader]
 PAIRS = 4
 """Peers that send to the relay, and as many that receive from it."""
 
-THREADED = "strew, payload threads"
-
 
 class Spent(NamedTuple):
     """The user and system time of a process so far."""
@@ -68,7 +63,8 @@ class Spent(NamedTuple):
 
 
 class Run:
-    """One transfer. Received and sent bytes both count."""
+    """One transfer. The rate is that of one direction, and costs are for each GiB that was
+    received or sent."""
 
     def __init__(
         self, manifest: Manifest, relay: Process, before: Spent, ends: tuple[Process, Process]
@@ -76,12 +72,8 @@ class Run:
         results = sources, sinks = [end.wait_for("result") for end in ends]
         seconds = sinks["ended_s"] - sources["began_s"]
         moved_gib = 2 * manifest.size_bytes / GIB
-        after = Spent.by(relay)
-        all_s, main_s = after.all_s - before.all_s, after.main_s - before.main_s
-        self.gib_per_s = moved_gib / seconds
-        self.cpu_s_per_gib = all_s / moved_gib
-        self.main_s_per_chunk = main_s / (2 * manifest.chunk_count)
-        self.others_s_per_gib = (all_s - main_s) / moved_gib
+        self.gib_per_s = manifest.size_bytes / GIB / seconds
+        self.cpu_s_per_gib = (Spent.by(relay).all_s - before.all_s) / moved_gib
         self.peers_cpu_s_per_gib = sum(result["cpu_s"] for result in results) / moved_gib
         self.peak_bytes = relay.rss_peak_bytes()
 
@@ -90,7 +82,10 @@ def run(bench: Bench) -> Iterator[Figure]:
     ways: dict[str, tuple[str, dict[str, str]] | None] = {
         "bare threads": None,
         "strew, one loop": (sys.executable, {"STREW_PAYLOAD_THREADS": "0"}),
-        THREADED: (sys.executable, {"STREW_PAYLOAD_THREADS": str(threads_for(None).count or 1)}),
+        "strew, payload threads": (
+            sys.executable,
+            {"STREW_PAYLOAD_THREADS": str(threads_for(None).count or 1)},
+        ),
         "strew": (sys.executable, {}),
         **{f"strew with {python}": (str(python), {}) for python in bench.against},
     }
@@ -109,31 +104,13 @@ def run(bench: Bench) -> Iterator[Figure]:
                     runs[way].append(_strew(processes, folder, manifest, *node))
     for way, found in runs.items():
         yield from _figures(way, found, runs["bare threads"] if ways[way] is not None else None)
-    yield from _costs(runs[THREADED], manifest)
-
-
-def _costs(found: list[Run], manifest: Manifest) -> Iterator[Figure]:
-    """The values for the simulator's flags."""
-    chunk_mib = manifest.size_bytes / manifest.chunk_count / MIB
-    yield Figure(
-        case=CASE,
-        what=f"sim --cpu-chunk: main thread, chunks of {chunk_mib:.2f} MiB",
-        unit="CPU ms/chunk",
-        samples=tuple(1000 * sample.main_s_per_chunk for sample in found),
-    )
-    yield Figure(
-        case=CASE,
-        what="sim --cpu-gib: other threads",
-        unit="CPU s/GiB",
-        samples=tuple(sample.others_s_per_gib for sample in found),
-    )
 
 
 def _figures(way: str, found: list[Run], floor: list[Run] | None) -> Iterator[Figure]:
     name = f"{available_cores()} cores, {way}"
     yield Figure(
         case=CASE,
-        what=f"{name}: received and sent",
+        what=f"{name}: in each direction",
         unit="GiB/s",
         samples=tuple(sample.gib_per_s for sample in found),
         floor=median(sample.gib_per_s for sample in floor) if floor else None,
@@ -185,17 +162,11 @@ def _strew(
 ) -> Run:
     """A node that fetches the artifact, with a tracker in a process of its own."""
     with announce.tracker_process() as (_, tracker):
-        relay = processes.start(
-            *(python, "-m", "strew", "node", "--listen", "127.0.0.1:0"),
-            *("--join", f"127.0.0.1:{tracker}", "--data", str(folder / "data")),
-            *("--upload-slots", str(PAIRS), "--download-credit", str(PAIRS), "--json"),
-            STREW_FLEET_KEY=announce.KEY.text,
-            **settings,
-        )
+        relay = start_node(processes, folder, tracker, python, settings)
         port = relay.wait_for("listening")["port"]
         before = Spent.by(relay)
         ends = _ends(processes, folder, "strew", port)
-        asyncio.run(_fetch(manifest, tracker, port))
+        asyncio.run(fetch(manifest, tracker, port))
         found = Run(manifest, relay, before, ends)
         for process in (*ends, relay):
             processes.stop(process)
@@ -203,7 +174,20 @@ def _strew(
     return found
 
 
-async def _fetch(manifest: Manifest, tracker: int, port: int) -> None:
+def start_node(
+    processes: Processes, folder: Path, tracker: int, python: str, settings: dict[str, str]
+) -> Process:
+    """Start a node that joins the tracker at this port."""
+    return processes.start(
+        *(python, "-m", "strew", "node", "--listen", "127.0.0.1:0"),
+        *("--join", f"127.0.0.1:{tracker}", "--data", str(folder / "data")),
+        *("--upload-slots", str(PAIRS), "--download-credit", str(PAIRS), "--json"),
+        STREW_FLEET_KEY=announce.KEY.text,
+        **settings,
+    )
+
+
+async def fetch(manifest: Manifest, tracker: int, port: int) -> None:
     """Upload the manifest to the tracker, and let the node fetch the artifact."""
     asker = await announce.Asker.to(tracker)
     path, token = f"/api/v1/artifacts/{manifest.id}/manifest", announce.KEY.publish_token()

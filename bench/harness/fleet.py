@@ -140,8 +140,10 @@ class Fleet:
         folder: Path,
         *,
         strict: bool = False,
+        plain: bool = False,
         python: str = sys.executable,
     ) -> None:
+        self._plain = {"STREW_PLAIN_PAYLOAD": "yes"} if plain else {}
         self._python = python
         self._processes = processes
         self._folder = folder
@@ -164,7 +166,7 @@ class Fleet:
         self._nodes_made = 0
 
     def _strew(self, *arguments: str, name: str) -> Process:
-        environment = {"STREW_FLEET_KEY": KEY.text} | self._publishing
+        environment = {"STREW_FLEET_KEY": KEY.text} | self._publishing | self._plain
         if self._certificates is not None:
             environment |= self._certificates.environment(name)
         return self._processes.start(

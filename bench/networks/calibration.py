@@ -62,6 +62,14 @@ CASES = (
         1.08,
         "late",
     ),
+    *(
+        Case(
+            f"{nodes} x {mbit} Mbit/s, 24 MiB",
+            LabConfig(nodes=nodes, rate_bytes_per_s=mbit * MBIT, size_bytes=24 * MIB),
+            mark,
+        )
+        for nodes, mbit, mark in ((32, 4, 1.15), (64, 4, 1.15), (128, 2, 1.3))
+    ),
 )
 
 
@@ -118,10 +126,8 @@ async def compare(case: Case, rounds: int) -> tuple[str, ...]:
             for number in range(1, rounds + 1)
         ]
     lab_s = [measured_s(case, result) for result in results]
-    sim_s = [
-        max(predicted(case.config, results[0].chunks, seed)[number - 1] for number in judged(case))
-        for seed in range(1, rounds + 1)
-    ]
+    predictions = [predicted(case.config, results[0].chunks, seed) for seed in range(1, rounds + 1)]
+    sim_s = [max(seconds[number - 1] for number in judged(case)) for seconds in predictions]
     line_s = case.config.size_bytes / goodput(case.config.rate_bytes_per_s or 1)
     slow = next((kind for kind in results[0].classes if kind.kind == "slow"), None)
     ratios = [seconds / line_s for seconds in lab_s]

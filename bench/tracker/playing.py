@@ -179,7 +179,7 @@ class Playing:
             done_s = self.spread.recorded.done_s[player.number]
             stats.end(done_s / self.pace, states, failed=False)
         stats.sample(at_s, states)
-        stats.update_fastest(stats.throughput)
+        stats.update_fastest(at_s, stats.received_bytes, stats.sent_bytes)
         swarm = stats.telemetry(at_s, player.have, timeline=ends)
         player.reported_s = self.now_s
         liar = self.players[1 + player.number % (len(self.players) - 1)]

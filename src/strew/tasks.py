@@ -33,6 +33,9 @@ HOPELESS_AFTER: Final = 12
 """Failures in a row after which a vital task cannot go on, some seven minutes. Lower: a process
 ends for a cause that passes; higher: it does no work for longer."""
 
+BEAT_EARLY_S: Final = 1e-6
+"""More than the resolution of the clock, and than the errors of rounding."""
+
 Work = Callable[[], Awaitable[None]]
 """Runs until it is cancelled, or has nothing left to do. It must be possible to call it again."""
 
@@ -159,6 +162,22 @@ async def running(works: Mapping[str, Work]) -> AsyncIterator[None]:
         for name, work in works.items():
             tasks.start(keep_running(name, work), name=name)
         yield
+
+
+async def next_beat(every_s: float) -> float:
+    """Sleep until the loop's clock reaches a multiple of `every_s`, and return how late the loop
+    was. All regular work of a process so shares one wake-up, which costs more than most of it."""
+    loop = asyncio.get_running_loop()
+    sleep_s = until_beat_s(every_s)
+    due_s = loop.time() + sleep_s
+    await asyncio.sleep(sleep_s)
+    return max(0.0, loop.time() - due_s)
+
+
+def until_beat_s(every_s: float) -> float:
+    """How long `next_beat` would sleep. A timer may fire just before its beat, which is then
+    over."""
+    return every_s + BEAT_EARLY_S - (asyncio.get_running_loop().time() + BEAT_EARLY_S) % every_s
 
 
 async def uninterrupted(work: Awaitable[_T]) -> _T:

@@ -28,6 +28,8 @@ from strew.node import (
 )
 from strew.node.dialling import MESH_AFTER_S, MESH_MEMBERS_MAX, MESH_OTHER_DIALS_S
 from strew.node.discovery import FEW_NEIGHBOURS
+from strew.node.mesh import SAMPLED, SUCCESSORS
+from strew.node.participation import PLAN_WITHIN_S
 from strew.node.peers import INDIRECT_FAILURES_MAX
 from strew.node.pending import PEERS_WITHIN_S
 from strew.node.sources import FIND_EVERY_S, SAMPLE, PeerSources
@@ -156,7 +158,8 @@ def test_in_a_large_fleet_a_node_asks_a_holder_after_a_random_wait() -> None:
     for other in crowd:
         play.receive(other)
     assert of_type(Obtain, play.names(crowd[0], crowd[6])) == []
-    assert of_type(Obtain, play.wait(spread_of(400)))
+    assert not of_type(Obtain, play.wait(PLAN_WITHIN_S - 0.1)), "a peer may bring it"
+    assert of_type(Obtain, play.wait(0.1 + spread_of(400)))
 
 
 def test_a_tracker_s_publication_goes_on_to_members() -> None:
@@ -300,11 +303,12 @@ def test_a_mesh_has_no_more_links_than_a_swarm_has_neighbours() -> None:
     assert dialled(play.wait(10.0)) == set()
 
 
-def test_in_a_large_fleet_a_node_links_only_to_the_next_few_addresses() -> None:
+def test_in_a_large_fleet_a_node_links_only_to_the_next_few_addresses_and_a_sample() -> None:
     play = Play()
     for other in map(higher, range(MESH_MEMBERS_MAX + 1)):
         play.receive(other)
-    assert dialled(play.wait(10.0)) == {"10.1.0.0", "10.1.0.1", "10.1.0.10"}
+    hosts = dialled(play.wait(10.0))
+    assert hosts > {"10.1.0.0", "10.1.0.1", "10.1.0.10"} and len(hosts) <= SUCCESSORS + SAMPLED
 
 
 # --- the hash table -------------------------------------------------------------------------------

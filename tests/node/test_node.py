@@ -23,7 +23,12 @@ from strew.node.dialling import (
 )
 from strew.node.discovery import EARLY_JOINS_MAX, Discovery
 from strew.node.node import DIALLED_MAX, LINKS_MAX, Node
-from strew.node.participation import STARVED_AFTER_S, Participation
+from strew.node.participation import (
+    PLAN_WITHIN_S,
+    PLANNED_NEIGHBOURS,
+    STARVED_AFTER_S,
+    Participation,
+)
 from strew.node.peers import FAILURES_MAX, IGNORED_S
 from strew.node.sources import PeerSources
 from strew.protocol.messages import (
@@ -53,6 +58,7 @@ from strew.protocol.messages import (
     PeerId,
     Plan,
     PlanMember,
+    Role,
     Send,
     SendChunk,
     StateChanged,
@@ -234,12 +240,22 @@ def test_a_dial_that_fails_is_made_again_later() -> None:
 def test_dials_at_once_are_bounded_and_the_others_follow() -> None:
     play = Play(neighbours=1000)
     play.opens()
+    play.wait(PLAN_WITHIN_S)
     crowd = [Peer(PeerId(f"{n:032x}"), f"10.1.{n // 200}.{n % 200 + 1}", 1) for n in range(100)]
     first = dialled(play.handed(*crowd) + play.wait(0.5))
     assert len(first) == DIALS_MAX
     for host in first:
         play.do(DialFailed(host, 1, "refused"))
     assert len(dialled(play.wait(2.0))) == DIALS_MAX
+
+
+def test_a_node_dials_few_peers_until_it_is_clear_that_no_plan_comes() -> None:
+    play = Play()
+    play.opens()
+    crowd = [Peer(PeerId(f"{n:032x}"), f"10.1.0.{n}", 1) for n in range(1, 25)]
+    first = dialled(play.handed(*crowd) + play.wait(PLAN_WITHIN_S - 0.1))
+    assert len(first) == PLANNED_NEIGHBOURS
+    assert len(first + dialled(play.wait(1.5))) == len(crowd)
 
 
 def test_a_node_with_enough_neighbours_dials_no_more() -> None:
@@ -290,6 +306,7 @@ def test_machines_of_a_plan_are_dialled_despite_enough_neighbours() -> None:
 
 def test_machines_of_a_plan_are_dialled_beyond_the_limit_of_dials() -> None:
     play = with_origin(neighbours=1000)
+    play.wait(PLAN_WITHIN_S)
     crowd = [Peer(PeerId(f"{n:032x}"), f"10.1.0.{n}", 1) for n in range(1, 2 * DIALS_MAX)]
     assert len(dialled(play.handed(*crowd) + play.wait(0.9))) == DIALS_MAX
     assert set(dialled_for_plan(play, [peer(7), peer(8)])) == {"10.0.0.7", "10.0.0.8"}
@@ -717,6 +734,37 @@ def test_a_node_without_peers_announces_at_once() -> None:
     play.handed()
     [sent] = announces(play.opens())
     assert sent.announce.wants == (FILE,)
+
+
+@pytest.mark.parametrize(
+    ("neighbours", "has_plan", "pushes", "asks"),
+    [
+        (24, True, True, False),
+        (PLANNED_NEIGHBOURS - 1, True, True, True),
+        (24, False, True, True),
+        (24, True, False, True),
+    ],
+)
+def test_a_node_that_many_peers_push_to_asks_for_no_more(
+    neighbours, has_plan, pushes, asks
+) -> None:
+    play, sent = Play(), []
+    play.handed()
+    play.opens()
+    play.handed()
+    names = [PeerId(f"1{number:031x}") for number in range(neighbours)]
+    for name in names:
+        play.links(name)
+        play.joins(name)
+    if has_plan:
+        members = [PlanMember(ME, "10.0.0.5", 7301)]
+        play.do(MessageReceived(names[0], Plan(KEY, 1, names[0], 8, [members], 0, 0)))
+    for index in range(22):
+        if pushes:
+            play.do(ChunkArriving(names[0], KEY, index, Role.COPIED))
+            play.do(ChunkStored(names[0], KEY, index))
+        sent += announces(play.wait(0.5))
+    assert sent[-1].announce.wants == ((FILE,) if asks else ())
 
 
 def test_what_happens_between_waits_for_the_interval() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from strew.discovery.gossip.protocol import Member
-from strew.node.mesh import Successors
+from strew.node.mesh import Mesh
 from strew.node.sites import APART_S, Sites
 from strew.protocol.messages import (
     Distance,
@@ -53,6 +53,25 @@ def test_zones_and_round_trip_decide(own, other, rtt_s, is_far):
 @pytest.mark.parametrize("zone", ["EU/Fra", "eu/fra/", "/eu//fra"])
 def test_spellings_of_a_zone_are_one(zone):
     assert canonical(zone) == "eu/fra"
+
+
+@pytest.mark.parametrize(
+    ("sampled_s", "calls_far", "is_far"),
+    [
+        ([LAN_S] * 4, False, False),
+        ([LAN_S] * 3, False, False),
+        ([LAN_S] * 2, False, True),
+        ([LAN_S] * 3 + [WAN_S], False, True),
+        ([LAN_S] * 4, True, True),
+    ],
+)
+def test_in_the_main_site_a_full_queue_makes_no_peer_far(sampled_s, calls_far, is_far):
+    sites, sample = Sites(""), [PeerId(f"s{n}") for n in range(4)]
+    rtts_s = {**dict(zip(sample, sampled_s, strict=False)), "queued": WAN_S, "other": WAN_S}
+    for name, rtt_s in rtts_s.items():
+        sites.on_link(PeerId(name), "", rtt_s, 0.0, sample)
+        sites.on_distance(PeerId(name), Distance(0, calls_far and name == "other"), 0.0)
+    assert sites.is_far(PeerId("queued")) == is_far
 
 
 def test_a_link_is_far_if_either_end_says_so():
@@ -142,9 +161,9 @@ def test_successors_connect_each_of_many_small_sites():
         for n in range(1, 6)
     ]
     for me in members:
-        successors = Successors(me)
+        mesh = Mesh(me)
         for start in range(0, len(members), 50):
-            successors.consider(members[start : start + 50])
+            mesh.consider(members[start : start + 50])
         site, _, number = me.host.rpartition(".")
-        in_site = [m.host for m in successors.members if m.host.startswith(f"{site}.")]
+        in_site = [m.host for m in mesh.successors if m.host.startswith(f"{site}.")]
         assert in_site == [f"{site}.{n}" for n in range(int(number) + 1, 6)][:3]

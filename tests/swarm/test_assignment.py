@@ -17,8 +17,7 @@ from strew.swarm.push.assignment import (
     WITHHELD_S,
 )
 from strew.swarm.push.planner import PLAN_PERIOD_S, SETTLE_S
-from strew.swarm.state.timing import PASS_ON
-from strew.swarm.swarm import TICK_S
+from strew.swarm.state.timing import PASS_ON, TICK_S
 from tests.swarm.board import ALL, KEY, Board
 
 

@@ -11,10 +11,12 @@ from strew.swarm.haves import (
     BATCH_S_MAX,
     BATCH_S_PER_NEIGHBOUR,
     INDEXES_MAX,
-    PUSHED_BATCH_S_PER_NEIGHBOUR,
     TO_SEED_S,
 )
-from strew.swarm.swarm import TICK_S
+from strew.swarm.layout import STAR_MAX
+from strew.swarm.state.frontier import INNER_RATIO, LAG_RATIO, LAG_SPARE
+from strew.swarm.state.state import PUSHING_MAX_S
+from strew.swarm.state.timing import TICK_S
 from tests.swarm.board import ALL, KEY, Board, containing
 
 
@@ -43,21 +45,42 @@ def test_a_new_neighbour_gets_only_new_haves() -> None:
     assert containing(board.brings("b", 2) + board.wait(1.0), "c: Have") == ["c: Have 2"]
 
 
-@pytest.mark.parametrize("neighbours", [24, 60])
-def test_many_neighbours_are_told_of_pushed_chunks_less_often(neighbours: int) -> None:
-    """But a second at most."""
-    board = Board(100, slots=0)
+def pushed(neighbours: int, chunks: int, chunk_s: float) -> tuple[Board, list[str]]:
+    """A machine to which an origin pushes the first chunks, and the Haves that it sends."""
+    board = Board(1000, slots=0)
     board.joins("o", origin=True)
-    for number in range(neighbours - 1):
+    for number in range(neighbours):
         board.joins(f"n{number}")
-    began_s, chunk, haves = board.now, 0, board.brings("o", 0, Role.COPIED)
-    while not haves:
-        chunk += 1
-        haves = containing(board.wait(2 * TICK_S), "n0: Have")
-        haves = haves or containing(board.brings("o", chunk, Role.COPIED), "n0: Have")
-    wait_s = min(PUSHED_BATCH_S_PER_NEIGHBOUR * neighbours, BATCH_S_MAX)
-    assert wait_s - TICK_S <= board.now - began_s <= wait_s + 3 * TICK_S
-    assert haves == ["n0: Have " + " ".join(map(str, range(chunk)))]
+    lines = []
+    for chunk in range(chunks):
+        lines += board.brings("o", chunk, Role.COPIED) + board.wait(chunk_s)
+    return board, containing(lines, "Have")
+
+
+PERIOD = int(INNER_RATIO * (LAG_RATIO * STAR_MAX + LAG_SPARE))
+"""The chunks after which a neighbour has its turn, without a plan."""
+
+
+@pytest.mark.parametrize("chunk_s", [0.05, 0.5])
+def test_the_haves_for_pushed_chunks_do_not_grow_with_their_time(chunk_s: float) -> None:
+    _, haves = pushed(40, 5 * PERIOD, chunk_s)
+    assert all(4 <= len(containing(haves, f"n{number}: ")) <= 5 for number in range(40))
+    longest = PERIOD + BATCH_S_MAX / chunk_s + 2
+    assert all(len(line.split()) - 2 <= longest for line in haves)
+    assert len(containing(haves, "o: ")) >= 5 * PERIOD * chunk_s / TO_SEED_S / 2
+
+
+def test_neighbours_take_turns_so_that_some_always_have_news() -> None:
+    _, haves = pushed(40, PERIOD // 2, 0.5)
+    assert 15 <= len({line.split(":")[0] for line in haves}) <= 25
+
+
+def test_all_neighbours_hear_of_all_chunks_when_push_has_ended() -> None:
+    board, haves = pushed(40, 10, 0.5)
+    haves += containing(board.wait(PUSHING_MAX_S + BATCH_S_MAX), "Have")
+    for number in range(40):
+        told = [word for line in containing(haves, f"n{number}: ") for word in line.split()[2:]]
+        assert told == [str(chunk) for chunk in range(10)]
 
 
 def test_many_neighbours_are_told_less_often() -> None:

@@ -13,8 +13,7 @@ from strew.swarm.pull.pull import (
 )
 from strew.swarm.pull.serving import NO_OFFER_S, STREAK_MAX
 from strew.swarm.state.frontier import LAG_RATIO, LAG_SPARE
-from strew.swarm.state.timing import REQUEST, SECOND_REQUEST, TIMED_MIN
-from strew.swarm.swarm import TICK_S
+from strew.swarm.state.timing import REQUEST, SECOND_REQUEST, TICK_MAX_S, TICK_S, TIMED_MIN
 from tests.swarm.board import ALL, Board
 
 
@@ -256,8 +255,19 @@ def test_a_long_chunk_is_renewed_shortly_before_its_end() -> None:
     board.wait(0.9)  # so it takes 0.9 s
     board.stores("a", first)
     assert requests_in(board.begins("a", second)) == []
-    assert requests_in(board.wait(0.7)) == []
-    assert [sender for sender, _ in requests_in(board.wait(0.2))] == ["a"]
+    assert requests_in(board.wait(0.4)) == []
+    assert [sender for sender, _ in requests_in(board.wait(0.45))] == ["a"]
+
+
+@pytest.mark.parametrize(("chunk_s", "tick_s"), [(0.0, TICK_S), (0.5, 0.25), (3.0, TICK_MAX_S)])
+def test_a_swarm_sleeps_longer_where_chunks_take_longer(chunk_s: float, tick_s: float) -> None:
+    board = Board()
+    board.joins("a", ALL)
+    board.begins("a", 0, Role.COPIED)
+    board.wait(chunk_s)
+    board.stores("a", 0)
+    board.wait(board.swarm.deadline() - board.now)
+    assert board.swarm.deadline() - board.now == pytest.approx(tick_s, abs=1e-3)
 
 
 def test_pushed_chunks_are_not_renewed() -> None:

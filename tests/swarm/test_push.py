@@ -8,7 +8,7 @@ from strew.swarm.push.backlog import LOOKAHEAD_MAX, SLOWEST_RATIO
 from strew.swarm.push.push import BUSY_MIN
 from strew.swarm.state.slots import PIPELINE_MAX
 from strew.swarm.state.state import PUSHING_MAX_S
-from tests.swarm.board import KEY, Board, plan
+from tests.swarm.board import KEY, Board, containing, plan
 
 
 def pushed(lines: list[str]) -> list[str]:
@@ -339,10 +339,13 @@ def offers(lines: list[str]) -> list[str]:
     return [line for line in lines if line.endswith("Offer")]
 
 
-def test_offers_are_withdrawn_when_much_is_to_be_passed_on() -> None:
+def test_a_node_with_much_to_pass_on_withdraws_its_offers_when_one_is_used() -> None:
     board = held_up(BUSY_MIN)
     offered = {line.split(":")[0] for line in offers(board.wait(PUSHING_MAX_S + 0.1))}
-    lines = board.brings("0", 80, Role.OWNED)
+    assert containing(board.brings("0", 80, Role.OWNED), "Close") == []
+    asker = offered.pop()
+    lines = board.requests(asker, 8)
+    assert f"{asker}: Nack 8" in lines
     assert offered and offered == {line.split(":")[0] for line in lines if line.endswith("Close")}
 
 

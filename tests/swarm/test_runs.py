@@ -12,7 +12,7 @@ from strew.protocol.messages import (
     Send,
 )
 from strew.swarm.misbehaviour import DUPLICATES_MAX
-from strew.swarm.runs import DELAY_S, evened
+from strew.swarm.push.runs import DELAY_S, SLOW_RUN_S, evened
 from strew.swarm.state.slots import SOURCE_PIPELINE_MAX
 from tests.swarm.board import ALL, CHUNK_BYTES, KEY, Board, containing, plan
 
@@ -70,6 +70,12 @@ def test_runs_follow_the_slowest_link_the_machines_and_the_file(chunks, rates, l
     assert all(length <= each <= length + (length > 1) for each in found), found
 
 
+def test_no_run_is_made_that_a_link_has_become_too_slow_for() -> None:
+    board = origin(10_000, a=100 * FOUR_EACH, b=100 * FOUR_EACH)
+    board.neighbour("b").sending_rate = 3.5 * CHUNK_BYTES / SLOW_RUN_S
+    assert lengths(board, "a", 100 * FOUR_EACH) == [3, 3]
+
+
 @pytest.mark.parametrize(("chunks", "length"), [(1, 1), (10, 10), (15, 8), (700, 7)])
 def test_no_short_rest_is_left(chunks: int, length: int) -> None:
     assert evened(7, chunks) == length
@@ -125,6 +131,60 @@ def test_a_machine_gets_only_the_chunks_that_it_lacks(has: int, lacks: int) -> N
     board.has("a", has)
     lines = board.brings("o", 4, Role.OWNED, 2)
     assert sorted(lines) == [f"a << {lacks} copied", "o: Passed 4", "o: Passed 5"]
+
+
+def in_tree(machines: int, place: int) -> Board:
+    """The machine at a place of a group with stripes, which has sent to all its targets."""
+    names = ["m" if number == place else f"n{number}" for number in range(machines)]
+    board = Board(1000)
+    board.joins("o", origin=True)
+    for name in names[:place] + names[place + 1 :]:
+        board.joins(name)
+        board.neighbour(name).run_rate = 1.0
+    board.receives("o", plan(names, origin="o"))
+    return board
+
+
+def received_by(board: Board, lines: list[str]) -> set[tuple[str, int]]:
+    """Who is sent which chunk, once all sends have ended."""
+    found, lines = set(), sends(lines)
+    for line in lines:
+        name, _, chunks, _ = line.split()
+        first, _, last = chunks.partition("-")
+        found |= {(name, index) for index in range(int(first), int(last or first) + 1)}
+        lines += sends(board.sent(name, int(first), 1.0))
+    return found
+
+
+def test_a_run_goes_down_a_tree_as_one() -> None:
+    lines = sends(in_tree(40, 0).brings("o", 4, Role.OWNED, 3))
+    assert len(lines) >= 7 and all(" << 4-6 " in line for line in lines)
+
+
+@pytest.mark.parametrize("machines", [29, 40, 47])
+def test_a_run_reaches_the_machines_that_its_chunks_would_reach(machines: int) -> None:
+    """So a released node in the same tree, which gets single chunks, sends none twice."""
+    for place in range(machines):
+        whole, single = in_tree(machines, place), in_tree(machines, place)
+        by_chunks = set()
+        for index in range(5, 25):
+            by_chunks |= received_by(single, single.brings("o", index, Role.OWNED))
+        assert received_by(whole, whole.brings("o", 5, Role.OWNED, 20)) == by_chunks
+
+
+def test_among_runs_a_requested_chunk_is_not_passed_on() -> None:
+    board = in_tree(40, 0)
+    assert received_by(board, board.brings("n1", 0))
+    received_by(board, board.brings("o", 20, Role.OWNED, 3))
+    assert not any(received_by(board, board.brings("n1", index)) for index in range(1, 20))
+
+
+@pytest.mark.parametrize(("machines", "length"), [(40, 4), (200, 3)])
+def test_runs_are_shorter_in_a_deeper_tree(machines: int, length: int) -> None:
+    rate = 16 * FOUR_EACH
+    board = origin(10_000, **{f"n{number}": rate for number in range(machines)})
+    board.wait(1.0)
+    assert all(length <= each <= length + 1 for each in lengths(board, "n0", rate))
 
 
 def test_a_run_is_discarded_only_if_all_of_it_is_here() -> None:

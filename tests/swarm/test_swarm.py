@@ -12,7 +12,7 @@ from strew.protocol.messages import (
 )
 from strew.swarm.misbehaviour import DUPLICATES_CORRECTED, DUPLICATES_MAX
 from strew.swarm.push.planner import PLAN_PERIOD_S
-from strew.swarm.swarm import TICK_S
+from strew.swarm.state.timing import TICK_S
 from strew.telemetry.protocol import Downlink, Uplink
 from strew.telemetry.timeline import LinkStates
 from tests.swarm.board import ALL, KEY, Board, containing, member, plan

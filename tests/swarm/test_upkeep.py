@@ -16,7 +16,7 @@ from strew.swarm.push.planner import (
     PLAN_PERIOD_S,
     SETTLE_S,
 )
-from strew.swarm.push.targets import ABSENT_S
+from strew.swarm.push.targets import ABSENT_S, BUSY_S
 from strew.swarm.push.upkeep import (
     FAILED_S,
     GONE_MAX,
@@ -24,7 +24,7 @@ from strew.swarm.push.upkeep import (
     UNFIT_MAX,
     UNFIT_REPORTS,
 )
-from strew.swarm.swarm import TICK_S
+from strew.swarm.state.timing import TICK_S
 from tests.swarm.board import KEY, Board, containing, plan
 
 CROWD = [f"a{n}" for n in range(40)]
@@ -284,6 +284,23 @@ def test_a_target_that_never_connects_is_reported_after_a_while() -> None:
     board.brings("origin", 5, Role.OWNED)
     assert containing(board.wait(ABSENT_S - 0.2), "Gone") == []
     assert containing(board.wait(0.2 + 2 * TICK_S), "Gone") == ["origin: Gone a8"]
+
+
+def test_when_most_targets_are_absent_the_fleet_is_taken_to_be_busy() -> None:
+    board = inner_node(0, *CROWD)
+    board.brings("origin", 5, Role.OWNED)
+    assert containing(board.wait(BUSY_S - 0.2), "Gone") == []
+    assert containing(board.wait(0.2 + 2 * TICK_S), "Gone")
+
+
+def test_a_node_waits_longer_for_a_target_if_another_was_slow_to_come() -> None:
+    late, lost = inner_node(0).targets[:2]
+    board = inner_node(0, late, lost)
+    board.brings("origin", 5, Role.OWNED)
+    board.wait(0.9 * ABSENT_S)
+    board.joins(late)
+    assert containing(board.wait(0.6 * ABSENT_S), "Gone") == []
+    assert containing(board.wait(ABSENT_S), "Gone") == [f"origin: Gone {lost}"]
 
 
 def test_without_a_way_to_the_origin_a_report_waits() -> None:

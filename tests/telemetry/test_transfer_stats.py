@@ -1,5 +1,8 @@
 """What a node keeps of one artifact's way."""
 
+import itertools
+import random
+
 import pytest
 
 from strew.content.bitfield import Bitfield
@@ -14,7 +17,7 @@ from strew.telemetry.protocol import (
     encode_telemetry,
 )
 from strew.telemetry.timeline import LinkStates
-from strew.telemetry.transfer_stats import Throughput, TransferStats
+from strew.telemetry.transfer_stats import TransferStats, sample_every_s
 
 ARTIFACT = "blake3:" + "1" * 64
 RECEIVING = LinkStates(Downlink.RECEIVING, Uplink.UNWANTED)
@@ -66,14 +69,38 @@ def test_skipped_time_does_not_count() -> None:
     assert stats.timeline is None, "it never fetched"
 
 
+def best_rates(totals: list[int], chunk_bytes: int = 0, chunks: int = 0) -> list[float]:
+    """The best rate that is reported after each of two samples a second."""
+    stats, found = TransferStats(ARTIFACT, 0.0, fetches=True), []
+    stats.chunk_bytes, stats.size_bytes = chunk_bytes, chunk_bytes * chunks
+    for look, total in enumerate(totals):
+        stats.update_fastest(look * 0.5, total, 0)
+        telemetry = stats.telemetry(look * 0.5, Bitfield(4), timeline=False)
+        found.append(telemetry.fastest_received_bytes_per_s)
+    return found
+
+
 def test_the_best_rate_is_that_of_a_whole_second() -> None:
-    stats, throughput = TransferStats(ARTIFACT, 0.0, fetches=True), Throughput()
-    for look, total in enumerate((0, 900, 900, 900, 1000, 1100, 1200)):
-        throughput.add(look * 0.5, total, 0)
-        stats.update_fastest(throughput)
-        if look == 1:
-            assert stats.fastest_received_bytes_per_s == 1800, "all there is to go by"
-    assert stats.fastest_received_bytes_per_s == 900
+    rates = best_rates([0, 900, 1000, 1100, 1200, 1300])
+    assert rates[1] == 1800, "all there is to go by"
+    assert rates[-1] == 1000
+
+
+def test_the_wait_for_the_first_byte_and_after_the_last_lowers_no_rate() -> None:
+    assert best_rates([0] * 20 + [500, 1000] + [1000] * 20, 1000, 1000)[-1] == 1000
+
+
+@pytest.mark.parametrize("chunks", [354, 5000])
+def test_bursts_out_of_the_kernel_do_not_make_a_slow_link_look_fast(chunks: int) -> None:
+    rate, chunk_bytes, rng = 500_000, 70_000, random.Random(1)
+    looks = range(2 * chunks * chunk_bytes // rate)
+    totals = [max(0, look * rate // 2 - rng.randrange(12 * chunk_bytes)) for look in looks]
+    rates = best_rates(list(itertools.accumulate(totals, max)), chunk_bytes, chunks)
+    assert rate <= rates[-1] <= 1.1 * rate
+
+
+def test_samples_get_rarer_in_a_long_transfer() -> None:
+    assert [sample_every_s(elapsed_s) for elapsed_s in (0.5, 4.0, 60.0)] == [0.05, 0.25, 0.5]
 
 
 def test_a_failed_fetch_is_reported_with_its_timeline() -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from strew.discovery.announce.protocol import Peer
-from strew.node.participation import Participation
+from strew.node.participation import PLANNED_NEIGHBOURS, Participation
 from strew.node.peers import PLAN, KnownPeer, OpenLink, PeerBook
 from strew.protocol.messages import Dial, DialDone, DialFailed, PeerId, PlanMember
 
@@ -155,11 +155,15 @@ class Dialler:
         if missing <= 0 and not self._lacks_planned(key, part):
             self.looking.discard(key)
             return [], []
+        if part is not None and part.relies_on_plan(now):
+            missing = min(missing, PLANNED_NEIGHBOURS - len(part.swarm.neighbours))
         room = missing - len(self._dialling)
         dials: list[Dial] = []
         found: list[PeerId] = []
         due = self.book.due(key, now)
         _identify(due, linked)
+        if part is not None and part.origin:  # these are about to become neighbours
+            room -= sum(peer.id in linked and peer.id not in part.joined for peer in due)
         for peer in due:
             peer.due_s = now + RECHECK_S
             address = (peer.host, peer.port)
@@ -190,10 +194,9 @@ class Dialler:
         """The number of neighbours that the swarm is short of."""
         if part is None:
             known = self.book.known.get(key, {}).values() if key in self._expected else ()
-            if key == MESH:
-                unlinked = sum(p.id not in linked for p in known)
-                return max(0, min(self._neighbours - len(linked), unlinked))
             linked_count = sum(p.id in linked for p in known)
+            if key == MESH:
+                return max(0, min(self._neighbours, len(known)) - linked_count)
             return max(0, EXPECTED_DIALS_MAX - linked_count) if known else 0
         if part.swarm.have.complete and not part.origin:
             return 0

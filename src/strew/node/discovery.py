@@ -21,6 +21,7 @@ from strew.discovery.gossip.gossip import (
     Evicted,
     FollowsChanged,
     Moved,
+    SeedReturned,
     SeedsResolved,
     TrustChanged,
 )
@@ -30,8 +31,8 @@ from strew.discovery.gossip.protocol import Holder, Member
 from strew.limits.bounded import BoundedMap
 from strew.node.dialling import MESH, MESH_MEMBERS_MAX, Dialler
 from strew.node.invitations import PER_LINK_MAX, Invitations, invites, terms_of
-from strew.node.mesh import Successors
-from strew.node.participation import Participation, inactive_holding
+from strew.node.mesh import Mesh
+from strew.node.participation import PLAN_WITHIN_S, Participation, inactive_holding
 from strew.node.peers import Address, OpenLink, PeerBook
 from strew.node.pending import (
     PEERS_WITHIN_S,
@@ -84,6 +85,7 @@ DISCOVERY_EVENTS = (
     FollowsChanged,
     Moved,
     SeedsResolved,
+    SeedReturned,
     Evicted,
     DeploymentChanged,
     DialDone,
@@ -148,8 +150,8 @@ class Discovery:
         self._rng = rng
         self._admits = admits
         self._dialler = Dialler(me, neighbours)
-        self._successors: Successors | None = None
-        """Those that the mesh is reduced to; None while the fleet is small."""
+        self._mesh: Mesh | None = None
+        """The members that the mesh is reduced to; None while the fleet is small."""
         self._pending = PendingPublications()
         self._parts: dict[int, Participation] = {}
         """The swarms between `on_opened` and `on_closed`, the newest last."""
@@ -283,6 +285,11 @@ class Discovery:
             if not (event.origin or self.book.known.get(key)):
                 actions += self._take(self.sources.find(event.artifact, now), now)
         return actions
+
+    @property
+    def sample(self) -> list[PeerId]:
+        """The random members to which a node of a large fleet keeps links."""
+        return [member.id for member in self._mesh.sample] if self._mesh is not None else []
 
     def dial_sources(self, part: Participation, now: float) -> list[Action]:
         """Connect to the named sources of a swarm."""
@@ -482,14 +489,21 @@ class Discovery:
         if is_withdrawn(publication):
             return [*news, *self._spread(publication, now), Withdrawn(publication)]
         if isinstance(event, Published):
-            actions = self._expect(publication, None, now + event.spread_s + PEERS_WITHIN_S)
-            actions += self._spread(publication, now)
-            return actions + self._take(self.sources.handle(Nudge(event.spread_s), now), now)
+            nudge = Nudge(event.spread_s, self._peer_within_s)
+            due_s = now + nudge.after_s + nudge.spread_s + PEERS_WITHIN_S
+            actions = self._expect(publication, None, due_s) + self._spread(publication, now)
+            return actions + self._take(self.sources.handle(nudge, now), now)
         actions = news + self._spread(publication, now, (me,))
         actions += self._name_members(publication.artifact, now)
         if self.sources.follows(publication.reference):
             actions.append(Obtain(publication, b""))
         return actions
+
+    @property
+    def _peer_within_s(self) -> float:
+        """How long a node waits for a peer to bring a new artifact, before it asks the origin or a
+        tracker. The answers to a large fleet would fill the link that its first chunks need."""
+        return PLAN_WITHIN_S if self._mesh is not None else 0.0
 
     def _on_follows(self, event: FollowsChanged, now: float) -> list[Action]:
         """Tell all sources the new patterns, and fetch the known names that only these match."""
@@ -564,8 +578,8 @@ class Discovery:
                     pass  # done
                 case ProvidersFound():
                     actions += self._on_providers(action, now)
-                case MemberGone() if self._successors and action.id in self._successors:
-                    self._successors = None
+                case MemberGone() if self._mesh and action.id in self._mesh:
+                    self._mesh = None
                     actions += self._keep_mesh((), now)
                 case MemberGone():
                     pass  # gossip may be wrong; the link tells whether it is gone
@@ -583,7 +597,7 @@ class Discovery:
         if self.sources.follows(publication.reference):
             others = [h for h in update.holders if h.id != self._me]
             holder = (others[0].host, others[0].port) if others else None
-            wait_s = self._rng.uniform(0.0, self.sources.spread_s)
+            wait_s = self._peer_within_s + self._rng.uniform(0.0, self.sources.spread_s)
             actions += self._expect(publication, holder, now + wait_s)
             actions += self._pending.due(now)
         return actions + self._name_members(publication.artifact, now)
@@ -603,15 +617,15 @@ class Discovery:
         """Link to all new members of a small fleet, and to a few of a large one."""
         gossip = self.sources.gossip
         if gossip is None or gossip.living <= MESH_MEMBERS_MAX:
-            self._successors = None
+            self._mesh = None
             return self._on_peers(MESH, tuple(map(_peer_of, members)), "gossip", now)
-        if self._successors is None:
-            self._successors = Successors(gossip.me)
-            self._successors.consider(gossip.members())
-        elif not self._successors.consider(members):
+        if self._mesh is None:
+            self._mesh = Mesh(gossip.me)
+            self._mesh.consider(gossip.members())
+        elif not self._mesh.consider(members):
             return []
         self.book.forget(MESH)
-        return self._on_peers(MESH, tuple(map(_peer_of, self._successors.members)), "gossip", now)
+        return self._on_peers(MESH, tuple(map(_peer_of, self._mesh.members)), "gossip", now)
 
     def _on_providers(self, found: ProvidersFound, now: float) -> list[Action]:
         peers = [

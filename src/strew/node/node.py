@@ -326,7 +326,10 @@ class Node:
         if len(links) <= IDLE_LINKS_MAX:
             return
         busy = {peer for peer, link in links.items() if link.since_s > now - IDLE_AFTER_S}
+        busy.update(self._discovery.sample)
         for part in self.participations.values():
+            if part.opened_s > now - IDLE_AFTER_S:  # these may be about to answer
+                busy.update(part.joined)
             for peer, neighbour in part.swarm.neighbours.items():
                 if not (part.swarm.have.complete and neighbour.have.complete):
                     busy.add(peer)
@@ -479,9 +482,8 @@ class Node:
             self._out.append(Disconnect(event.peer, "banned or too many links"))
             return
         self._discovery.on_link_up(event, now)
-        self._from_sites(
-            self.sites.on_link(event.peer, canonical(event.zone), event.rtt_s, now), now
-        )
+        zone, sample = canonical(event.zone), self._discovery.sample
+        self._from_sites(self.sites.on_link(event.peer, zone, event.rtt_s, now, sample), now)
         for key, part in self.participations.items():
             lacks = not part.swarm.have.complete
             if (lacks and part.listed) or ((lacks or part.origin) and self._is_named(key, event)):

@@ -22,6 +22,14 @@ STARVED_AFTER_S = 5.0
 """A fetch that got nothing for this long reports which chunks it cannot get. Lower: also when
 others are only busy. Higher: its user waits for the reason."""
 
+PLAN_WITHIN_S = 2.0
+"""A fetch expects a plan for this long. Lower: on a busy fleet all machines dial many peers just
+when the plan needs its own links. Higher: a late machine stays longer with few senders."""
+
+PLANNED_NEIGHBOURS = 4
+"""Neighbours that a node looks for while it relies on a plan, which brings it about twenty more.
+Each further link costs both ends a handshake when the transfer begins, and announcements."""
+
 SOURCES_MAX = 64
 """Named sources of one swarm, the oldest forgotten first."""
 
@@ -52,7 +60,7 @@ class Participation:
         until they get a Leave."""
         self._asks_until_s = now + ORIGIN_ASKS_S
         self._had = swarm.have.count
-        self._had_s = now
+        self._had_s = self.opened_s = now
         swarm.set_inviting(self.invites, now)
 
     @property
@@ -126,9 +134,18 @@ class Participation:
             return True
         return any(n.publishes and not n.have.complete for n in neighbours)
 
+    def relies_on_plan(self, now: float) -> bool:
+        """Whether a plan brings this node its chunks, or may soon do so."""
+        if self.origin or self.is_starved(now):
+            return False
+        return self.swarm.is_pushed_to or now < self.opened_s + PLAN_WITHIN_S
+
     def wants_peers(self, now: float) -> bool:
-        """Whether trackers are asked for peers of this swarm."""
+        """Whether trackers are asked for peers of this swarm. A node that has enough neighbours and
+        relies on a plan needs no more, and the list would take the origin's link."""
         if self.only_sources or not self.listed:
+            return False
+        if self.relies_on_plan(now) and len(self.swarm.neighbours) >= PLANNED_NEIGHBOURS:
             return False
         return not self.swarm.have.complete or (self.origin and now < self._asks_until_s)
 

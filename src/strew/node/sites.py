@@ -7,7 +7,9 @@ The first of these rules that applies decides:
 2. Machines whose zones differ above the last level are far: `eu/fra/rack7` and `eu/ams/rack1`. A
    machine without a zone counts as being where its closest peer with a zone is.
 3. A zone whose link has turned out to be slow is far from all others for a while.
-4. Machines with a long round trip are far.
+4. Machines with a long round trip are far. A machine in the *main site* of a large fleet leaves
+   this verdict to the other end: a link that is made during a transfer may never see empty queues.
+   It is in the main site if its random sample of the fleet is near, and few peers call it far.
 
 Each end of a link sends its verdict (`Distance`), and the link is far if either says so. Earlier
 releases send none, and are treated as near, as they treat everybody.
@@ -70,6 +72,11 @@ class Sites:
         self._near_s = EVEN_MAX_S
         self._apart_until_s = -math.inf
         self._is_apart = False
+        self._sample: dict[PeerId, float] = {}
+        """The shortest round trip to each sampled member so far; infinite before its first link."""
+        self._called_far: set[PeerId] = set()
+        """The peers whose own verdict is that this machine is far."""
+        self._is_in_main_site = False
 
     def is_far(self, peer: PeerId) -> bool:
         """Whether a linked peer is in another site."""
@@ -108,10 +115,19 @@ class Sites:
     def _has_other_parent(self, zone: str) -> bool:
         return bool(zone) and self._parent is not None and parent_of(zone) != self._parent
 
-    def on_link(self, peer: PeerId, zone: str, rtt_s: float, now: float) -> list[Action]:
-        """A link is up."""
+    def on_link(
+        self, peer: PeerId, zone: str, rtt_s: float, now: float, sample: Sequence[PeerId] = ()
+    ) -> list[Action]:
+        """A link is up. `sample` are the random members to which this node keeps links."""
         self._links[peer] = _Link(zone, math.inf)
+        self._sample = {
+            member: min(self._sample.get(member, math.inf), self._rtt_s_if_linked(member))
+            for member in sample
+        }
         return self.on_round_trip(peer, rtt_s, now)
+
+    def _rtt_s_if_linked(self, peer: PeerId) -> float:
+        return self._links[peer].rtt_s if peer in self._links else math.inf
 
     def on_round_trip(self, peer: PeerId, rtt_s: float, now: float) -> list[Action]:
         """A link's round trip is shorter than it seemed: the first packets may have met a queue."""
@@ -119,12 +135,14 @@ class Sites:
         if link is None:
             return []
         link.rtt_s = min(link.rtt_s, rtt_s)
+        if peer in self._sample:
+            self._sample[peer] = min(self._sample[peer], rtt_s)
         near_s = min(self._near_s, max(NEAR_S, EVEN_RATIO * link.rtt_s))
         parent = self._parent
         if link.zone and link.rtt_s < self._parent_within_s:
             parent, self._parent_within_s = parent_of(link.zone), link.rtt_s / EVEN_RATIO
         if (near_s, parent) == (self._near_s, self._parent):
-            return self._judge(peer, link, now)
+            return self._judge_again(peer, link, now)
         self._near_s, self._parent = near_s, parent
         return self._judge_all(now)
 
@@ -134,13 +152,15 @@ class Sites:
         if link is None:
             return []
         link.received = message
+        (self._called_far.add if message.is_far else self._called_far.discard)(peer)
         if message.apart_s > 0.0 and link.zone == self._zone and not self._is_apart:
             return self.set_apart(now, min(message.apart_s, APART_S))
-        return self._judge(peer, link, now)
+        return self._judge_again(peer, link, now)
 
     def on_lost(self, peer: PeerId) -> None:
         """A link has ended."""
         self._links.pop(peer, None)
+        self._called_far.discard(peer)
 
     def set_apart(self, now: float, for_s: float = APART_S) -> list[Action]:
         """The link between this zone and others is slow."""
@@ -157,7 +177,20 @@ class Sites:
         self._is_apart = False
         return self._judge_all(now)
 
+    def _finds_main_site(self) -> bool:
+        """Members of the sample that cannot be reached say nothing, unless most are such."""
+        sampled = [rtt_s for rtt_s in self._sample.values() if rtt_s < math.inf]
+        is_near = 2 * len(sampled) > len(self._sample) and max(sampled) <= self._near_s
+        return is_near and len(self._called_far) < FAR_ZONE_RATIO * len(self._links)
+
+    def _judge_again(self, peer: PeerId, link: _Link, now: float) -> list[Action]:
+        """More is known of one link, which may change the verdict on all."""
+        if self._finds_main_site() != self._is_in_main_site:
+            return self._judge_all(now)
+        return self._judge(peer, link, now)
+
     def _judge_all(self, now: float) -> list[Action]:
+        self._is_in_main_site = self._finds_main_site()
         links = self._links.items()
         return [action for peer, link in links for action in self._judge(peer, link, now)]
 
@@ -178,4 +211,5 @@ class Sites:
     def _seems_far(self, link: _Link) -> bool:
         if self._zone and link.zone == self._zone:
             return False
-        return self._has_other_parent(link.zone) or self._is_apart or link.rtt_s > self._near_s
+        is_long = link.rtt_s > self._near_s and not self._is_in_main_site
+        return self._has_other_parent(link.zone) or self._is_apart or is_long

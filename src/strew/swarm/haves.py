@@ -3,6 +3,9 @@
 A neighbour that gets an offer or a requested chunk first gets a Have: it chooses among the chunks
 that it knows to be here. All others only count holders, and get Haves in batches, because these
 messages must cost less than the chunks.
+
+While chunks come by push, no neighbour needs to hear of one before it would miss that itself. So
+they take turns: each gets a Have after a fixed number of chunks, however slow the links are.
 """
 
 from __future__ import annotations
@@ -43,6 +46,9 @@ class Haves:
         self._state = state
         self._stored: list[int] = []
         self._sent = 0
+        """The chunks that all incomplete neighbours have heard of."""
+        self._batched = 0
+        """The chunks that were here at the last batch."""
         self._since_s = 0.0
         self._sent_to_seeds = 0
         self._seeds_since_s = 0.0
@@ -82,14 +88,29 @@ class Haves:
         done = self._state.have.complete
         if self._state.far and now >= self._gateways_due_s:
             self._send_to_gateways(now)
-        fresh = stored - self._sent
-        if fresh and (done or fresh >= BATCH_MAX or now - self._since_s >= self._batch_s(now)):
-            self._sent = stored
-            self._send(seeds=False)
+        is_full = done or stored - self._batched >= BATCH_MAX
+        if self._sent < stored and (is_full or now - self._since_s >= self._batch_s(now)):
+            self._batched, self._since_s = stored, now
+            if done or len(self._state.lengths) <= FEW_CHUNKS or not self._state.expected(now):
+                self._sent = stored
+                self._send(seeds=False)
+            else:
+                self._send_in_turns()
         if self._sent_to_seeds < stored and (done or now - self._seeds_since_s >= TO_SEED_S):
             self._sent_to_seeds = stored
             self._send(seeds=True)
             for neighbour in self._state.far.values():
+                self.catch_up(neighbour)
+
+    def _send_in_turns(self) -> None:
+        """Announce to the neighbours whose turn has come. An origin watches its chunks spread, so
+        it gets every batch."""
+        neighbours, stored = self._state.neighbours, len(self._stored)
+        period = self._state.frontier.least_lag
+        for neighbour in neighbours.values():
+            phase = neighbour.join_number * period // len(neighbours)
+            is_turn = (stored + phase) // period > (neighbour.haves_sent + phase) // period
+            if (is_turn or neighbour.origin) and not neighbour.have.complete:
                 self.catch_up(neighbour)
 
     def _send_to_gateways(self, now: float) -> None:

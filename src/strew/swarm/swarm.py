@@ -9,7 +9,7 @@ generator.
 | `push.targets`, `push.upkeep` | keep the trees connected, and report gone and slow machines |
 | `push.assignment`, `push.planner` | at the origin: send out new chunks, and make the plans |
 | `sites` | elect the gateway of a site, and exchange chunks with other sites |
-| `runs` | how many chunks are assigned and passed on as one |
+| `push.runs` | how many chunks are assigned and passed on as one |
 | `receiving` | tell all of these about incoming chunks |
 | `layout` | the trees, by arithmetic that is the same everywhere |
 | `pull.pull`, `pull.zone_share`, `pull.serving` | request chunks, and serve requests |
@@ -87,11 +87,9 @@ from strew.swarm.state.incoming import Incoming
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import UploadSlots
 from strew.swarm.state.state import SwarmState
+from strew.swarm.state.timing import TICK_S
 from strew.telemetry.protocol import Downlink
 from strew.telemetry.timeline import LinkStates
-
-TICK_S = 0.05
-"""How often an active swarm looks for what is late: a fifth of its shortest timeout."""
 
 RECHECK_EVERY_S = 0.5
 """A neighbour can make this node hash a stored chunk again this often."""
@@ -212,7 +210,7 @@ class Swarm:
             state.was_complete = state.takes_offers = True
             state.actions.append(Completed(self.key))
         if self._tick_s is None and self._active():
-            self._tick_s = now + TICK_S
+            self._tick_s = now + self._tick_every_s()
         return state.take_actions()
 
     def _send_and_request(self, now: float) -> None:
@@ -227,10 +225,10 @@ class Swarm:
             ):
                 break
         if state.neighbours:
-            if slots.free > 0 and not (self._push.is_busy or state.withheld):
-                self._serving.offer(now)
-            else:
+            if slots.free <= 0 or state.withheld:
                 self._serving.close()
+            elif not self._push.is_busy:
+                self._serving.offer(now)
         if state.was_complete:
             return
         if state.neighbours:
@@ -298,6 +296,11 @@ class Swarm:
         return self._state.have
 
     @property
+    def average_bytes(self) -> float:
+        """The length of the average chunk."""
+        return self._state.average_bytes
+
+    @property
     def neighbours(self) -> Mapping[PeerId, Neighbour]:
         """Those of all sites; to be read only."""
         state = self._state
@@ -323,6 +326,11 @@ class Swarm:
         """What neither this node nor any neighbour has, as a bit set."""
         unavailable = self._state.unavailable
         return unavailable ^ (unavailable & self._border.held)
+
+    @property
+    def is_pushed_to(self) -> bool:
+        """Whether this node has a place in the plan of another one."""
+        return self._planning.has_plan and not (self._state.origin or self._routes.left_out)
 
     def needs(self, peer: PeerId) -> bool:
         """Whether something is missing here that no reliable neighbour but this peer has."""
@@ -368,6 +376,13 @@ class Swarm:
             return True
         return any(n.sending or not n.have.complete for n in state.neighbours.values())
 
+    def _tick_every_s(self) -> float:
+        """The timeouts of chunks grow with the time that a chunk takes. Those of plans, gateways,
+        readers and a hand-over do not."""
+        state = self._state
+        has_more = state.origin or state.far or self._handover.begun or self._planning.is_due
+        return TICK_S if has_more or self._pull.readers.positions else state.tick_s
+
     def _on_tick(self, event: Tick, now: float) -> None:
         state = self._state
         late_s = now - self._tick_s if self._tick_s is not None else 0.0
@@ -376,7 +391,7 @@ class Swarm:
             self._planning.assignment.shift_times(late_s)
             self._border.importing.shift_times(late_s)
             self._planning.election.shift_times(late_s)
-        self._tick_s = now + TICK_S if self._active() else None
+        self._tick_s = now + self._tick_every_s() if self._active() else None
         state.update_frontier(now)
         state.pause_slow_receivers(now)
         self._push.tick(now)
@@ -549,11 +564,14 @@ class Swarm:
 
     def _on_request(self, neighbour: Neighbour, message: Request | Renew, now: float) -> None:
         """In a tree other machines wait for what this node has to pass on, and requests come
-        second. In a star none do."""
+        second. In a star none do. A busy node withdraws its offers only once one is used: else it
+        would send two messages to every neighbour for each moment of delay."""
         busy = self._push.is_busy and not self._routes.newest.is_star
         busy = busy or self._handover.begun
         renew = isinstance(message, Renew)
         self._serving.on_request(neighbour, message.index, now, renew=renew, busy=busy)
+        if self._push.is_busy:
+            self._serving.close()
 
     def _on_passed(self, neighbour: Neighbour, message: Passed, now: float) -> None:
         self._planning.assignment.on_passed(neighbour.id, message.indexes, now)
@@ -566,7 +584,7 @@ class Swarm:
     def _on_sent(self, event: ChunkSent, now: float) -> None:
         neighbour, counted_bytes = self._state.neighbours.get(event.peer), self._state.sent_bytes
         if neighbour is not None:
-            neighbour.run_rate = event.run_rate
+            neighbour.run_rate, neighbour.sending_rate = event.run_rate, event.sending_rate
             self._state.end_send(neighbour, event.index, now, done=True)
             self._push.backlog.on_sent(event.peer)
             self._planning.assignment.look_again()

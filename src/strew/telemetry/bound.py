@@ -16,12 +16,12 @@ others took does not depend on it. Lower: machines that hear of a name late are 
 machine that was started again decides the ratio."""
 
 LinkFrom = Literal["rate", "measured", ""]
-"""Source of a link's rate: its configuration, or the best second of any machine."""
+"""Source of a link's rate: its configuration, or the best rate of any machine."""
 
 
 class BoundedDownload(NamedTuple):
     """A machine's download. `wanted_bytes`: payload through its link; `rate_down`: configured
-    limit, 0 without; `fastest`: its best second in either direction; `began_s`: since the
+    limit, 0 without; `fastest`: its best rate in either direction; `began_s`: since the
     publication."""
 
     wanted_bytes: float
@@ -112,7 +112,8 @@ def equal_links_s(line_s: float, machines: int, chunks: int) -> float:
 
 def links_of(fetches: Sequence[BoundedDownload]) -> tuple[list[float], LinkFrom]:
     """The rate of each machine's link: the configured ones if all machines have one, otherwise the
-    best second of any machine for all. Zeros while nothing is known.
+    best rate of any machine, or a machine's own limit if that is lower. Zeros
+    while nothing is known.
 
     Does not include origins, which may have got the file from a publisher on the same machine.
     """
@@ -123,7 +124,7 @@ def links_of(fetches: Sequence[BoundedDownload]) -> tuple[list[float], LinkFrom]
     )
     best = max((fetch.fastest for fetch in fetches), default=0.0)
     best = max(best, whole)
-    return [best] * len(fetches), "measured" if best else ""
+    return [min(best, fetch.rate_down or best) for fetch in fetches], "measured" if best else ""
 
 
 def least_s(

@@ -96,6 +96,8 @@ def losses_of(
     """
     begun_s = max(0.0, done_s - timeline.elapsed_s)
     bins = _bins(timeline, begun_s)
+    for interval in bins:
+        _count_unseen_writes(interval)
     lost = dict.fromkeys(CAUSES, 0.0)
     covered_s = sum(sum(interval.states) for interval in bins)
     lost[LossCause.START] += max(0.0, done_s - covered_s)
@@ -139,6 +141,19 @@ def _bins(timeline: Timeline, begun_s: float) -> list[_Bin]:
         )
         for place in range(count)
     ]
+
+
+def _count_unseen_writes(interval: _Bin) -> None:
+    """A chunk is being received until it is stored. No sample is taken while the event loop waits
+    for a write, so that time may have gone to the state between two chunks."""
+    states = interval.states
+    seen_s = states[Downlink.RECEIVING] + states[Downlink.STORING]
+    unseen_s = interval.hash_s + interval.write_s - seen_s
+    for state in (Downlink.NOWHERE, Downlink.UNOFFERED, Downlink.ASKED):
+        moved_s = max(0.0, min(states[state], unseen_s))
+        states[state] -= moved_s
+        states[Downlink.RECEIVING] += moved_s
+        unseen_s -= moved_s
 
 
 def _take_payload(bins: list[_Bin], link_bytes_per_s: float) -> float:

@@ -128,10 +128,10 @@ def link_share(count_bytes: int, saved_bytes: int) -> float:
 
 class PayloadCounters(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """Payload of one artifact at one node since the download began. `fastest_*` are the best rates
-    over a second. `bad_chunks` did not match their digest. `entered_bytes` came from other sites,
-    duplicates included; their rates are over several seconds. `fastest_*` and `entered_bytes` are
-    measured on the links. The other counts are of content, of which packing kept `*_saved_bytes`
-    off the links."""
+    over a second or more. `bad_chunks` did not match their digest. `entered_bytes` came from other
+    sites, duplicates included; their rates are over several seconds. `fastest_*` and
+    `entered_bytes` are measured on the links. The other counts are of content, of which packing
+    kept `*_saved_bytes` off the links."""
 
     received_origin_bytes: Count = 0
     received_near_bytes: Count = 0

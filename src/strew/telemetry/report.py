@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from strew.telemetry.bound import LATE_S, least_s, ratio_of
+from strew.telemetry.bound import LATE_S, LinkFrom, least_s, ratio_of
 from strew.telemetry.causes import CAUSES, TEXTS, LossCause
 from strew.telemetry.protocol import Uplink
 from strew.telemetry.recorder import BUSY
@@ -120,7 +120,7 @@ def report_of(recording: Recording) -> Report:
         line_seconds=line_s,
         bound_seconds=bound_s,
         link_bytes_per_s=last.link_bytes_per_s if last is not None else None,
-        link_from=(last.site_link_from or recording.link_from) if last is not None else "",
+        link_from=_link_from(last, recording) if last is not None else "",
         link_site=last.link_site if last is not None else "",
         ratio_to_line=ratio_of(compared_s, line_s),
         ratio_to_bound=ratio_of(compared_s, bound_s),
@@ -133,6 +133,11 @@ def report_of(recording: Recording) -> Report:
         failed=sum(machine.failed for machine in followers),
         partial=recording.partial or _unmeasured(len(measured), len(done_s)),
     )
+
+
+def _link_from(last: RecordedMachine, recording: Recording) -> LinkFrom:
+    is_limit = last.link_bytes_per_s == last.rate_down_bytes_per_s
+    return last.site_link_from or ("rate" if is_limit else recording.link_from)
 
 
 def _bound_s(last: RecordedMachine, nodes: int, recording: Recording) -> float:

@@ -100,7 +100,7 @@ class FleetMedians(msgspec.Struct, frozen=True):
     part: float = 0.0
     """Progress of machines that are downloading."""
     received_bytes_per_s: float = 0.0
-    """Best second of each machine."""
+    """Best rate of each machine."""
     sent_bytes_per_s: float = 0.0
     senders: int = 0
     neighbours: float = 0.0

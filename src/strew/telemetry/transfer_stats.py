@@ -37,10 +37,9 @@ from strew.telemetry.timeline import (
 SAMPLE_EVERY_S: Final = 0.05
 """Initial sampling interval. Lower: takes more processor time; higher: short waits are missed."""
 
-SAMPLE_EVERY_MAX_S: Final = 0.2
-"""Maximum sampling interval during long downloads. Lower: more processor time; higher: few samples
-per message."""
-
+SAMPLE_EVERY_MAX_S, SAMPLE_EVERY_RATIO = 0.5, 1 / 16
+"""The interval grows to this share of the time since the transfer began, up to this maximum. Lower:
+more processor time; higher: few samples per message."""
 
 OVER_S: Final = 1.0
 """Period for rates. Lower: they fluctuate on slow links; higher: they are delayed."""
@@ -49,11 +48,21 @@ ENTERING_OVER_S: Final = 5.0
 """Period for the rate from other sites. After a loss, TCP delivers at once what waited for the
 lost packet: over one second, a link of 20 Mbit/s and 60 ms seemed a third faster than it is."""
 
+BEST_OVER_CHUNKS, BEST_OVER_RATIO = 128, 1 / 3
+"""The best rate of a link is that of a period in which so many chunks passed, or this share of the
+artifact if that is less. A node counts bytes when they enter or leave the kernel's buffers, which
+hold a dozen chunks: over one second, a link of 4 Mbit/s seemed to have 20."""
+
 SHORT_S: Final = 0.25
 """Minimum period at the start."""
 
 SAMPLES_MAX: Final = 256
 """Maximum number of samples; one second has about twenty."""
+
+
+def sample_every_s(elapsed_s: float) -> float:
+    """The time until the next sample, so long after a transfer began."""
+    return min(max(SAMPLE_EVERY_S, SAMPLE_EVERY_RATIO * elapsed_s), SAMPLE_EVERY_MAX_S)
 
 
 class Throughput:
@@ -87,6 +96,35 @@ class Throughput:
         self.is_whole = False
 
 
+class BestRate:
+    """The highest rate at which a total has grown, over at least OVER_S and a number of bytes.
+    Until such a period is over, it is the average since the first byte."""
+
+    def __init__(self) -> None:
+        self.bytes_per_s = 0.0
+        self._samples: deque[tuple[float, int]] = deque(maxlen=SAMPLES_MAX)
+        self._best_bytes_per_s = 0.0
+
+    def add(self, now: float, total_bytes: int, least_bytes: float) -> None:
+        """Add the current total, which never decreases."""
+        samples = self._samples
+        if samples and total_bytes == samples[-1][1]:
+            if len(samples) == 1:
+                samples[0] = now, total_bytes
+            return
+        samples.append((now, total_bytes))
+        latest_s, most_bytes = now - OVER_S, total_bytes - least_bytes
+        while len(samples) > 2 and samples[1][0] <= latest_s and samples[1][1] <= most_bytes:
+            samples.popleft()
+        then_s, then_bytes = samples[0]
+        if now - then_s < SHORT_S:
+            return
+        rate = (total_bytes - then_bytes) / (now - then_s)
+        if then_s <= latest_s and then_bytes <= most_bytes:
+            self._best_bytes_per_s = max(self._best_bytes_per_s, rate)
+        self.bytes_per_s = self._best_bytes_per_s or rate
+
+
 class TransferStats:
     """Counters only increase. `fetches`: false if the node had the artifact from the start."""
 
@@ -111,11 +149,13 @@ class TransferStats:
         self.neighbours = 0
         self.nowhere = 0
         self.throughput = Throughput()
-        self.fastest_received_bytes_per_s = 0.0
-        self.fastest_sent_bytes_per_s = 0.0
+        self.size_bytes = 0.0
+        self.chunk_bytes = 0.0
+        """The size of the artifact, and that of its average chunk."""
+        self._best_received = BestRate()
+        self._best_sent = BestRate()
         self._entering = Throughput(ENTERING_OVER_S)
         self._fastest_entered_bytes_per_s = 0.0
-        self._held_whole = False
         self.is_reported = not fetches
         """Whether the end of the download was reported."""
         self.ended_s: float | None = None if fetches else now
@@ -174,24 +214,11 @@ class TransferStats:
         """The store's time without writing."""
         return max(0.0, self.store_s - self.write_s)
 
-    @property
-    def sample_every_s(self) -> float:
-        """Time until the next sample: one per bin is enough."""
-        return SAMPLE_EVERY_S if self._log is None else min(SAMPLE_EVERY_MAX_S, self._log.width_s)
-
-    def update_fastest(self, throughput: Throughput) -> None:
-        """Update the best rates from those of the whole node. After the first whole second, rates
-        of shorter bursts no longer count."""
-        if throughput.is_whole and not self._held_whole:
-            self._held_whole = True
-            self.fastest_received_bytes_per_s = self.fastest_sent_bytes_per_s = 0.0
-        if throughput.is_whole or not self._held_whole:
-            self.fastest_received_bytes_per_s = max(
-                self.fastest_received_bytes_per_s, throughput.received_bytes_per_s
-            )
-            self.fastest_sent_bytes_per_s = max(
-                self.fastest_sent_bytes_per_s, throughput.sent_bytes_per_s
-            )
+    def update_fastest(self, now: float, received_bytes: int, sent_bytes: int) -> None:
+        """Update the best rates from the totals of all links of the node."""
+        least_bytes = min(BEST_OVER_CHUNKS * self.chunk_bytes, BEST_OVER_RATIO * self.size_bytes)
+        self._best_received.add(now, received_bytes, least_bytes)
+        self._best_sent.add(now, sent_bytes, least_bytes)
 
     def sample(self, now: float, link_states: LinkStates) -> None:
         """Add a sample: the state since the last one."""
@@ -293,8 +320,8 @@ class TransferStats:
             bad_chunks=self.bad_chunks,
             received_bytes_per_s=round(self.throughput.received_bytes_per_s),
             sent_bytes_per_s=round(self.throughput.sent_bytes_per_s),
-            fastest_received_bytes_per_s=round(self.fastest_received_bytes_per_s),
-            fastest_sent_bytes_per_s=round(self.fastest_sent_bytes_per_s),
+            fastest_received_bytes_per_s=round(self._best_received.bytes_per_s),
+            fastest_sent_bytes_per_s=round(self._best_sent.bytes_per_s),
             entered_bytes=self.entered_bytes,
             entered_bytes_per_s=round(self._entering.received_bytes_per_s),
             fastest_entered_bytes_per_s=round(self._fastest_entered_bytes_per_s),

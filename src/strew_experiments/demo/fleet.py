@@ -16,6 +16,7 @@ import aiohttp
 from aiohttp import hdrs
 
 from strew.api.client.client import NodeClient
+from strew.client.fleet.waiting import retrying
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
@@ -207,8 +208,9 @@ async def first_of(*jobs: Coroutine[Any, Any, Value]) -> Value:
 
 async def published_s(origin: NodeClient, artifact: ArtifactId) -> float:
     """When the origin published an artifact, in the time of the event loop. The clock of a run
-    starts there, because nodes learn of the name before this process does."""
-    unix_s = (await origin.swarm(artifact)).published_s
+    starts there, because nodes learn of the name before this process does. The answer shares the
+    origin's link with payload, so on a slow one it may take more than one try."""
+    unix_s = (await retrying(lambda: origin.swarm(artifact))).published_s
     assert unix_s is not None
     return asyncio.get_running_loop().time() - (time.time() - unix_s)
 

@@ -43,6 +43,10 @@ from strew_experiments.lab.processes import Account
 PREFIX = "strewlab"
 """Start of the names of namespaces and control groups; the lab's process id follows."""
 
+WITH_PRIORITY = ("sh", "-c", '{ echo $0 >/proc/$$/autogroup; } 2>&-; exec nice -n $0 "$@"', "-15")
+"""Runs a command of the origin. On full cores it would get the share of one machine, although all
+others wait for it. Linux may share the cores among sessions first (sched(7), "autogroup")."""
+
 SWITCH = "switch"
 SWITCH_ADDRESS = "10.213.255.254"
 BRIDGE = "bridge"
@@ -174,9 +178,11 @@ class Bench:
     def wrapping(self, host: Host) -> list[str]:
         """The command to put before another one, to run that on a host and count its CPU time.
 
-        The process keeps its id. It is ended with the bench.
+        The process keeps its id, and needs a session of its own. It is ended with the bench.
         """
         enter = ["ip", "netns", "exec", host.namespace]
+        if host is self.origin:
+            enter = [*WITH_PRIORITY, *enter]
         group = self._account.group
         if group is None:
             return enter

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import secrets
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -23,6 +24,7 @@ from strew.errors import PartialError, StrewError
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.node.dialling import MESH_MEMBERS_MAX, NEIGHBOURS_DEFAULT
 from strew.settings.settings import NODE_PORT, TRACKER_PORT
+from strew.store.system.cores import available_cores
 from strew.tasks import Tasks, together
 from strew.telemetry.recording import Recording
 from strew_experiments.demo.child import Child, start_child
@@ -56,6 +58,10 @@ FIRST_BYTE_LOOK_S = 0.01
 
 FIRST_CHUNKS_BYTES = 256 << 10
 """An origin that has sent so much sends chunks, and not only messages."""
+
+SETTLED_RATIO, SETTLED_OVER_S, SETTLED_WITHIN_S = 0.5, 3.0, 60.0
+"""A fleet too large for a mesh has settled when it uses at most this share of the cores over this
+time. The clock does not wait longer than the last."""
 
 SITES_LINKED_WITHIN_S = 10.0
 """How long the clock waits for all links that are possible between sites. A build may choose to
@@ -161,6 +167,19 @@ class _Fleet:
             await together(until_node_knows(client, members) for client in clients)
         if len(clients) < MESH_MEMBERS_MAX:
             await self._until_linked(hosts)
+        else:
+            await self._until_settled()
+
+    async def _until_settled(self) -> None:
+        """Wait until the nodes have told each other of their start. That many processes need the
+        cores of one machine for a while."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(SETTLED_WITHIN_S):
+                busy_s = math.inf
+                while busy_s > SETTLED_RATIO * available_cores() * SETTLED_OVER_S:
+                    before_s = self._bench.cpu_s()
+                    await asyncio.sleep(SETTLED_OVER_S)
+                    busy_s = self._bench.cpu_s() - before_s
 
     async def _until_linked(self, hosts: list[Host]) -> None:
         """Wait until each node has a link to all that it can reach or that can reach it."""

@@ -20,7 +20,7 @@ from strew_experiments.sim.scenarios import Scenario, fluid_bound
 LIKE: Final = "like"
 
 SLOWER_RATIO: Final = 0.8
-"""For links with measured rates: a machine whose fastest second is below this share of the best
+"""For links with measured rates: a machine whose best rate is below this share of the best
 one's has a slower link. Above it, all links are taken to be equal."""
 
 LATE_S: Final = 1.0

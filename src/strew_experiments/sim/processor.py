@@ -30,7 +30,7 @@ CORES_MAX = 1024
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Costs:
     """What every machine's processor is charged. Receiving and sending cost the same, so a chunk
-    that is forwarded is charged twice. `python -m bench relay` measures both times."""
+    that is forwarded is charged twice. `python -m bench in_fleet` measures both times."""
 
     chunk_s: float = 0.0
     """Time of the main thread for each chunk."""

@@ -151,6 +151,18 @@ def test_a_large_manifest_is_not_sent_along(board: Board) -> None:
     assert board.announce(announce(2, follows=("app",))).manifests == {}
 
 
+@pytest.mark.parametrize(
+    ("nodes", "kib", "is_sent"), [(7, 16, True), (64, 13, False), (200, 1, True)]
+)
+def test_a_large_fleet_gets_only_tiny_manifests_along(board: Board, nodes, kib, is_sent) -> None:
+    raw = "x" * (kib * 1024)
+    for number in range(2, nodes + 1):
+        board.announce(announce(number, follows=("app",)))
+    board.with_origin(raw)
+    board.do(PublishAsked("app:v1", artifact_id(raw)))
+    assert bool(board.announce(announce(2, follows=("app",))).manifests) == is_sent
+
+
 def test_leases_end(board: Board) -> None:
     board.with_origin()
     board.announce(announce(2, holding("app", 1)))

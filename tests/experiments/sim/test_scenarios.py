@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from strew.swarm.runs import DELAY_S
+from strew.swarm.push.runs import DELAY_S
 from strew_experiments.sim import bounds, peers
 from strew_experiments.sim.fleet import Machine, SimConfig, SimFleet
 from strew_experiments.sim.scenarios import SCENARIOS, is_wanted, kind_of

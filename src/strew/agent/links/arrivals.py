@@ -34,7 +34,7 @@ from strew.protocol.packing import Form
 from strew.store.chunks.seals import UnknownReaderError
 from strew.store.disk import DiskStore
 from strew.store.values import ChunkWriter
-from strew.swarm.runs import SLOW_RUN_S
+from strew.swarm.push.runs import SLOW_RUN_S
 from strew.telemetry.protocol import ChunkSource
 
 APART_BYTES_MIN = 256 << 10

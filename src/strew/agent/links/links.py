@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from strew.agent.artifacts.priorities import Priorities
 from strew.agent.artifacts.repairs import Repairs
@@ -17,6 +17,7 @@ from strew.agent.links.manifests import LinkManifests
 from strew.agent.links.storing import StoreThread
 from strew.agent.observe.metrics import AgentMetrics
 from strew.agent.observe.sampling import Sampler
+from strew.agent.packs.making import RecordMaker
 from strew.agent.packs.packs import Packs
 from strew.agent.packs.receiving import Unpacking
 from strew.agent.packs.sending import PackedSending
@@ -29,7 +30,7 @@ from strew.net.limits import Buckets
 from strew.net.pacing import Pacer
 from strew.net.payload_loops import Threads
 from strew.net.peer import PeerLink
-from strew.net.port import Identity, Port
+from strew.net.port import Identity, Port, PortSecurity
 from strew.net.receiving import SliceBuffer
 from strew.node.sites import NEAR_S
 from strew.protocol.codec import ChunkHeader
@@ -61,11 +62,9 @@ from strew.protocol.messages import (
 from strew.protocol.pacing import PACING_MESSAGES, Priority
 from strew.protocol.packing import Form, Unpacks
 from strew.security.access.confinement import Confinement
+from strew.security.certificates.keyring import Keyring
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
-
-if TYPE_CHECKING:
-    from strew.agent.trust.securing import Security
 
 _log = Logger(__name__)
 
@@ -85,7 +84,7 @@ class Links:
         repairs: Repairs,
         metrics: AgentMetrics,
         buckets: Buckets,
-        security: Security | None,
+        security: PortSecurity | Keyring | None,
         *,
         payload_threads: Threads,
         pacer: Pacer,
@@ -110,13 +109,13 @@ class Links:
             identity.node, driver, self.port, buckets, store, artifacts.transfers
         )
         self._packs = packs
+        self.record_maker = RecordMaker(packs, driver, store, self.priorities.pack_mode)
         self._sending = PackedSending(
             packs,
             driver,
             store,
-            self.port.links,
             buckets.up,
-            self.priorities.pack_mode,
+            self.record_maker,
             pacer.chunk_queued,
         )
         self._arrivals = Arrivals(
@@ -322,8 +321,8 @@ class Links:
             saved_bytes = manifest.wire_length(header.chunk) - header.total
         if manifest is not None and manifest.id not in self._swarms.unlisted:
             self.sampler.chunk_sent(manifest.id, header.total + saved_bytes, saved_bytes)
-        run_rate = self._sending.run_rate(link, header.swarm)
-        self._driver.tell(ChunkSent(link.peer, header.swarm, header.chunk, saved_bytes, run_rate))
+        rates = self._sending.run_rate(link, header.swarm), link.sending_rate
+        self._driver.tell(ChunkSent(link.peer, header.swarm, header.chunk, saved_bytes, *rates))
 
     def _recheck_missing(self, manifest: Manifest, header: ChunkHeader) -> None:
         """A send was cancelled, or the store has lost one of its chunks."""

@@ -1,4 +1,4 @@
-"""Opens the chunks of a run (strew.swarm.runs) for sending, a slice at a time."""
+"""Opens the chunks of a run (strew.swarm.push.runs) for sending, a slice at a time."""
 
 from __future__ import annotations
 

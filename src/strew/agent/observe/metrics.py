@@ -39,7 +39,7 @@ from strew.protocol.messages import Ban, Banned
 from strew.security.trust.policy import RefusalKind
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
-from strew.tasks import in_detached_thread
+from strew.tasks import in_detached_thread, next_beat
 from strew.telemetry.protocol import ChunkSource
 
 if TYPE_CHECKING:
@@ -336,8 +336,5 @@ class Readings(Collector):
 
 async def watch_event_loop(observe: Callable[[float], None]) -> Never:
     """Measure the lag of the event loop, in seconds, until cancelled."""
-    loop = asyncio.get_running_loop()
     while True:
-        due_s = loop.time() + LAG_EVERY_S
-        await asyncio.sleep(LAG_EVERY_S)
-        observe(max(0.0, loop.time() - due_s))
+        observe(await next_beat(LAG_EVERY_S))

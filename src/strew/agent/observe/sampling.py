@@ -1,7 +1,7 @@
 """Samples the transfers of this node for the dashboard and for reports.
 
 While an artifact is downloaded, or a peer lacks some of one, the state of each swarm is recorded in
-its TransferStats twenty times a second. An idle node samples nothing: `wake` starts it.
+its TransferStats, at first twenty times a second. An idle node samples nothing: `wake` starts it.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from strew.node import Node
 from strew.node.participation import Participation
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.store.disk import DiskStore
+from strew.tasks import until_beat_s
 from strew.telemetry.protocol import (
     BANS_MAX,
     SWARMS_MAX,
@@ -37,7 +38,12 @@ from strew.telemetry.protocol import (
     Uplink,
 )
 from strew.telemetry.timeline import LinkStates
-from strew.telemetry.transfer_stats import SAMPLE_EVERY_S, Throughput, TransferStats
+from strew.telemetry.transfer_stats import (
+    SAMPLE_EVERY_MAX_S,
+    SAMPLE_EVERY_S,
+    TransferStats,
+    sample_every_s,
+)
 
 TRANSFER_STATS_MAX: Final = 64
 """Artifacts whose statistics are kept, some 30 kB each; the oldest that has ended is dropped."""
@@ -96,7 +102,10 @@ class Sampler:
         """Whether anything is downloaded here, or lacked by a peer, as of the last sample."""
         self.on_change: Callable[[], None] = lambda: None
         """Called when a first transfer begins and when one ends."""
-        self._throughput = Throughput()
+        self._totals = (0, 0)
+        """The bytes that all links had received and sent at the last sample."""
+        self._began_s = 0.0
+        """When the last transfer began."""
         self._timer: asyncio.TimerHandle | None = None
         self._active_s = 0.0
         self._written_s: dict[ArtifactId, float] = {}
@@ -114,12 +123,20 @@ class Sampler:
         """Start sampling, until all transfers have ended."""
         if self._timer is not None or self._stopped:
             return
-        now = self._active_s = self._driver.now()
+        now = self._active_s = self._began_s = self._driver.now()
         self._survey_due_s = now
         self._waited_s = self._buckets.up.waited_s
         for stats in self.all_stats.values():
             stats.skip_to(now)
         self._timer = self._loop.call_later(SAMPLE_EVERY_S, self._on_timer)
+
+    def _sample_often(self) -> None:
+        """A transfer begins, which may be a short one."""
+        self._began_s = self._driver.now()
+        if self._timer is not None and not self._stopped:
+            due_s = min(self._timer.when(), self._loop.time() + SAMPLE_EVERY_S)
+            self._timer.cancel()
+            self._timer = self._loop.call_at(due_s, self._on_timer)
 
     def stop(self) -> None:
         """End sampling for good."""
@@ -142,19 +159,14 @@ class Sampler:
             if not was:
                 self.on_change()
         if now - self._active_s < CALM_S:
-            self._timer = self._loop.call_later(self._sample_every_s(), self._on_timer)
+            every_s = sample_every_s(now - self._began_s)
+            wait_s = until_beat_s(every_s) if every_s == SAMPLE_EVERY_MAX_S else every_s
+            self._timer = self._loop.call_later(wait_s, self._on_timer)
             return
         self._timer = None
-        self._throughput.reset()
         self._busy.clear()
         for stats in self.all_stats.values():
             stats.skip_to(now)
-
-    def _sample_every_s(self) -> float:
-        """Time until the next sample: the shortest that any running fetch needs."""
-        fetches = self._transfers.values()
-        running = [self.stats_of(fetch.artifact) for fetch in fetches if _is_sampled(fetch)]
-        return min((stats.sample_every_s for stats in running), default=SAMPLE_EVERY_S)
 
     # --- samples ---------------------------------------------------------------------------------
 
@@ -162,7 +174,7 @@ class Sampler:
         node = self._driver.node
         if node is None:
             return False
-        self._throughput.add(now, *self.links.totals(now))
+        self._totals = self.links.totals(now)
         self.entered.update()
         limited = self._buckets.up.waited_s > self._waited_s
         self._waited_s = self._buckets.up.waited_s
@@ -204,10 +216,12 @@ class Sampler:
             stats.duplicate_bytes = max(stats.duplicate_bytes, duplicate_bytes)
             stats.neighbours = len(part.swarm.neighbours)
             stats.origin = part.origin
+            stats.chunk_bytes = part.swarm.average_bytes
+            stats.size_bytes = stats.chunk_bytes * part.chunk_count
         self._count_writes(stats)
         link_states = self._link_states(part, transfer, now, limited)
         stats.sample(now, link_states)
-        stats.update_fastest(self._throughput)
+        stats.update_fastest(now, *self._totals)
         return link_states.up in (Uplink.SENDING, Uplink.LIMITED)
 
     def _link_states(
@@ -267,6 +281,7 @@ class Sampler:
         if stats is None:
             stats = TransferStats(artifact, self._driver.now(), fetches=fetches)
             self.all_stats[artifact] = stats
+            self._sample_often()
             over = [a for a, other in self.all_stats.items() if other.ended_s is not None]
             for old in over[: max(0, len(self.all_stats) - TRANSFER_STATS_MAX)]:
                 self.forget(old)
@@ -283,7 +298,6 @@ class Sampler:
             return
         self.forget(transfer.artifact)
         self.stats_of(transfer.artifact)
-        self._throughput.reset()  # the fastest second is to be one of this fetch
         self.events.note(f"{_name(transfer)}: fetch begins")
         self.wake()
 

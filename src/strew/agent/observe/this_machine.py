@@ -12,6 +12,7 @@ import msgspec
 
 from strew import __version__
 from strew.agent.observe.image_pulls import ImagePulls
+from strew.agent.trust.protection import Protection
 from strew.discovery.announce.protocol import NAME_CHARS_MAX, TRUSTED_KEYS_MAX, MachineFacts
 from strew.security.trust.policy import Trust
 from strew.settings.settings import Settings
@@ -24,13 +25,17 @@ class ThisMachine:
     """Describes this machine. `facts` never waits for a disk: it has the disks read again in a
     thread, for the next call."""
 
-    def __init__(self, settings: Settings, image_pulls: ImagePulls, trust: Trust) -> None:
+    def __init__(
+        self, settings: Settings, image_pulls: ImagePulls, trust: Trust, protection: Protection
+    ) -> None:
+        self._protection = protection
         self._trust = trust
         self._image_pulls = image_pulls if "oci" in settings.mirror else None
         self.apply(settings)
         self._facts = MachineFacts(
             name=_ODD.sub("", socket.gethostname())[:NAME_CHARS_MAX],
             version=_ODD.sub("", __version__)[:NAME_CHARS_MAX],
+            plain_payload=settings.plain_payload,
         )
         self._read_disks()
         self._reading: asyncio.Future[None] | None = None
@@ -46,7 +51,13 @@ class ThisMachine:
         images = self._image_pulls.state() if self._image_pulls is not None else ""
         keys = self._trust.key_ids
         is_listed = not self._trust.trusts_members and len(keys) <= TRUSTED_KEYS_MAX
-        return msgspec.structs.replace(self._facts, images=images, trusts=keys if is_listed else ())
+        return msgspec.structs.replace(
+            self._facts,
+            images=images,
+            trusts=keys if is_listed else (),
+            wire=self._protection.state,
+            certified=self._protection.is_certified,
+        )
 
     def _read_disks(self) -> None:
         free_bytes, disk_bytes = 0, 0

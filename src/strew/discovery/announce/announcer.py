@@ -69,9 +69,10 @@ class AnnounceFailed(Event, frozen=True):
 
 class Nudge(Event, frozen=True):
     """The tracker is reachable again or has news: announce after a random delay of up to
-    `spread_s`."""
+    `spread_s`, which begins in `after_s`."""
 
     spread_s: float = 0.0
+    after_s: float = 0.0
 
 
 class CatalogueForgotten(Event, frozen=True):
@@ -151,7 +152,7 @@ class Announcer:
                     self._failed(event.reason, now)
             case Nudge():
                 spread_s = min(max(0.0, event.spread_s), SPREAD_MAX_S)
-                self._schedule(now + self._rng.uniform(0.0, spread_s))
+                self._schedule(now + event.after_s + self._rng.uniform(0.0, spread_s))
             case CatalogueForgotten():
                 self._seen.clear()
                 self._schedule(now)

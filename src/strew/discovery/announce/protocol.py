@@ -40,7 +40,11 @@ HANDOUT_BYTES_MAX = 8 << 20
 
 INLINE_MANIFEST_BYTES_MAX = 16 << 10
 """Maximum size of a manifest in the response to an announce, which saves a round trip. Higher: more
-artifacts profit; lower: less traffic when many nodes announce at once, now 20 MB for 1000 nodes."""
+artifacts profit."""
+
+INLINE_BYTES_IN_ALL, INLINE_MANIFEST_BYTES_MIN = 128 << 10, 2 << 10
+"""The copies for all nodes have at most the first size together, unless each is no larger than a
+list of peers. Most nodes also ask the peer that invites them, so the origin would send both."""
 
 HOLDINGS_MAX = 1024
 """Artifacts that a node can report: with 500 bytes each, half of the largest request."""
@@ -102,6 +106,13 @@ class Holding(Traffic, frozen=True, omit_defaults=True, kw_only=True):
         return self.state == "seeding" and self.have_chunks == self.chunk_count
 
 
+LIVES_THERE = "and lives there"
+OWN_FOLDER = (
+    "if its data folder was copied from another machine, give it a folder of its own, which must "
+    "be empty, and the fleet key or a join token"
+)
+"""The end and the hint of the refusal of a node whose id is in use at another address."""
+
 NAME_CHARS_MAX = 64
 """Maximum length of a host name, as in Linux."""
 
@@ -125,6 +136,13 @@ class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     trusts: Annotated[tuple[KeyIdText, ...], msgspec.Meta(max_length=TRUSTED_KEYS_MAX)] = ()
     """The keys that it trusts for any name, so that a push can warn. Empty if every member may
     sign, or if they are too many to list."""
+    wire: MachineText = ""
+    """The state of the fleet as it knows it: `clear`, `encrypted` or `locked`. Empty from released
+    versions."""
+    certified: bool = False
+    """Whether it has a certificate of its own."""
+    plain_payload: bool = False
+    """Whether it exchanges chunks unencrypted with others that do."""
 
 
 class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):

@@ -36,7 +36,7 @@ higher: more memory, 0.3 kB per node."""
 GROUPS_MAX = 64
 """Groups, one per artifact; the oldest is dropped."""
 
-REFERRED_BYTES_MIN = 8 << 10
+REFERRED_BYTES_MIN = 2 << 10
 """Smaller manifests are always sent, as a second connection would take as long."""
 
 REFERRED_WITHIN_S = 1.0

@@ -34,7 +34,11 @@ from strew.discovery.announce.naming import (
 from strew.discovery.announce.patterns import follows
 from strew.discovery.announce.peer_selection import SAMPLE, select_peers, share_of_reply
 from strew.discovery.announce.protocol import (
+    INLINE_BYTES_IN_ALL,
     INLINE_MANIFEST_BYTES_MAX,
+    INLINE_MANIFEST_BYTES_MIN,
+    LIVES_THERE,
+    OWN_FOLDER,
     PEERS_MAX,
     PUBLICATIONS_MAX,
     Announce,
@@ -193,7 +197,7 @@ class Registry:
             seen=seen,
             peers=peers,
             publications=news,
-            manifests=_small_manifests(news, announce, view),
+            manifests=_small_manifests(news, announce, view, nodes),
         )
         return Decision(handout, (PutNode(record), *listed), changed_swarms(known, record))
 
@@ -204,8 +208,10 @@ class Registry:
         notified: frozenset[ArtifactId],
         view: RegistryView,
     ) -> tuple[dict[ArtifactId, tuple[Peer, ...]], list[CountListed]]:
-        """Peers for each artifact that the node wants or is notified of in this response."""
-        wanted = list(dict.fromkeys((*event.announce.wants, *sorted(notified))))
+        """Peers for each artifact that the node wants, or is notified of in this response and does
+        not fetch already."""
+        begun = {held.artifact for held in event.announce.holdings if held.state == "fetching"}
+        wanted = list(dict.fromkeys((*event.announce.wants, *sorted(notified - begun))))
         peers: dict[ArtifactId, tuple[Peer, ...]] = {}
         listed: list[CountListed] = []
         given = 0
@@ -247,10 +253,10 @@ def _refuse_second_address(
         rival = Rival(host, now)
     where, remedy = (
         f"node {known.peer.id} is known at another address",
-        "if its data folder was copied from another machine, give it a folder of its own",
+        OWN_FOLDER,
     )
     if leaves or known.heard_s > rival.at_s:
-        refused = Refused("denied", f"{where}, and lives there", remedy)
+        refused = Refused("denied", f"{where}, {LIVES_THERE}", remedy)
     else:
         wait_s = overdue_s - now
         says = f"{where}; it can move here in {wait_s:.0f} s unless it announces there"
@@ -339,18 +345,19 @@ def _interval_of(nodes: int, *, is_busy: bool, listens: bool) -> float:
 
 
 def _small_manifests(
-    news: Iterable[Publication], announce: Announce, view: RegistryView
+    news: Iterable[Publication], announce: Announce, view: RegistryView, nodes: int
 ) -> dict[ArtifactId, bytes]:
     """Small manifests of new publications that the node lacks."""
     held = {holding.artifact for holding in announce.holdings}
     found: dict[ArtifactId, bytes] = {}
     left_bytes = INLINE_BYTES_PER_REPLY_MAX
+    share_bytes = max(INLINE_MANIFEST_BYTES_MIN, INLINE_BYTES_IN_ALL // max(1, nodes))
     for publication in news:
         artifact = publication.artifact
         facts = view.facts(artifact)
         if facts is None or is_withdrawn(publication) or artifact in held or artifact in found:
             continue
-        if facts.manifest_bytes > min(INLINE_MANIFEST_BYTES_MAX, left_bytes):
+        if facts.manifest_bytes > min(INLINE_MANIFEST_BYTES_MAX, share_bytes, left_bytes):
             continue
         raw = view.manifest(artifact)
         if raw is not None:

@@ -38,8 +38,9 @@ SAMPLES_MAX = 12
 ENDGAME_MAX = 16
 """With no more than this many chunks missing, a late one is requested from a second neighbour."""
 
-RENEW_LEAD_S = 0.1
-"""The next chunk is requested this long before the one that is arriving should end."""
+RENEW_LEAD_S = 0.05
+"""The next chunk is requested at the last tick that is this long before the one that is arriving
+should end."""
 
 STALL_DEFAULT_S = 5.0
 """An arriving chunk is late after this, whatever its expected time; over a slow link, when it is
@@ -234,7 +235,7 @@ class Pull:
         length_bytes = state.lengths[last.index]
         expected_s = neighbour.received_pace * length_bytes
         expected_s = expected_s or state.arrival_pace.seconds(length_bytes)
-        if last.since_s + expected_s - now > RENEW_LEAD_S:
+        if last.since_s + expected_s - now > RENEW_LEAD_S + state.tick_s:
             return
         if neighbour.answer_s > expected_s and self._offers:
             return  # it answers so slowly that another offer is quicker

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from strew.protocol.messages import Close, Nack, Offer, PeerId, Role
 from strew.swarm.haves import Haves
-from strew.swarm.runs import can_grow, evened, run_length
+from strew.swarm.push.runs import can_grow, evened, run_length
 from strew.swarm.state.neighbour import Neighbour, by_joining
 from strew.swarm.state.slots import FAR_PIPELINE_MAX, PIPELINE_MAX, SOURCE_PIPELINE_MAX, Slot
 from strew.swarm.state.state import SwarmState
@@ -120,7 +120,7 @@ class Serving:
         state = self._state
         while self._collected:
             requester, indexes = self._collected.popitem()
-            length_max = evened(run_length(state, requester.run_rate), len(indexes))
+            length_max = evened(run_length(state, [requester]), len(indexes))
             runs: list[range] = []
             for index in indexes:
                 if runs and runs[-1].stop == index and can_grow(state, runs[-1], length_max):

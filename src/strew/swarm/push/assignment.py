@@ -8,8 +8,8 @@ receivers. Owners without credit, slow ones and full connections are skipped.
 The states of a chunk here are in `strew.swarm.state.tables.ASSIGNMENT_STATES`: a chunk that an
 owner did not pass on in time, or lost by leaving, is assigned again.
 
-A filling origin assigns the chunks that it has, and the others as they come. In a star with fast
-links it assigns `runs`, each of which takes the credit of one chunk.
+A filling origin assigns the chunks that it has, and the others as they come. With fast links it
+assigns `runs`, each of which takes the credit of one chunk.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from strew.content.bitfield import bits_of, indexes_of
 from strew.protocol.messages import PeerId, Role
 from strew.swarm.haves import TO_SEED_S
 from strew.swarm.push.routes import Routes
-from strew.swarm.runs import assigned_length, can_grow, evened
+from strew.swarm.push.runs import assigned_length, can_grow, evened
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import PIPELINE_MAX
 from strew.swarm.state.state import SwarmState
@@ -250,10 +250,7 @@ class Assignment:
         return False
 
     def _run_length(self) -> int:
-        route = self._routes.newest
-        if not route.is_star:
-            return 1
-        return evened(assigned_length(self._state, route.stripes), self.unassigned)
+        return evened(assigned_length(self._state, self._routes.current), self.unassigned)
 
     def _free_owners(self, depth: int, now: float) -> list[tuple[int, Neighbour]]:
         """Owners with `depth` chunks on their connection, and their stripes, the one that carried

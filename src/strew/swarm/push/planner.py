@@ -292,14 +292,16 @@ class Suspects:
         """The machine has answered."""
         self._since_s.pop(peer, None)
 
-    def take_gone(self, present: Callable[[PeerId], bool], now: float) -> list[PeerId]:
+    def take_gone(
+        self, present: Callable[[PeerId], bool], now: float, patience_s: float = ABSENT_S
+    ) -> list[PeerId]:
         """Those that did not connect in time, each once. Those that did are no suspects any
         more."""
         gone: list[PeerId] = []
         for peer, since_s in list(self._since_s.items()):
             if present(peer):
                 del self._since_s[peer]
-            elif now >= since_s + ABSENT_S:
+            elif now >= since_s + patience_s:
                 del self._since_s[peer]
                 gone.append(peer)
         return gone
@@ -409,7 +411,8 @@ class Planner:
         if self._forerunners and self._assignment.is_done:
             self._assign_again(now)
         self._assignment.withhold(now)
-        for peer in self._suspects.take_gone(self._state.neighbours.__contains__, now):
+        present = self._state.neighbours.__contains__
+        for peer in self._suspects.take_gone(present, now, self._targets.patience_s):
             self._members.remove(peer)
         if self._assignment.unassigned or not self._state.have.complete:
             self._members.take_back(now)

@@ -17,7 +17,7 @@ from strew.protocol.messages import Passed, PeerId, Role
 from strew.swarm.push.assignment import CREDIT_IN_ALL
 from strew.swarm.push.backlog import Backlog
 from strew.swarm.push.routes import Routes
-from strew.swarm.runs import split_for
+from strew.swarm.push.runs import split_for
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
 
@@ -56,8 +56,9 @@ class Forwarding:
         one by one to the others."""
         self.upstream = upstream
         whole: dict[PeerId, Role] = {}
-        if len(run) > 1 and self._routes.newest.is_star:
-            split, targets = split_for(self._state, run), self._targets(upstream, run.start)
+        route = self._routes.newest
+        if len(run) > 1 and len(route.plan.groups) == 1:
+            split, targets = split_for(self._state, route, run), self._targets(upstream, run.start)
             whole = {peer: role for peer, role in targets.items() if peer not in split}
             if whole or not split:
                 self._pass_on(upstream, run, whole.copy())
@@ -80,9 +81,11 @@ class Forwarding:
 
     def on_fetched(self, index: int) -> None:
         """A chunk came by request. An inner node of its stripe passes it on. In a star no
-        machine is behind this node, and others request it themselves."""
+        machine is behind this node, and with runs it is not known which tree the chunk took: others
+        request it themselves."""
         route = self._routes.newest
-        if route.is_inner(index) and not (route.is_star or self._routes.left_out):
+        has_branch = not (route.is_star or self._routes.left_out or self._state.frontier.has_runs)
+        if has_branch and route.is_inner(index):
             self._pass_on(PeerId(""), range(index, index + 1), self._targets(PeerId(""), index))
 
     def _pass_on(self, upstream: PeerId, run: range, targets: dict[PeerId, Role]) -> None:

@@ -107,15 +107,28 @@ class Route:
                     self._below[group] = self._group_below(group, lengths)
         self.branch = {PeerId(self._members[place].id) for place, _ in self._branch}
         """The machines of its group that this node sends chunks to."""
+        self.served_in_turns = {
+            PeerId(self._members[hop[0]].id)
+            for hop in self._branch
+            if not all(hop in turn for turn in self._turns)
+        }
+        """Those of them that get only some of the chunks from this node."""
         self.targets: tuple[PlanMember, ...] = self._all_targets()
         """The machines that this node sends chunks to."""
-        self._target_ids = [PeerId(member.id) for member in self.targets]
+        self.target_ids = [PeerId(member.id) for member in self.targets]
         self._member_ids: set[str] | None = None  # made when needed: only the origin does
 
     @property
     def weights(self) -> tuple[float, ...]:
         """The stripes' shares of the file, in proportion."""
         return self._layout.weights
+
+    @property
+    def copies_in_a_row(self) -> int:
+        """The copies of a chunk that are sent one after the other until the last machine of this
+        node's group has it."""
+        size = len(self._members)
+        return size if self.stripes == size else self.stripes * depth(size, self.stripes)
 
     def entry(self, stripe: int) -> PeerId:
         """The first machine of a stripe in this node's group; at the origin, in the first group."""
@@ -186,16 +199,15 @@ class Route:
 
     def absent(self, present: Present) -> tuple[PeerId, ...]:
         """The targets that are not connected."""
-        return tuple([peer for peer in self._target_ids if not present(peer)])
+        return tuple([peer for peer in self.target_ids if not present(peer)])
 
     def course(self) -> tuple[Sequence[int], int, int, int]:
         """How chunks come to this node: the arguments of `Frontier.planned`."""
         plan, size = self.plan, len(self._members)
         above = self._order.above(max(plan.group, 0))
-        if self.stripes == size:
-            lag = size + self.stripes * above
-        else:
-            lag = WAIT_RATIO * self.stripes * (depth(size, self.stripes) + above)
+        lag = self.copies_in_a_row + self.stripes * above
+        if self.stripes < size:
+            lag *= WAIT_RATIO
         inner_of = 0
         if not self.is_star:  # in one star no machine is behind this node
             inner_of = sum(1 << i for i in range(len(self.stripe_of)) if self.is_inner(i))

@@ -11,6 +11,13 @@ from strew.swarm.state.state import SwarmState
 ABSENT_S = 1.0
 """A machine that is to be connected and is not for this long is gone, until it is seen again."""
 
+ABSENT_AT_ONCE = 3
+"""If more targets than this are absent, and they are the majority, the fleet is busy."""
+
+BUSY_S = 8.0
+"""The longest wait for a machine where links are slow to come. A plan that leaves out machines
+which are only busy makes them all dial anew, and so makes the fleet busier."""
+
 
 class Targets:
     """Puts each new plan into effect on this node."""
@@ -22,6 +29,8 @@ class Targets:
         """The newest plan for each machine that gets it from here."""
         self._absent_s: dict[PeerId, float] = {}
         """Targets that are not connected, and since when."""
+        self.patience_s = ABSENT_S
+        """How long a machine may be absent: twice the longest time that a target took to come."""
 
     def follow_newest(self, *, mutual: bool) -> None:
         """There is a new plan: connect to the machines it names, and forward it. `mutual`: they
@@ -42,6 +51,13 @@ class Targets:
 
     def find_gone(self, now: float) -> list[PeerId]:
         """Targets that have not been connected for too long, by whichever plan."""
-        absent = self._routes.newest.absent(self._state.neighbours.__contains__)
+        route, neighbours = self._routes.newest, self._state.neighbours
+        for peer, since_s in self._absent_s.items():
+            if peer in neighbours:
+                waited_s = neighbours[peer].joined_s - since_s
+                self.patience_s = min(BUSY_S, max(self.patience_s, 2 * waited_s))
+        absent = route.absent(neighbours.__contains__)
         self._absent_s = {peer: self._absent_s.get(peer, now) for peer in absent}
-        return [peer for peer, since_s in self._absent_s.items() if now >= since_s + ABSENT_S]
+        is_busy = len(absent) > max(ABSENT_AT_ONCE, len(route.target_ids) / 2)
+        before_s = now - (BUSY_S if is_busy else self.patience_s)
+        return [peer for peer, since_s in self._absent_s.items() if since_s <= before_s]

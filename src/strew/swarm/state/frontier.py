@@ -101,6 +101,16 @@ class Frontier:
         """Whether most stripes have come to their last chunk."""
         return self._here + len(self._at) >= self._chunks
 
+    @property
+    def least_lag(self) -> int:
+        """The chunks by which push moves on before any machine misses one."""
+        return int(INNER_RATIO * self._lag * self._unit)
+
+    @property
+    def has_runs(self) -> bool:
+        """Whether chunks have lately come in runs, which do not keep to the chunks' stripes."""
+        return self._unit > 1.0
+
     def on_median_count(self, count: int) -> None:
         """The median neighbour has this many chunks, so push has come at least as far. Once it has
         all, nothing can be on its way any more."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -61,6 +62,8 @@ class Neighbour:
     """Chunks that are being sent, with the time each began. A run has its first chunk here."""
     run_rate: float = 0.0
     """See `ChunkSent.run_rate`; 0 before the first chunk was sent."""
+    sending_rate: float = math.inf
+    """See `ChunkSent.sending_rate`."""
     slot: Slot = Slot.NONE
     offered: bool = False
     """It has an open offer of this node."""

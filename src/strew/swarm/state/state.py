@@ -21,7 +21,15 @@ from strew.swarm.state.incoming import Incoming
 from strew.swarm.state.neighbour import Neighbour, by_joining
 from strew.swarm.state.slots import Slot, UploadSlots
 from strew.swarm.state.tables import ChunkState
-from strew.swarm.state.timing import MEMORY, SEND, SLOW_SHARES, UNTIMED_S, ChunkTimes, UplinkRate
+from strew.swarm.state.timing import (
+    MEMORY,
+    SEND,
+    SLOW_SHARES,
+    UNTIMED_S,
+    ChunkTimes,
+    UplinkRate,
+    tick_every_s,
+)
 
 FEW_CHUNKS = 16
 """An artifact of this many chunks is over in a moment: its messages are not collected."""
@@ -127,6 +135,12 @@ class SwarmState:
     def is_gateway(self) -> bool:
         """Whether this node fetches for its site from other sites (`election`)."""
         return self.origin and not self.publishes
+
+    @property
+    def tick_s(self) -> float:
+        """How often the chunks that are under way must be looked at."""
+        pace = self.send_pace if self.have.complete else self.arrival_pace
+        return tick_every_s(pace.seconds(self.average_bytes))
 
     # --- actions ---------------------------------------------------------------------------------
 

@@ -52,6 +52,10 @@ PATIENCE = Timeout(4.0, 0.5)
 """Another machine has this long to fetch a chunk of its share for its zone or site, and to announce
 it. Lower: chunks cross the boundary twice. Higher: a slow machine delays the others."""
 
+TICK_S, TICK_MAX_S, TICK_RATIO = 0.05, 0.5, 0.2
+"""An active swarm looks for what is late after this share of its shortest timeout, within these
+bounds. Lower: on a slow link the looks cost more than the chunks."""
+
 MEMORY = 0.1
 """Weight of the newest sample: about ten chunks make an estimate. Seconds per byte are averaged,
 not bytes per second, so that one chunk that met an empty queue does not outweigh ten that
@@ -67,6 +71,11 @@ once: these end together, and one round more or less would look like another rat
 
 UPLINK_MEMORY = 0.95
 """Weight of an earlier measurement of the uplink that was higher than the newest."""
+
+
+def tick_every_s(chunk_s: float) -> float:
+    """The time between two looks, if a chunk usually takes this long."""
+    return min(TICK_RATIO * SECOND_REQUEST.seconds(chunk_s), TICK_MAX_S)
 
 
 def blend(pace: float, sample: float) -> float:
