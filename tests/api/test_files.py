@@ -82,3 +82,32 @@ async def test_a_refusal_says_which_credential_is_missing(tmp_path: Path) -> Non
             async with session.get(address, headers=headers) as answer:
                 challenge = answer.headers[hdrs.WWW_AUTHENTICATE]
                 assert (answer.status, challenge) == (401, f'Bearer realm="strew"{error}')
+
+
+@pytest.mark.parametrize("opens", ["base", "next", "nothing"])
+async def test_a_patch_needs_the_token_of_its_base(tmp_path: Path, opens: str) -> None:
+    """With the chunk, a patch gives bytes of its base."""
+    old = random.Random(1).randbytes(SIZE_BYTES)
+    async with member(tmp_path / "node") as node, aiohttp.ClientSession() as session:
+        base = publish(node, write(tmp_path / "1/app", old), "app:1").artifact
+        new = publish(node, write(tmp_path / "2/app", b"x" + old[1:]), "app:2").artifact
+        token = {"base": KEY.read_token(base), "next": KEY.read_token(new), "nothing": ""}
+        url = "http://{}:{}/files/{}/".format(*node.address, new)
+        query = {"token": token["next"], "chunk": 0, "pack": 1, "base": base}
+        for given in ("base", opens):  # the first one leaves a patch that is kept
+            async with session.get(url, params=query | {"base_token": token[given]}) as answer:
+                body = await answer.read()
+        if opens == "base":
+            assert len(body) < 100 and answer.headers["Strew-Lengths"] == str(len(body))
+        else:
+            assert body == b"x" + old[1:] and "Strew-Lengths" not in answer.headers
+
+
+async def test_a_rate_for_packing_must_be_a_whole_number(tmp_path: Path) -> None:
+    async with member(tmp_path / "node") as node, aiohttp.ClientSession() as session:
+        artifact = publish(node, write(tmp_path / "app", b"x" * SIZE_BYTES), "app:1").artifact
+        url = "http://{}:{}/files/{}/".format(*node.address, artifact)
+        query = {"token": KEY.read_token(artifact), "chunk": "0"}
+        for rate in ("abc", "-1", "nan", "1.5", "", "0", "9" * 5000):
+            async with session.get(url, params=query | {"pack": rate}) as answer:
+                assert answer.status == (200 if rate.isdigit() else 400), rate

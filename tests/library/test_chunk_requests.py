@@ -19,7 +19,7 @@ class FarNode:
     def __init__(self, most: int = COUNT, lacks: int = -1) -> None:
         self.most, self.lacks, self.connections = most, lacks, 0
 
-    async def chunks(self, _manifest, indexes, _token):
+    async def chunks(self, _manifest, indexes, _token, _unpacking):
         self.connections += 1
         try:
             assert self.connections <= CONNECTIONS_MAX

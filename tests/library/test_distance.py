@@ -4,11 +4,13 @@ import asyncio
 import random
 import socket
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from strew.api.formats.values import SwarmNode
 from strew.client.chunks import holders
+from strew.client.chunks.reader import ChunkReader
 from strew.client.chunks.request_window import GAIN, REQUESTS_MIN, RequestWindow
 from strew.content.reference import Address
 from tests.telemetry.boards import peer
@@ -85,6 +87,33 @@ async def test_requests_start_in_order_and_cancelled_ones_free_their_turn() -> N
     end.set()
     await asyncio.wait(tasks)
     assert started[5:] == [6, 7]
+
+
+async def test_a_chunk_is_chosen_only_when_its_request_may_begin() -> None:
+    """Until then, a neighbour may get it."""
+    reader = mock.Mock(window=RequestWindow(CHUNK_BYTES, BYTES_MAX))
+    chosen: set[int] = set()
+
+    async def work(index: int) -> None:
+        chosen.add(index)
+        async with reader.window.turn():
+            assert len(chosen) <= REQUESTS_MIN
+            await asyncio.sleep(0)
+            chosen.remove(index)
+
+    await ChunkReader.for_each(reader, range(100), work)
+
+
+@pytest.mark.parametrize(
+    ("host", "rate", "is_told"),
+    [("far", 1e8, True), ("tunnel", 2.5e6, True), ("tunnel", 4e7, False), ("own", 2.5e6, False)],
+)
+def test_an_address_of_this_machine_has_a_link_only_if_it_is_a_slow_tunnel(
+    host: str, rate: float, is_told: bool
+) -> None:
+    reader = mock.Mock(_own_nodes=[Address("own", 1)], _is_local=lambda each: each.host != "far")
+    reader.window.link_rate, reader._access.sources = rate, ()
+    assert ChunkReader._link_rate(reader, Address(host, 1)) == (rate if is_told else None)
 
 
 def node(host: str, **fields: Any) -> SwarmNode:

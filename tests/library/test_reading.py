@@ -120,7 +120,7 @@ def test_a_download_is_read_until_it_is_changed(far: Path, requests: list[int]) 
 
 
 def test_wrong_bytes_are_refused(far: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def zeros(_: NodeClient, manifest: Manifest, indexes: list[int], token: str) -> Any:
+    async def zeros(_: NodeClient, manifest: Manifest, indexes: list[int], *terms: Any) -> Any:
         return {index: bytes(manifest.length(index)) for index in indexes}
 
     monkeypatch.setattr(NodeClient, "chunks", zeros)

@@ -9,13 +9,17 @@ from typing import Generic, TypeVar
 from blake3 import blake3
 
 from strew.content.manifest import Manifest
-from strew.errors import NotFoundError
+from strew.errors import IntegrityError, NotFoundError, StrewError
 from strew.limits.bounded import BoundedMap
-from strew.packing.records import BaseRange, Data
+from strew.packing.alignment import Alignment
+from strew.packing.records import BaseRange, Data, Dictionary, dictionary_of
 
 RECENT_RANGES_MAX = 2
 """Chunks travel about in order, so two wide dictionaries are in use at a time. Higher: each further
 one takes at least 2.5 MiB of memory; lower: they are read and indexed again and again."""
+
+WIDE_OVER_CHUNK = 4
+"""A range that is so much longer than a chunk is kept, because other patches need it too."""
 
 _Made = TypeVar("_Made")
 
@@ -32,12 +36,30 @@ def key_of(manifest: Manifest) -> int:
 class Base:
     """A version whose content can be read, by offset and length. `read_range` raises StrewError if
     some of the range is missing. It need not verify anything: a patch that is made or applied with
-    wrong bytes gives a chunk with a wrong digest."""
+    wrong bytes gives a chunk with a wrong digest. `lost` has 1 for each chunk that is known to be
+    missing or changed."""
 
-    def __init__(self, manifest: Manifest, read_range: Callable[[int, int], Data]) -> None:
+    def __init__(
+        self, manifest: Manifest, read_range: Callable[[int, int], Data], lost: bytes = b""
+    ) -> None:
         self.manifest = manifest
+        self._lost = lost
         self.key = key_of(manifest)
         self._read_range = read_range
+
+    def fit_for(self, new: Manifest) -> Callable[[int], bool]:
+        """A test of whether the predecessor of a chunk of another version is here, so that a patch
+        should fit. If any chunk is lost, making it takes time for each chunk of both versions."""
+        if 1 not in self._lost:
+            return lambda _index: True
+        old, alignment = self.manifest, Alignment(new, self.manifest)
+
+        def fits(index: int) -> bool:
+            length_bytes = min(new.length(index), old.size_bytes)
+            start = min(max(0, alignment.estimate(index).scaled), old.size_bytes - length_bytes)
+            return not any(self._lost[each] for each in old.chunks_of(start, length_bytes))
+
+        return fits
 
     def read(self, source: BaseRange) -> Data:
         """The bytes of a range. Raises StrewError if some are missing."""
@@ -45,6 +67,15 @@ class Base:
         if end_bytes > self.manifest.size_bytes:
             raise NotFoundError(f"{self.manifest.name} has fewer than {end_bytes} bytes")
         return self._read_range(source.offset_bytes, source.length_bytes)
+
+    def dictionary(self, source: BaseRange, recent: RecentRanges[Dictionary]) -> Dictionary:
+        """A range in the form that decodes a patch. Raises IntegrityError if bytes are missing."""
+        try:
+            if source.length_bytes > WIDE_OVER_CHUNK * self.manifest.params.max_bytes:
+                return recent.get(source, lambda: dictionary_of(self.read(source)))
+            return dictionary_of(self.read(source))
+        except StrewError as error:
+            raise IntegrityError(error.message) from None
 
 
 class RecentRanges(Generic[_Made]):

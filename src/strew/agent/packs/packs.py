@@ -21,7 +21,14 @@ from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
 from strew.packing.packer import Earlier, Packer, WideCompressor
 from strew.packing.records import Dictionary
 from strew.protocol.messages import swarm_key_of
-from strew.protocol.packing import BASES_MAX, REFUSED_MAX, OfferedBase, PackMode, Unpacks
+from strew.protocol.packing import (
+    BASES_MAX,
+    REFUSED_MAX,
+    OfferedBase,
+    PackMode,
+    Unpacks,
+    rate_to_tell,
+)
 from strew.store.cache.records import RecordFiles
 
 _log = Logger(__name__)
@@ -67,6 +74,8 @@ class Pack:
         default_factory=lambda: BoundedMap(4 * BASES_MAX)
     )
     """What patches are made against, by key; None for a base that is not on this machine."""
+    keys: BoundedMap[ArtifactId, int] = field(default_factory=lambda: BoundedMap(4 * BASES_MAX))
+    """The keys of the bases that readers over HTTP have named; 0 for one that is not here."""
 
 
 class Packs:
@@ -150,7 +159,8 @@ class Packs:
             self._tell(pack, [link])
 
     def _tell(self, pack: Pack, links: Iterable[PeerLink]) -> None:
-        swarm, rate = swarm_key_of(pack.manifest.id), int(self._downlink.rate_bytes_per_s or 0)
+        swarm = swarm_key_of(pack.manifest.id)
+        rate = rate_to_tell(self.mode, self._downlink.rate_bytes_per_s)
         bases = pack.bases.values() if pack.takes_patches else ()
         offered = tuple(OfferedBase(base.key, base.manifest.id) for base in bases)
         message = Unpacks(swarm, offered, frozenset(pack.refused), rate)
@@ -197,6 +207,7 @@ class Packs:
                 continue
             pack.bases, pack.refused, pack.takes_patches = {}, set(), True
             pack.earlier.clear()
+            pack.keys.clear()
             if now - pack.used_s >= KEPT_S or not any(pack.forms):
                 del self.by_swarm[key]
         self.records.clear(KEPT_S)

@@ -6,14 +6,11 @@ from functools import partial
 
 from strew.agent.packs.packs import Packs, RecordKey
 from strew.content.manifest import Manifest
-from strew.errors import IntegrityError, StrewError
-from strew.packing.records import BaseRange, Data, Dictionary, decode, dictionary_of, recipe_of
+from strew.errors import IntegrityError
+from strew.packing.records import BaseRange, Data, Dictionary, decode, recipe_of
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.packing import Form
 from strew.store.disk import DiskStore
-
-WIDE_OVER_CHUNK = 4
-"""A range that is so much longer than a chunk is kept, because other patches need it too."""
 
 
 class UnfitRecordError(IntegrityError):
@@ -61,11 +58,4 @@ class Unpacking:
         base = pack.bases.get(source.base) if pack is not None else None
         if base is None:
             raise IntegrityError("its base was not offered")
-        try:
-            if source.length_bytes > WIDE_OVER_CHUNK * base.manifest.params.max_bytes:
-                return self._packs.dictionaries.get(
-                    source, lambda: dictionary_of(base.read(source))
-                )
-            return dictionary_of(base.read(source))
-        except StrewError as error:
-            raise IntegrityError(error.message) from None
+        return base.dictionary(source, self._packs.dictionaries)

@@ -10,35 +10,23 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
 from strew.agent.driver import Driver
 from strew.agent.links.runs import pieces_of
-from strew.agent.packs.packs import Pack, Packs, RecordKey
-from strew.agent.packs.predecessors import stored_base
+from strew.agent.packs.making import RecordMaker
+from strew.agent.packs.packs import Packs
 from strew.agent.packs.speed import LinkSpeeds
-from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.errors import StrewError
 from strew.net.limits import ByteRate
 from strew.net.peer import PeerLink
-from strew.packing.packer import Earlier, Effort, Packer
-from strew.packing.records import recipe_of
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
-from strew.protocol.messages import ChunkNotSent, PeerId, SendChunk
-from strew.protocol.packing import Form, OfferedBase, PackMode, Unpacks
-from strew.store.cache.records import KeptRecord
+from strew.protocol.messages import ChunkNotSent, SendChunk
+from strew.protocol.packing import Form, Unpacks
 from strew.store.disk import DiskStore
-from strew.store.system.cores import available_cores
-from strew.swarm.runs import DELAY_S, SLOW_RUN_S
-from strew.tasks import in_thread
-
-THREADS_MAX = 4
-"""The threads that pack. Each has a chunk, its range of the base and its record in memory."""
 
 PROBES_MAX = 2
 """The chunks that are queued on a link whose rate is not known yet. With fewer the link idles; with
@@ -58,30 +46,24 @@ class _Waiting:
 
 
 class PackedSending:
-    """Carries out `SendChunk` and `CancelSend`. `mode_of` gives the mode with which the artifact of
-    a swarm was pushed, and `before_sending` is called for each chunk that a link gets."""
+    """Carries out `SendChunk` and `CancelSend`. `before_sending` is called for each chunk that a
+    link gets."""
 
     def __init__(
         self,
         packs: Packs,
         driver: Driver,
         store: DiskStore,
-        links: Mapping[PeerId, PeerLink],
         uplink: ByteRate,
-        mode_of: Callable[[int], PackMode],
+        maker: RecordMaker,
         before_sending: Callable[[PeerLink], None],
     ) -> None:
         self._packs = packs
         self._driver = driver
         self._store = store
-        self._mode_of = mode_of
+        self._maker = maker
         self._before_sending = before_sending
-        threads = min(THREADS_MAX, available_cores())
-        self._speeds = LinkSpeeds(links, uplink, max(1, threads - 1))  # the loop needs a core
-        self._threads = asyncio.Semaphore(threads)
-        self._relating = asyncio.Lock()
-        self._making: dict[tuple[int, int, tuple[int, ...]], asyncio.Task[None]] = {}
-        """By swarm, chunk and the keys of the bases that may be used."""
+        self._speeds = LinkSpeeds(uplink, maker.cores)
         self._waiting: dict[tuple[PeerLink, int], deque[_Waiting]] = {}
         """By link and swarm."""
         self._probes: dict[PeerLink, set[tuple[int, int]]] = {}
@@ -121,15 +103,14 @@ class PackedSending:
                 self._advance(other, swarm)
 
     def run_rate(self, link: PeerLink, swarm: int) -> float:
-        """See `ChunkSent.run_rate`. The samples of a link take many chunks to follow a fall of its
-        rate, so its last measure caps them."""
-        if link.closed or link.is_far or not link.takes_runs or self._is_always(swarm):
+        """See `ChunkSent.run_rate`."""
+        if link.closed or link.is_far or not link.takes_runs or self._maker.is_always(swarm):
             return 0.0
         taken = self._taken_by(link, swarm)
         rate = self._speeds.rate_of(link, taken.rate if taken else 0, self._driver.now())
         if rate is None or rate == math.inf or (taken and self._speeds.effort_at(rate)):
             return 0.0
-        return min(rate, link.sending_rate * SLOW_RUN_S / DELAY_S)
+        return rate
 
     def link_lost(self, link: PeerLink) -> None:
         """Drop the chunks that wait for a link."""
@@ -141,23 +122,13 @@ class PackedSending:
     # --- choosing the form -----------------------------------------------------------------------
 
     def _taken_by(self, link: PeerLink, swarm: int) -> Unpacks | None:
-        is_off = "never" in (self._packs.mode, self._mode_of(swarm))
-        return None if is_off else self._packs.taken_by(link, swarm)
-
-    def _is_always(self, swarm: int) -> bool:
-        return "always" in (self._packs.mode, self._mode_of(swarm))
+        return None if self._maker.is_never(swarm) else self._packs.taken_by(link, swarm)
 
     def _rate_of(self, link: PeerLink, taken: Unpacks) -> float | None:
         """The rate by which the effort is chosen; None if it is not known yet."""
-        if self._is_always(taken.swarm):
+        if self._maker.is_always(taken.swarm):
             return 0.0
         return self._speeds.rate_of(link, taken.rate, self._driver.now())
-
-    def _kept(self, taken: Unpacks, index: int) -> KeptRecord | None:
-        """The best record of a chunk that a peer can decode."""
-        keys = (*(base.key for base in taken.bases), 0)
-        found = (self._packs.records.find(RecordKey(taken.swarm, index, key)) for key in keys)
-        return next(filter(None, found), None)
 
     def _advance(self, link: PeerLink, swarm: int) -> None:
         """Decide about the chunks that wait, and send those that are ready. Sending may report an
@@ -178,25 +149,21 @@ class PackedSending:
         """Begin to make a record, if that pays. Returns False if the link must be measured
         first."""
         swarm, index = entry.action.swarm, entry.action.index
-        if entry.action.count > 1 or (link in self._speeds.fast and not self._is_always(swarm)):
+        if entry.action.count > 1 or (
+            link in self._speeds.fast and not self._maker.is_always(swarm)
+        ):
             return True
         taken = self._taken_by(link, swarm)
         if taken is None or index in taken.refused:
             return True
-        pack = self._packs.by_swarm.get(swarm)
-        bases, form = taken.bases, 0
-        if pack is not None:
-            bases = tuple(base for base in bases if pack.earlier.get(base.key, True))
-            form = pack.forms[index]
-        is_tried = form & (Form.PATCH_TRIED if bases else Form.COMPRESSION_TRIED)
-        if is_tried and (not form & Form.RECORD or self._kept(taken, index) is not None):
+        if self._maker.is_settled(swarm, index, taken.bases):
             return True
         rate = self._rate_of(link, taken)
         effort = self._speeds.effort_at(rate)
         if rate is not None and effort is None:
             return True
         if effort is not None:
-            entry.making = self._making_of(entry.manifest, entry.action, bases, effort)
+            entry.making = self._maker.making_of(entry.manifest, index, taken.bases, effort)
             entry.making.add_done_callback(lambda _: self._advance(link, swarm))
             return True
         probes = self._probes.setdefault(link, set())
@@ -223,7 +190,7 @@ class PackedSending:
             form = 0
         if pack is not None and taken is not None and form & Form.RECORD:
             if index in pack.came_packed or self._speeds.effort_at(self._rate_of(link, taken)):
-                record = self._kept(taken, index)
+                record = self._maker.kept(swarm, index, taken.bases)
             if record is None:
                 form = 0  # the peer may find it worth packing
         total = manifest.wire_length(index) if record is None else record.length_bytes
@@ -232,65 +199,3 @@ class PackedSending:
             link.send_chunk(header, partial(self._store.reader, manifest.id, index))
         else:
             link.send_chunk(header, lambda: record)
-
-    # --- making records --------------------------------------------------------------------------
-
-    def _making_of(
-        self, manifest: Manifest, action: SendChunk, bases: Sequence[OfferedBase], effort: Effort
-    ) -> asyncio.Task[None]:
-        """The task that makes the record of a chunk, for all peers with the same bases."""
-        pack = self._packs.of(manifest)
-        key = (action.swarm, action.index, tuple(base.key for base in bases))
-        if key not in self._making:
-            if len(bases) > 1:
-                bases = self._packs.most_common_first(action.swarm, bases)
-            task = self._making[key] = self._driver.spawn(self._make(pack, action, bases, effort))
-            task.add_done_callback(lambda _: self._making.pop(key))
-        return self._making[key]
-
-    async def _make(
-        self, pack: Pack, action: SendChunk, bases: Sequence[OfferedBase], effort: Effort
-    ) -> None:
-        earlier, packs = await self._earlier_of(pack, bases), self._packs
-        async with self._threads:
-            packer = packs.idle_packers.pop() if packs.idle_packers else Packer(packs.compressors)
-            try:
-                form = await in_thread(self._pack, packer, pack, action, earlier, effort)
-            except (StrewError, OSError):
-                return  # sending it as it is fails too, and that is handled
-            packs.idle_packers.append(packer)
-        if form & Form.RECORD:
-            packs.has_packed.set()
-        pack.forms[action.index] |= form
-
-    def _pack(
-        self, packer: Packer, pack: Pack, action: SendChunk, earlier: Earlier | None, effort: Effort
-    ) -> int:
-        """Make and keep a record, if one is worth it. Returns its form. This runs in a thread."""
-        with self._store.reader(pack.manifest.id, action.index) as reader:
-            data = b"".join(os.pread(fd, length, offset) for fd, offset, length in reader.spans)
-        form = Form.COMPRESSION_TRIED | (Form.PATCH_TRIED if earlier is not None else 0)
-        try:
-            record = packer.pack(data, action.index, earlier, effort)
-        except StrewError:  # the base is damaged or gone, but the next machine may have it
-            form, record = Form.COMPRESSION_TRIED, packer.pack(data, action.index, None, effort)
-        if record:
-            key = RecordKey(action.swarm, action.index, recipe_of(record).base)
-            self._packs.records.add(key, record)
-        return form | (Form.RECORD if record else 0)
-
-    async def _earlier_of(self, pack: Pack, bases: Sequence[OfferedBase]) -> Earlier | None:
-        """The first of a peer's bases that this machine has too."""
-        async with self._relating:
-            for offered in bases:
-                if offered.key not in pack.earlier:
-                    pack.earlier[offered.key] = await in_thread(self._relate, pack, offered)
-                if (earlier := pack.earlier[offered.key]) is not None:
-                    return earlier
-        return None
-
-    def _relate(self, pack: Pack, offered: OfferedBase) -> Earlier | None:
-        base = self._packs.given.get(offered.key) or pack.bases.get(offered.key)
-        base = base or stored_base(self._store, ArtifactId(offered.artifact))
-        is_same = base is not None and base.key == offered.key
-        return Earlier.of(pack.manifest, base) if base is not None and is_same else None

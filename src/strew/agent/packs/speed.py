@@ -9,14 +9,12 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Mapping
 from itertools import islice
 
 from strew.net.limits import ByteRate
 from strew.net.paths import is_own_address
 from strew.net.peer import PeerLink
 from strew.packing.packer import QUICK, Effort, thorough_at
-from strew.protocol.messages import PeerId
 
 QUICK_BYTES_PER_S, THOROUGH_BYTES_PER_S = 50e6, 16e6
 """Each effort is used on links up to this rate for each core. A core makes quick patches at about
@@ -83,13 +81,12 @@ class _Samples:
 
 
 class LinkSpeeds:
-    """Measures the links of a node that has so many cores for packing. `links` is a live view."""
+    """Measures the links of a node that has so many cores for packing."""
 
-    def __init__(self, links: Mapping[PeerId, PeerLink], uplink: ByteRate, cores: int) -> None:
-        self._links = links
+    def __init__(self, uplink: ByteRate, cores: int) -> None:
         self._uplink = uplink
         self._cores = cores
-        self._slow_rate = min(cores * QUICK_BYTES_PER_S, UNPACKING_BYTES_PER_S)
+        self._slow_rate = _slow_rate(cores)
         self._by_link: dict[PeerLink, _Samples] = {}
         """The links whose rate was ever needed."""
         self.fast: dict[PeerLink, int] = {}
@@ -114,7 +111,7 @@ class LinkSpeeds:
             return
         rate = link.delivery_rate or math.inf
         if rate <= self._slow_rate:
-            rate *= 1 + sum(other.is_sending for other in self._links.values() if other is not link)
+            rate *= 1 + sum(other.is_sending for other in self._by_link if other is not link)
         is_uplink_fast = (self._of_all[link.is_far].rate(now) or 0.0) > self._slow_rate
         for samples in self._samples_of(link):
             samples.add(rate, now, is_uplink_fast=is_uplink_fast)
@@ -141,7 +138,15 @@ class LinkSpeeds:
 
     def effort_at(self, rate: float | None) -> Effort | None:
         """The effort that pays at a rate; None if packing does not, or the rate is not known."""
-        if rate is None or rate > self._slow_rate:
-            return None
-        rate /= self._cores
-        return thorough_at(rate) if rate <= THOROUGH_BYTES_PER_S else QUICK
+        return effort_at(rate, self._cores) if rate is not None else None
+
+
+def effort_at(rate: float, cores: int) -> Effort | None:
+    """The effort that pays at a rate with so many cores; None if packing does not."""
+    if rate > _slow_rate(cores):
+        return None
+    return thorough_at(rate / cores) if rate / cores <= THOROUGH_BYTES_PER_S else QUICK
+
+
+def _slow_rate(cores: int) -> float:
+    return min(cores * QUICK_BYTES_PER_S, UNPACKING_BYTES_PER_S)

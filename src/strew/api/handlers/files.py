@@ -13,7 +13,16 @@ import asyncio
 import contextlib
 import os
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from itertools import zip_longest
 from typing import NamedTuple
 from urllib.parse import quote
 
@@ -21,18 +30,28 @@ from aiohttp import hdrs, web
 
 from strew.api.formats import places
 from strew.api.formats.problem import HttpRefusal
-from strew.api.formats.values import CHUNK, FURTHER, FURTHER_MAX, PLACE
+from strew.api.formats.values import (
+    BASE,
+    BASE_TOKEN,
+    CHUNK,
+    FURTHER,
+    FURTHER_MAX,
+    LENGTHS,
+    PACK,
+    PLACE,
+)
 from strew.api.server.gate import Handler
 from strew.api.server.responses import condition_status
 from strew.content.bitfield import Bitfield
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import Manifest
-from strew.errors import NotFoundError, StrewError, UnavailableError
+from strew.errors import NotFoundError, StrewError, UnavailableError, UsageError
 from strew.fleet_key import FleetKey
 from strew.net.limits import ByteRate
 from strew.net.secured import SecuredTransport
 from strew.net.secured_sending import WRITE_BYTES
 from strew.protocol.addresses import is_same_machine
+from strew.store.cache.records import KeptRecord
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
 
@@ -54,6 +73,11 @@ push keeps to the order of the file."""
 
 _BINARY = {"Content-Type": "application/octet-stream", "Cache-Control": "no-store"}
 
+Records = Callable[
+    [Manifest, Sequence[int], int, ArtifactId | None], Awaitable[list[KeptRecord | None]]
+]
+"""Packs chunks for a reader with a rate and a base (strew.agent.packs.answers)."""
+
 
 class FileHandlers:
     """GET and HEAD of /files/{id}/{path}."""
@@ -65,9 +89,11 @@ class FileHandlers:
         key: FleetKey,
         arrival: Callable[[ArtifactId, int], Awaitable[None]],
         reading: Callable[[ArtifactId, str, float], contextlib.AbstractContextManager[None]],
+        records: Records,
     ) -> None:
         """`arrival` waits for the byte at an offset of a running download. `reading` holds an
         artifact for a response to an address, and is told which share of it that has."""
+        self._records = records
         self._reading = reading
         self._key = key
         self._arrival = arrival
@@ -119,8 +145,10 @@ class FileHandlers:
         response: web.StreamResponse,
         manifest: Manifest,
         pieces: list[tuple[int | None, int]],
+        records: Sequence[KeptRecord | None] = (),
     ) -> None:
-        """Send the headers, and these pieces of the artifact's stream while it is held."""
+        """Send the headers, and these pieces of the artifact's stream while it is held. A piece
+        that has a record is sent as that."""
         if request.method == hdrs.METH_HEAD:
             await response.prepare(request)
             return
@@ -128,34 +156,58 @@ class FileHandlers:
         share = data_bytes / manifest.size_bytes if manifest.size_bytes else 1.0
         with self._reading(manifest.id, str(request.remote), share):
             await response.prepare(request)
-            for offset, length in pieces:
-                if offset is None:
+            for (offset, length), record in zip_longest(pieces, records):
+                if record is not None:
+                    await self._send_spans(request, response, record.spans)
+                elif offset is None:
                     await self._send_zeros(request, response, length)
                 else:
                     await self._send(request, response, manifest, offset, length)
 
     async def _chunk(self, request: web.Request, manifest: Manifest) -> web.StreamResponse:
         index, artifact = _index_in(request.query[CHUNK], manifest), manifest.id
-        offset, length = manifest.offset(index), manifest.length(index)
         further = [_index_in(text, manifest) for text in request.query.getall(FURTHER, [])]
         if index not in (have := self._store.bitfield(artifact)):
             if not _is_local(request):
                 raise _not_here()
             try:
                 async with asyncio.timeout(arrival_s(have, index)):
-                    await self._arrival(artifact, offset)
+                    await self._arrival(artifact, manifest.offset(index))
             except (TimeoutError, StrewError):
                 raise _not_here() from None
         self._store.reader(artifact, index).close()  # a damaged chunk is refused before the headers
-        response = web.StreamResponse(headers=_BINARY)
-        pieces: list[tuple[int | None, int]] = [(offset, length)]
+        response, indexes = web.StreamResponse(headers=_BINARY), [index]
         with contextlib.suppress(NotFoundError):
             for other in further[:FURTHER_MAX]:
                 self._store.reader(artifact, other).close()
-                pieces.append((manifest.offset(other), manifest.length(other)))
-        response.content_length = sum(length for _, length in pieces)
-        await self._respond(request, response, manifest, pieces)
+                indexes.append(other)
+        lengths = [manifest.length(each) for each in indexes]
+        pieces: list[tuple[int | None, int]] = [
+            (manifest.offset(each), manifest.length(each)) for each in indexes
+        ]
+        records = await self._packed(request.query, manifest, indexes)
+        if any(records):
+            lengths = [r.length_bytes if r else n for r, n in zip(records, lengths, strict=True)]
+            response.headers[LENGTHS] = ",".join(map(str, lengths))
+        response.content_length = sum(lengths)
+        await self._respond(request, response, manifest, pieces, records)
         return response
+
+    async def _packed(
+        self, query: Mapping[str, str], manifest: Manifest, indexes: list[int]
+    ) -> list[KeptRecord | None]:
+        """The records of chunks, if the request takes any. A base without its token is ignored.
+        Raises UsageError if the rate is not a number."""
+        if (rate := query.get(PACK)) is None:
+            return []
+        if not _is_number(rate):
+            raise UsageError(
+                f"{PACK}={rate[:20]!a} is not a rate", hint="give whole bytes per second, or 0"
+            )
+        base = parse_artifact_id(query[BASE]) if BASE in query else None
+        if base is not None and not self._key.reads(query.get(BASE_TOKEN, ""), base):
+            base = None
+        return await self._records(manifest, indexes, _position(rate), base)
 
     def _place(self, manifest: Manifest, path: str) -> str:
         """The value of places.HEADER. Raises NotFoundError."""
@@ -225,33 +277,42 @@ class FileHandlers:
         length: int,
     ) -> None:
         """Send bytes of the artifact's stream from the store's files."""
-        transport = request.transport
-        if transport is None:
-            return
-        bucket = self._uplink
         for index in manifest.chunks_of(offset, length):
             begin = manifest.offset(index)
             low = max(offset - begin, 0)
             high = min(offset + length - begin, manifest.length(index))
             with self._store.reader(manifest.id, index) as reader:
-                for fd, file_offset, count in _cut(reader.spans, low, high):
-                    done = 0
-                    while done < count:
-                        await _turn(bucket)
-                        limit = bucket.quantum_bytes if bucket.limited else SEND_BYTES_MAX
-                        part = min(count - done, limit)
-                        async with _unless_stalled(request):
-                            sent = await _send_part(
-                                transport, response, fd, file_offset + done, part
-                            )
-                        if sent == 0:
-                            raise ConnectionResetError("the file became shorter")
-                        bucket.take(sent)
-                        done += sent
+                await self._send_spans(request, response, _cut(reader.spans, low, high))
+
+    async def _send_spans(
+        self,
+        request: web.Request,
+        response: web.StreamResponse,
+        spans: Iterable[tuple[int, int, int]],
+    ) -> None:
+        """Send parts of open files within the rate limit."""
+        transport, bucket = request.transport, self._uplink
+        if transport is None:
+            raise ConnectionResetError("the client has gone")
+        for fd, offset, count in spans:
+            done = 0
+            while done < count:
+                await _turn(bucket)
+                part = min(count - done, bucket.quantum_bytes if bucket.limited else SEND_BYTES_MAX)
+                async with _unless_stalled(request):
+                    sent = await _send_part(transport, response, fd, offset + done, part)
+                if sent == 0:
+                    raise ConnectionResetError("the file became shorter")
+                bucket.take(sent)
+                done += sent
+
+
+def _is_number(text: str) -> bool:
+    return text.isascii() and text.isdigit()
 
 
 def _index_in(text: str, manifest: Manifest) -> int:
-    index = _position(text) if text.isascii() and text.isdigit() else POSITION_MAX
+    index = _position(text) if _is_number(text) else POSITION_MAX
     if index >= manifest.chunk_count or manifest.is_provisional:
         raise NotFoundError(f"this artifact has no chunk {text[:20]!a}")
     return index

@@ -2,6 +2,7 @@
 its swarm: downloads with a token for reading or of some files, dry runs, and `strew.open`."""
 
 import asyncio
+import math
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -15,9 +16,12 @@ from strew.api.client.connection import NoAnswerError
 from strew.api.formats.values import SwarmNode
 from strew.client.access import Access
 from strew.client.chunks.holders import HOLDERS_MAX, closest_holders, round_trips_to
+from strew.client.chunks.rate_limits import RateLimits
 from strew.client.chunks.request_window import RequestWindow
 from strew.client.chunks.requests import ChunkRequests
+from strew.client.chunks.unpacker import RECORDS_MAX, Unpacker
 from strew.client.connection import Found
+from strew.client.fleet.waiting import retrying
 from strew.client.machine.data_folders import is_local
 from strew.content.digest import digest_of
 from strew.content.manifest import Manifest
@@ -30,12 +34,11 @@ from strew.errors import (
     StrewError,
     UnavailableError,
 )
+from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
-from strew.net.limits import ByteRate
+from strew.packing.bases import Base
 from strew.protocol.zones import canonical
-from strew.settings.settings import Settings
-from strew.settings.timetable import rate_now
 from strew.tasks import in_thread, together
 
 UNDER_WAY_BYTES_MAX = 32 << 20
@@ -63,6 +66,10 @@ AVOIDED_PER_WAIT = 3
 """An own node that lacks a chunk is avoided so many times as long as it made the reader wait.
 Higher: more crosses the network twice."""
 
+TUNNEL_BYTES_PER_S = 12.5e6
+"""An address of this machine that has never been quicker leads into a tunnel, such as `ssh -L`.
+Higher: a busy processor is taken for a slow link, and packing makes it busier."""
+
 Accept = Callable[[bytes], object]
 """Verifies a chunk and keeps it, in a thread. Raises IntegrityError if it is wrong."""
 
@@ -74,6 +81,10 @@ _log = Logger(__name__)
 class GoneError(NotFoundError):
     """A version was removed while it was read. It is no OSError, which libraries would take for a
     missing file."""
+
+
+class _NobodySentError(UnavailableError):
+    """All machines were asked for a chunk once, and there is still hope."""
 
 
 def gone(found: Found) -> GoneError:
@@ -95,28 +106,6 @@ class Supply(Protocol):
     async def read(self, index: int, accept: Accept) -> None: ...
 
 
-class RateLimits:
-    """Keeps `rate-down` and `site-rate` for all readers that share it."""
-
-    def __init__(self, settings: Settings) -> None:
-        self._settings = settings
-        self.down = ByteRate(None, clocks.monotonic_s)
-        self._site = ByteRate(None, clocks.monotonic_s)
-
-    async def wait(self, size_bytes: int, is_far: Callable[[], Awaitable[bool]]) -> None:
-        """Wait until so many bytes may come from a machine, which may be in another site."""
-        limits = {self.down: rate_now(self._settings.rate_down_bytes_per_s)}
-        if (rate := rate_now(self._settings.site_rate_bytes_per_s)) and await is_far():
-            limits[self._site] = rate
-        for bucket, rate in limits.items():
-            if bucket.rate_bytes_per_s != rate:
-                bucket.set_rate(rate)
-            bucket.wait_s()  # brings it up to date
-            bucket.take(size_bytes)
-        if wait_s := max(bucket.wait_s() for bucket in limits):
-            await asyncio.sleep(wait_s)
-
-
 @dataclass(slots=True)
 class Holders:
     """What is known of the machines that have an artifact. It may outlive its readers, and their
@@ -124,7 +113,7 @@ class Holders:
 
     addresses: list[Address] = field(default_factory=list)
     """The closest first (strew.client.chunks.holders)."""
-    senders: dict[Address, None] = field(default_factory=dict)
+    senders: BoundedMap[Address, None] = field(default_factory=lambda: BoundedMap(HOLDERS_MAX))
     """Those that have sent a chunk. They hold a replaced version without being listed for it."""
     origins: set[Address] = field(default_factory=set)
     round_trips_s: dict[Address, float] = field(default_factory=dict)
@@ -152,13 +141,17 @@ class ChunkReader:
     ) -> None:
         self._access = access
         self._found = found
-        self._manifest = manifest
+        self.manifest = manifest
         self._client_at = client_at
         self._holders = holders
         self.limits = limits
         chunk_bytes = manifest.size_bytes / max(1, manifest.chunk_count)
         self.window = RequestWindow(chunk_bytes, UNDER_WAY_BYTES_MAX)
         self.fetched_bytes = self.origin_bytes = 0
+        """The wanted content that has come, and the part of it from an origin."""
+        self.link_bytes = 0
+        """What has travelled for that."""
+        self._unpacker = Unpacker(manifest, access.settings.pack)
         self._source: Address | None = None
         """The machine that was asked last."""
         self._requests = defaultdict[Address, ChunkRequests](lambda: ChunkRequests(manifest))
@@ -173,7 +166,7 @@ class ChunkReader:
 
     def order(self) -> Iterable[int]:
         """The order that suits disks."""
-        return range(self._manifest.chunk_count)
+        return range(self.manifest.chunk_count)
 
     @cached_property
     def _own_nodes(self) -> list[Address]:
@@ -183,48 +176,62 @@ class ChunkReader:
         self, indexes: Iterable[int], work: Callable[[int], Awaitable[None]]
     ) -> None:
         """Work on enough chunks at a time to fill the window. An index is taken only when a request
-        may begin."""
+        may begin, so `work` must read in its own task."""
         left = iter(indexes)
 
         async def take_turns() -> None:
             while True:
                 async with self.window.turn():
-                    pass
-                if (index := next(left, None)) is None:
-                    return
-                await work(index)
+                    if (index := next(left, None)) is None:
+                        return
+                    await work(index)
 
         await together(take_turns() for _ in range(self.window.most))
 
     def require_digest(self, index: int, chunk: bytes) -> None:
         """Raises IntegrityError if a chunk is wrong."""
-        if digest_of(chunk) != self._manifest.digest(index):
+        if digest_of(chunk) != self.manifest.digest(index):
             raise IntegrityError(f"chunk {index} does not match its digest")
 
-    async def read(self, index: int, accept: Accept) -> None:
-        """Give one chunk to `accept`. Other machines are only listed if the own nodes cannot give
-        it. Raises IntegrityError, UnavailableError, DeniedError or GoneError."""
+    async def read(self, index: int, accept: Accept, wanted_bytes: int | None = None) -> None:
+        """Give one chunk to `accept`, which may want only some of its bytes. Other machines are
+        only listed if the own nodes cannot give it. Raises IntegrityError, UnavailableError,
+        DeniedError or GoneError."""
+        errors: _Errors = {}
         failed_s = None
-        while True:
-            errors: _Errors = {}
-            if await self._from_one(self._own_nodes, index, accept, errors):
-                return
-            addresses = self._own_nodes
-            if not self._access.sources:
-                own_ports = {address.port for address in addresses}
-                others = [
-                    address
-                    for address in (*await self.holders(), *self._holders.senders)
-                    if not (address.port in own_ports and self._is_local(address))
-                ]
-                addresses = [*others, *addresses]
+
+        async def from_any() -> Address:
+            nonlocal failed_s
+            errors.clear()
+            if sender := await self._from_one(self._own_nodes, index, accept, errors):
+                return sender
+            addresses = [*await self._others(), *self._own_nodes]
             for avoids in (True, False):
-                if await self._from_one(addresses, index, accept, errors, avoids=avoids):
-                    return
+                if sender := await self._from_one(addresses, index, accept, errors, avoids=avoids):
+                    return sender
             failed_s = failed_s or clocks.monotonic_s()
             await self._give_up_if_hopeless(index, errors, clocks.monotonic_s() - failed_s)
-            await asyncio.sleep(RETRY_S)
-            self._holders.listed_until_s = 0.0
+            holders = self._holders
+            holders.listed_until_s = min(holders.listed_until_s, clocks.monotonic_s() + RETRY_S)
+            raise _NobodySentError(f"no machine sent chunk {index}")
+
+        pauses = Backoff(RETRY_S, RETRY_S)
+        sender = await retrying(from_any, (_NobodySentError,), math.inf, pauses=pauses)
+        size_bytes = wanted_bytes or self.manifest.length(index)
+        is_origin = sender in self._holders.origins or sender in self._access.settings.at
+        self.fetched_bytes += size_bytes
+        self.origin_bytes += size_bytes * is_origin
+
+    async def _others(self) -> list[Address]:
+        """The machines to ask after the own nodes."""
+        if self._access.sources:
+            return []
+        own_ports = {address.port for address in self._own_nodes}
+        return [
+            address
+            for address in (*await self.holders(), *self._holders.senders)
+            if not (address.port in own_ports and self._is_local(address))
+        ]
 
     async def _from_one(
         self,
@@ -234,9 +241,9 @@ class ChunkReader:
         errors: _Errors,
         *,
         avoids: bool = True,
-    ) -> bool:
-        """Take a chunk from the first that sends it; if it `avoids`, from none that failed
-        lately."""
+    ) -> Address | None:
+        """Take a chunk from the first that sends it, and return that. If it `avoids`, it asks none
+        that failed lately."""
         holders = self._holders
 
         def is_left_out(address: Address) -> bool:
@@ -251,12 +258,9 @@ class ChunkReader:
                 async with self.window.turn():
                     if is_left_out(address):
                         continue
-                    began_s = await self._turn_at(address, index)
-                    chunk = await self._requests[address].chunk(
-                        self._client_at(address), index, token
-                    )
-                    self.window.on_chunk(len(chunk), began_s, clocks.monotonic_s())
-                await in_thread(accept, chunk)
+                    began_s = clocks.monotonic_s()
+                    payload = await self._request(address, index, token)
+                await self._take(address, index, payload, accept)
             except (PeerError, NotFoundError) as error:
                 _log.info("chunk not received", node=str(address), chunk=index, reason=str(error))
                 errors[address] = error
@@ -266,20 +270,58 @@ class ChunkReader:
                     for_s = min(for_s, max(RETRY_S, AVOIDED_PER_WAIT * (now_s - began_s)))
                 holders.avoided_until_s[address] = now_s + for_s
             else:
-                is_origin = address in holders.origins or address in self._access.settings.at
                 holders.senders[address] = None
-                self.fetched_bytes += len(chunk)
-                self.origin_bytes += len(chunk) * is_origin
-                return True
-        return False
+                return address
+        return None
 
-    async def _turn_at(self, address: Address, index: int) -> float:
-        """Wait until the limits allow a chunk from a machine. Returns the time."""
+    async def _request(self, address: Address, index: int, token: str, refusals: int = 0) -> bytes:
+        """Ask a machine for a chunk, or its record, as soon as the limits allow that."""
         if address != self._source:
             self._source = address
             self.window.set_round_trip(self._holders.round_trips_s.get(address, 0.0))
-        await self.limits.wait(self._manifest.length(index), lambda: self._is_far(address))
-        return clocks.monotonic_s()
+        size_bytes = self.manifest.length(index)
+        limits = await self.limits.towards(lambda: self._is_far(address))
+        for limit in limits:
+            await limit.take(size_bytes)
+        rates = (self._link_rate(address), *(limit.bucket.rate_bytes_per_s for limit in limits))
+        terms = self._unpacker.terms(index, min(filter(None, rates), default=None), refusals)
+        requested_s = clocks.monotonic_s()
+        payload = await self._requests[address].chunk(self._client_at(address), index, token, terms)
+        self.link_bytes += len(payload)
+        saved_bytes = max(0, size_bytes - len(payload))
+        for limit in limits:
+            limit.give_back(saved_bytes)
+        self.window.on_chunk(size_bytes, requested_s, clocks.monotonic_s(), saved_bytes)
+        return payload
+
+    def _link_rate(self, address: Address) -> float | None:
+        """The measured rate towards a machine; None if it is unknown, or says nothing of a link. A
+        node of this machine is only as quick as its own download."""
+        rate = self.window.link_rate
+        if rate is None or not self._is_local(address):
+            return rate
+        is_own_node = address in self._own_nodes and not self._access.sources
+        return rate if rate <= TUNNEL_BYTES_PER_S and not is_own_node else None
+
+    async def _take(self, address: Address, index: int, payload: bytes, accept: Accept) -> None:
+        """Give what has come to `accept`. If it is a record that does not fit, ask for the chunk
+        in a simpler form."""
+
+        def unpack(record: bytes) -> None:
+            accept(self._unpacker.chunk_of(index, record))
+
+        for refusals in range(1, RECORDS_MAX + 1):
+            if len(payload) >= self.manifest.length(index):
+                break
+            try:
+                await in_thread(unpack, payload)
+                return
+            except IntegrityError:
+                self._unpacker.refuse()
+            token = await self._files_token()
+            async with self.window.turn():
+                payload = await self._request(address, index, token, refusals)
+        await in_thread(accept, payload)
 
     async def _give_up_if_hopeless(self, index: int, errors: _Errors, waited_s: float) -> None:
         shown = self._found.shown
@@ -309,6 +351,22 @@ class ChunkReader:
             await self._files_token()
         if not self._own_nodes:
             await self.holders()
+
+    async def offer(self, base: Base) -> None:
+        """Take patches against a version on this machine, if the access opens its files. An
+        outage is not waited out for that."""
+        access, artifact = self._access, base.manifest.id
+
+        async def without(_outage: StrewError) -> str:
+            return ""
+
+        with suppress(StrewError):
+            if access.key is not None:
+                token = access.key.read_token(artifact)
+            else:
+                ask = partial(_files_token_at, Found(artifact, "", None))
+                token = await access.ask(ask, without)
+            self._unpacker.offer(base, token, await in_thread(base.fit_for, self.manifest))
 
     async def holders(self) -> list[Address]:
         """Machines to read from, the closest first. Without an answer of the tracker they are the
@@ -374,7 +432,7 @@ class ChunkReader:
             report = await self._access.ask(lambda tracker: tracker.artifact(self._found.artifact))
         except StrewError as error:
             return isinstance(error, NotFoundError)
-        return not report.held and not report.references
+        return report.is_gone
 
 
 def _is_coming(error: StrewError) -> bool:

@@ -47,9 +47,18 @@ class RequestWindow:
         self._was_full = True
         self._under_way = 0
         self._waiting: deque[asyncio.Future[None]] = deque()
+        self._turns: dict[object, asyncio.Future[None]] = {}
+        """By the task that has each, or waits for it."""
         self._since_s: float | None = None
         """When the measurement of the next rate began; None before the first chunk."""
-        self._received_bytes = 0
+        self._received_bytes = self._saved_bytes = 0
+        self._link_rate = 0.0
+
+    @property
+    def link_rate(self) -> float | None:
+        """The best rate at which bytes have crossed the link; None until that is measured. Packing
+        lowers later rates, so it never falls."""
+        return self._link_rate if self._full_rates >= RATES_FIRST else None
 
     @property
     def path_bytes(self) -> int:
@@ -76,12 +85,16 @@ class RequestWindow:
         self._first_bytes = min(assumed_bytes, FIRST_REQUESTS_MAX * self._chunk_bytes)
         self._admit()
 
-    def on_chunk(self, size_bytes: int, requested_s: float, now: float) -> None:
-        """A chunk has come."""
+    def on_chunk(
+        self, size_bytes: int, requested_s: float, now: float, saved_bytes: int = 0
+    ) -> None:
+        """A chunk has come, and packing has kept some of its bytes off the link."""
         self._round_trip_s = min(self._round_trip_s or math.inf, now - requested_s)
         if self._since_s is None or self._since_s < requested_s - self._period_s:
-            self._since_s, self._received_bytes = requested_s, 0  # the reader has paused
+            self._since_s = requested_s  # the reader has paused
+            self._received_bytes = self._saved_bytes = 0
         self._received_bytes += size_bytes
+        self._saved_bytes += saved_bytes
         self._was_full &= self.is_full
         if self._full_rates < RATES_FIRST and now - self._since_s >= self._round_trip_s > 0.0:
             early_bytes = GAIN * self._received_bytes * self._round_trip_s / (now - self._since_s)
@@ -89,7 +102,10 @@ class RequestWindow:
         if now - self._since_s >= self._period_s:
             self._rates.append(self._received_bytes / (now - self._since_s))
             self._full_rates += self._was_full
-            self._since_s, self._received_bytes, self._was_full = now, 0, True
+            link_bytes = self._received_bytes - self._saved_bytes
+            self._link_rate = max(self._link_rate, link_bytes / (now - self._since_s))
+            self._since_s, self._was_full = now, True
+            self._received_bytes = self._saved_bytes = 0
         self._admit()
 
     @property
@@ -98,16 +114,20 @@ class RequestWindow:
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
-        """Wait until another request may be under way."""
-        admitted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting.append(admitted)
-        self._admit()
+        """Wait until another request may be under way. A task that has a turn already goes on with
+        that, and ends it here."""
+        task = asyncio.current_task()
+        if task not in self._turns:
+            self._turns[task] = asyncio.get_running_loop().create_future()
+            self._waiting.append(self._turns[task])
+            self._admit()
         try:
-            await admitted
+            await self._turns[task]
             yield
         finally:
-            self._under_way -= not admitted.cancelled()
-            self._admit()
+            if (admitted := self._turns.pop(task, None)) is not None:
+                self._under_way -= not admitted.cancelled()
+                self._admit()
 
     def _admit(self) -> None:
         most = self.requests

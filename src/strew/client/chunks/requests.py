@@ -8,6 +8,7 @@ import math
 from dataclasses import dataclass
 
 from strew.api.client.client import NodeClient
+from strew.api.formats.values import Unpacking
 from strew.content.manifest import Manifest
 from strew.errors import NotFoundError
 
@@ -18,8 +19,14 @@ CONNECTIONS_MAX = 12
 @dataclass(slots=True, eq=False)
 class _Wanted:
     index: int
+    unpacking: Unpacking | None
     answer: asyncio.Future[dict[int, bytes]] | None = None
     """That of the request which has taken it along."""
+
+    @property
+    def base(self) -> str | None:
+        """Chunks share a request only if this is the same. None if it takes no record."""
+        return self.unpacking.base if self.unpacking is not None else None
 
 
 class ChunkRequests:
@@ -32,10 +39,12 @@ class ChunkRequests:
         self._count = 0
         """The chunks that wait or are under way."""
 
-    async def chunk(self, node: NodeClient, index: int, token: str) -> bytes:
-        """A chunk, not verified. Raises what `NodeClient.chunks` raises."""
+    async def chunk(
+        self, node: NodeClient, index: int, token: str, unpacking: Unpacking | None = None
+    ) -> bytes:
+        """A chunk or its record, not verified. Raises what `NodeClient.chunks` raises."""
         while True:
-            self._waiting.append(wanted := _Wanted(index))
+            self._waiting.append(wanted := _Wanted(index, unpacking))
             self._count += 1
             try:
                 async with self._connections:
@@ -52,13 +61,15 @@ class ChunkRequests:
     async def _request(self, node: NodeClient, first: _Wanted, token: str) -> bytes:
         manifest, chunks = self._manifest, dict[int, bytes]()
         self._waiting.remove(first)
-        further = self._waiting[: math.ceil(self._count / CONNECTIONS_MAX) - 1]
-        del self._waiting[: len(further)]
+        alike = [wanted for wanted in self._waiting if wanted.base == first.base]
+        further = alike[: math.ceil(self._count / CONNECTIONS_MAX) - 1]
         answer = asyncio.get_running_loop().create_future()
         for wanted in further:
+            self._waiting.remove(wanted)
             wanted.answer = answer
+        indexes = [each.index for each in (first, *further)]
         try:
-            chunks = await node.chunks(manifest, [each.index for each in (first, *further)], token)
+            chunks = await node.chunks(manifest, indexes, token, first.unpacking)
         except NotFoundError:  # earlier releases only serve files
             spans = manifest.spans(first.index)
             return b"".join([await node.span(manifest, span, token) for span in spans])

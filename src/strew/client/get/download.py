@@ -78,6 +78,7 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
     Raises UnavailableError if no peer is found, IntegrityError if peers only send corrupt chunks,
     DiskError."""
     with without_collection():
+        from strew.client.get.predecessor import predecessor_of
         from strew.client.machine.unfinished import list_unfinished
         from strew.store.disk import DiskStore
         from strew.store.merge.store import MergingStore
@@ -108,17 +109,22 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
         try:
             if job.keeps_state and settings.data is not None and at is not None:
                 await in_thread(list_unfinished, settings.data, at.anchor)
+            base = None
             if isinstance(store, MergingStore) and not manifest.is_provisional:
-                await stoppable(partial(store.compare, manifest))
+                survey = await stoppable(partial(store.compare, manifest))
+                base = await predecessor_of(survey, way.access)
             async with way.node(store, out) as agent:
+                if base is not None:
+                    await way.patch_against(base, agent)
                 transfer = await _transfer(job, agent, out)
                 await beside.aclose()
                 assert transfer.manifest is not None
                 merged = store.merged if isinstance(store, MergingStore) else Merged()
                 outcome = _outcome(way, transfer, store.notes(transfer.artifact), merged)
                 if job.keeps_state and at is not None:  # before those who wait have their turn
+                    whole = way.supply.reader.manifest if way.supply is not None else None
                     await in_thread(
-                        remember_download, settings.data, transfer.manifest, outcome.path
+                        remember_download, settings.data, transfer.manifest, outcome.path, whole
                     )
                 if job.stays:
                     turn.end()
@@ -234,6 +240,9 @@ def _outcome(way: Way, transfer: Transfer, notes: tuple[str, ...], merged: Merge
         way, transfer.fetched_bytes, transfer.fetched_origin_bytes
     )
     fetched_bytes = min(received_bytes, size_bytes)  # without the seals of provisional chunks
+    saved_bytes = transfer.saved_bytes
+    if way.supply is not None:  # bytes of files that are not selected may have travelled too
+        saved_bytes += fetched_bytes - transfer.fetched_bytes - way.supply.reader.link_bytes
     return Downloaded(
         artifact=transfer.artifact,
         path=str(transfer.finished.result()),
@@ -243,6 +252,6 @@ def _outcome(way: Way, transfer: Transfer, notes: tuple[str, ...], merged: Merge
         seconds=(transfer.ended_s or transfer.started_s) - transfer.started_s,
         from_origin_ratio=origin_ratio,
         notes=notes,
-        saved_bytes=min(transfer.saved_bytes, fetched_bytes),
+        saved_bytes=max(0, min(saved_bytes, fetched_bytes)),
         merged=merged,
     )

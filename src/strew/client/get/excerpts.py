@@ -90,7 +90,7 @@ class ExcerptSupply:
                 while done_bytes < len(chunk):
                     done_bytes += os.pwrite(self._fd, chunk[done_bytes:], offset_bytes + done_bytes)
 
-        await self.reader.read(source, keep)
+        await self.reader.read(source, keep, self._excerpt.length(index))
 
     async def read(self, index: int, accept: Accept) -> None:
         """Give one chunk of the excerpt to `accept`."""

@@ -8,7 +8,6 @@ instead, that is done when another version of the name arrives."""
 import fcntl
 import os
 import shutil
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -20,6 +19,7 @@ from strew.settings.settings import Settings
 from strew.store.system.folders import folder_of
 from strew.store.system.posix import is_local_disk
 from strew.store.system.private import make_private_folder
+from strew.store.target.link_tree import link_entries
 from strew.store.target.mark import Mark
 
 _ID_CHARS = 16
@@ -85,7 +85,7 @@ class HeldVersion:
         try:
             (root if manifest.is_tree else new).mkdir(parents=True)
             with suppress(FileNotFoundError):  # the check below fails then
-                _link_entries(manifest, source, str(root), _link_or_copy if may_copy else os.link)
+                link_entries(manifest, source, str(root), _link_or_copy if may_copy else os.link)
             if not is_unchanged(manifest, source if may_copy else str(root), mark):
                 return False
             with folder_of(str(root)) as (folder_fd, name):
@@ -96,22 +96,6 @@ class HeldVersion:
         finally:
             shutil.rmtree(new, ignore_errors=True)
         return True
-
-
-def _link_entries(
-    manifest: Manifest, source: str, root: str, link: Callable[[str, str], None]
-) -> None:
-    if not manifest.is_tree:
-        link(source, root)
-        return
-    for entry in manifest.entries:
-        path = os.path.join(root, entry.path)
-        if entry.kind == "dir":
-            os.mkdir(path)
-        elif entry.kind == "link":
-            os.symlink(entry.target, path)
-        else:
-            link(os.path.join(source, entry.path), path)
 
 
 def _link_or_copy(source: str, path: str) -> None:

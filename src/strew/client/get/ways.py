@@ -19,6 +19,7 @@ from strew.api.client.client import NodeClient
 from strew.client.access import Access
 from strew.client.chunks.reader import NO_PEER_S, Supply
 from strew.client.connection import Found, listen_towards, warn_of_node_certificate
+from strew.client.keyring import keyring_for
 from strew.client.loading import without_collection
 from strew.client.machine.data_folders import is_local
 from strew.client.output.listener import Listener
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from strew.agent.artifacts.transfer import Transfer
     from strew.agent.process import Process
     from strew.client.tickets.fleet import TicketFleet
+    from strew.packing.bases import Base
     from strew.store.disk import DiskStore
 
 POLL_S = 0.1
@@ -57,6 +59,10 @@ that are left may all lack the same chunks."""
 STALLED_S = 3.0
 """Time without a chunk from neighbours until the rest is read over HTTP. Lower: machines that have
 the whole artifact send more twice; higher: a neighbour that has left delays the others longer."""
+
+FIT_SHARE_MIN = 0.9
+"""Peers are offered a base only if patches should fit this share of the chunks. They cannot be told
+for which chunks to use it, and they send a chunk as it is if its patch did not fit."""
 
 Show = Callable[["Transfer"], None]
 """Shows the progress of a transfer. Raises the error of one that cannot go on."""
@@ -95,6 +101,15 @@ class Way:
             return None
         access = replace(self.access, sources=(min(nodes)[1],))
         return Way(access=access, found=self.found, manifest=self.manifest, idle_s=OWN_NODE_S)
+
+    async def patch_against(self, base: Base, agent: Process) -> None:
+        """Take patches against a version on this machine, from peers and over HTTP."""
+        chunks = range(self.manifest.chunk_count)
+        fit_count = await in_thread(lambda: sum(map(base.fit_for(self.manifest), chunks)))
+        if fit_count >= FIT_SHARE_MIN * len(chunks):
+            agent.packs.offer(self.manifest, [base])
+        if self.supply is not None:
+            await self.supply.reader.offer(base)
 
     def beside(self) -> AbstractAsyncContextManager[object]:
         """What goes on in the background until the artifact is here."""
@@ -296,6 +311,7 @@ def _guest(
         seeds=trackers or None,
         is_member=False,
         trusting=trust_nobody(),
+        keyring=keyring_for(settings, key, settings.token or "", *(trackers or settings.at)),
     )
 
 
@@ -310,7 +326,7 @@ async def _feed(supply: Supply, agent: Process, transfer: Transfer) -> Never:
     (BEP 19), and all that it lacks when its neighbours stall."""
     swarms, reader = agent.swarms, supply.reader
     artifact: ArtifactId = transfer.artifact
-    reader.limits.down = agent.buckets.down  # one limit for both ways
+    reader.limits.down.bucket = agent.buckets.down  # one limit for both ways
 
     async def put(index: int) -> None:
         await supply.read(index, partial(agent.store.put, artifact, index))

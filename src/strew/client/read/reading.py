@@ -17,12 +17,12 @@ from typing import Never
 from strew import clocks
 from strew.api.client.client import Clients, NodeClient
 from strew.client.access import Access
+from strew.client.chunks.rate_limits import RateLimits
 from strew.client.chunks.reader import (
     HOLDERS_FOR_S,
     UNDER_WAY_BYTES_MAX,
     ChunkReader,
     Holders,
-    RateLimits,
 )
 from strew.client.connection import Found
 from strew.client.machine.data_folders import is_local
