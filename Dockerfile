@@ -9,7 +9,7 @@ COPY . .
 ARG SOURCE_DATE_EPOCH
 RUN python3 -m venv /opt/strew \
     && STREW_COMPILE=1 /opt/strew/bin/pip install --no-cache-dir -c constraints.txt \
-        '.[top,otel,postgres,cloud]'
+        '.[top,otel,postgres,cloud,csi]'
 
 FROM debian:bookworm-slim
 RUN apt-get update \

@@ -44,7 +44,7 @@ PYTEST = $(BIN)/pytest -q -r sfE
 MINIMUM_TESTS ?= tests/content tests/protocol tests/security tests/settings \
 	tests/test_strict.py::test_push_get_and_status_work_as_ever \
 	tests/agent/test_metrics.py tests/agent/test_tracing.py tests/cli/test_fullscreen.py \
-	tests/cli/test_main.py --deselect \
+	tests/csi/test_messages.py tests/cli/test_main.py --deselect \
 	'tests/security/access/test_routes.py::test_every_route_admits_whom_its_row_names_and_nobody_else[serve'
 # What runs in several threads at once: connections, storing chunks, and agents with payload threads.
 THREAD_TESTS ?= tests/net/test_payload_loops.py tests/net/test_peer.py \
@@ -142,7 +142,7 @@ $(VENV)/.run-stamp: pyproject.toml constraints.txt Makefile
 
 $(VENV)/.tools-stamp: $(VENV)/.run-stamp
 	@echo "adding the test tools"
-	@$(PIP_INSTALL) --editable '.[dev,lab,top,otel,postgres,cloud]'
+	@$(PIP_INSTALL) --editable '.[dev,lab,top,otel,postgres,cloud,csi]'
 	@touch $@
 
 # The large programs that only some tests start.
@@ -227,7 +227,7 @@ build/minimum/.stamp: $(VENV)/.run-stamp tests/minimum.py
 	@$(BIN)/python -m venv build/minimum
 	@$(BIN)/python -m tests.minimum >build/minimum/constraints.txt
 	@PIP_CONSTRAINT=build/minimum/constraints.txt build/minimum/bin/python -m pip install -qq \
-		--disable-pip-version-check --editable '.[top,otel,postgres,cloud]' \
+		--disable-pip-version-check --editable '.[top,otel,postgres,cloud,csi]' \
 		greenlet hypothesis pytest pytest-asyncio pytest-timeout pytest-xdist
 	@touch $@
 

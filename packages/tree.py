@@ -33,7 +33,8 @@ GLIBC = (28, 24, 17, 12, 5)
 Pythons above comes with being 2.34."""
 
 EXTRAS = "top,otel,postgres,cloud"
-"""All that a running strew can ask for, since pip cannot add one later. The image has the same."""
+"""All that a running strew can ask for, since pip cannot add one later. The image has the same,
+and the driver for Kubernetes."""
 
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "-qq")
 PINS = dict.fromkeys(("PIP_CONSTRAINT", "PIP_BUILD_CONSTRAINT"), str(ROOT / "constraints.txt"))

@@ -24,7 +24,7 @@ from tests.cluster.programs import Programs
 
 REGISTRY = "registry.test:5000"
 IDLE_IMAGE = f"{REGISTRY}/idle:1"
-DISK_BYTES = 3 << 30
+DISK_BYTES = 4 << 30
 WITHIN_S = 300.0
 """Timeout for anything that the cluster does, also on a busy machine."""
 
@@ -165,6 +165,20 @@ class Cluster:
         folder = self.folder / "images" / secrets.token_hex(4)
         self.upload(idle_image(folder, self._programs.stable / "bin/busybox", content), reference)
 
+    def database(self) -> str:
+        """Start PostgreSQL on `control`, and return its URL."""
+        programs = max(Path("/usr/lib/postgresql").glob("*/bin"))
+        control, address, data = self.control, self.network.host(0), "/run/database"
+        nobody = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
+        control.run("install", "--directory", "--owner=65534", data)
+        control.run(*nobody, programs / "initdb", "--no-sync", "--username=strew", data)
+        control.write(f"{data}/pg_hba.conf", "host all all all trust\n")
+        control.start(
+            "database", *nobody, programs / "postgres", "-D", data, "-k", data, "-h", address
+        )
+        eventually(lambda: control.succeeds(programs / "pg_isready", "-h", address), "PostgreSQL")
+        return f"postgresql://strew@{address}/postgres"
+
     def describe(self) -> str:
         """Pods, events and the ends of all logs, for the report of a test that failed."""
         commands = [("get", "pods,events", "--all-namespaces", "--output=wide")]
@@ -240,6 +254,7 @@ class Cluster:
             tls_private_key_file=key,
             client_ca_file=self.ca,
             authorization_mode="RBAC",
+            allow_privileged="true",
             service_account_issuer="https://kubernetes.default.svc",
             service_account_key_file=key,
             service_account_signing_key_file=key,

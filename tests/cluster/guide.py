@@ -6,13 +6,14 @@ from pathlib import Path
 
 from tests.cluster.cluster import IDLE_IMAGE, REGISTRY, Cluster
 from tests.cluster.images import ROOT
-from tests.cluster.release import CHARTS, TIMEOUT
+from tests.cluster.release import CHARTS, IMAGE_TAG, REPOSITORY, TIMEOUT
 from tests.docs.pages import PAGES, lines_missing, steps_in
 
 BEGIN = f"""
 set -euo pipefail
 exec 2>&1
 trap 'kill $(jobs -p) 2> /dev/null || true' EXIT
+git() {{ command git -C {ROOT} "$@"; }}
 strew() {{ PYTHONPATH={ROOT}/src {sys.executable} -m strew "$@"; }}
 """
 
@@ -22,7 +23,11 @@ SEPARATOR = "--- next step"
 def follow_guide(cluster: Cluster, folder: Path) -> None:
     """Type all commands in one shell, and compare what they print with the page."""
     shutil.copytree(CHARTS, folder / "deploy/helm")
-    page = PAGES["docs/kubernetes.md"].replace("registry.example.org/server:1", IDLE_IMAGE)
+    server = (
+        shutil.copytree(ROOT / "deploy/kubernetes", folder / "deploy/kubernetes") / "server.yaml"
+    )
+    server.write_text(server.read_text().replace("registry.example.org/server:1", IDLE_IMAGE))
+    page = PAGES["docs/kubernetes.md"]
     steps = steps_in(page.replace("registry.example.org", REGISTRY))
     script = BEGIN + "".join(f"echo {SEPARATOR}\n{_line(step.command)}\n" for step in steps)
     try:
@@ -39,12 +44,13 @@ def follow_guide(cluster: Cluster, folder: Path) -> None:
 
 def _line(command: str) -> str:
     """The line of the script for a command. The registry has strew's image already, because no
-    Docker engine runs here, so only the name of that image is checked."""
+    Docker engine runs here, so that image only gets the tag."""
     match command.split():
         case ["docker", "build", *_]:
             return ":"
         case ["docker", "push", image]:
-            return f"skopeo inspect --raw --tls-verify=false docker://{image}"
+            copy = "skopeo --insecure-policy copy --src-tls-verify=false --dest-tls-verify=false"
+            return f"{copy} docker://{REPOSITORY}:{IMAGE_TAG} docker://{image}"
         case ["kubectl", "port-forward", *_, port]:
             answers = f"curl -sf --retry 60 --retry-delay 1 --retry-all-errors 127.0.0.1:{port}"
             return f"{command} > /dev/null 2>&1 & {answers}/healthz"

@@ -63,11 +63,18 @@ def idle_image(folder: Path, busybox: Path, content: bytes = b"") -> Path:
     return write_image(folder / "layout", root, {"Env": ["PATH=/bin"], "Cmd": command})
 
 
-def strew_image(cache: pytest.Cache) -> Path:
-    """The image of the last commit, which is kept in pytest's cache."""
+def checkout(commit: str, folder: Path) -> Path:
+    """The files of a commit, in a new folder below `folder`."""
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", "--prefix=context/", commit])
+    subprocess.run(["tar", "-xC", folder], input=archive, check=True)
+    return folder / "context"
+
+
+def strew_image(cache: pytest.Cache, commit: str = "HEAD") -> Path:
+    """The image of a commit, which is kept in pytest's cache."""
     git = ("git", "-C", str(ROOT))
-    ids = subprocess.check_output([*git, "rev-parse", *(f"HEAD:{name}" for name in DECISIVE)])
-    kept = cache.mkdir("cluster-image")
+    ids = subprocess.check_output([*git, "rev-parse", *(f"{commit}:{name}" for name in DECISIVE)])
+    kept = cache.mkdir(f"cluster-image-{commit}")
     layout = kept / hashlib.sha256(ids).hexdigest()[:16]
     if layout.exists():
         return layout
@@ -75,9 +82,7 @@ def strew_image(cache: pytest.Cache) -> Path:
         shutil.rmtree(earlier)
     with tempfile.TemporaryDirectory(dir=kept) as name:
         folder = Path(name)
-        archive = subprocess.check_output([*git, "archive", "--prefix=context/", "HEAD"])
-        subprocess.run(["tar", "-xC", folder], input=archive, check=True)
-        image = build_image(folder / "context", folder, cache)
+        image = build_image(checkout(commit, folder), folder, cache)
         for unused in ("var/cache/apt", "usr/share/locale", "usr/share/man"):  # as in Debian's slim
             shutil.rmtree(image.root / unused, ignore_errors=True)
         config = {

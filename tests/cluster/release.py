@@ -9,16 +9,15 @@ import sys
 from pathlib import Path
 from typing import Any
 
-import yaml
-
 from strew.fleet_key import FleetKey
+from strew.security.certificates.identity import NODE_HOST
 from tests.cluster.cluster import IDLE_IMAGE, REGISTRY, WITHIN_S, Cluster, eventually
 from tests.cluster.hosts import Host
 from tests.cluster.images import ROOT
 
 CHARTS = ROOT / "deploy/helm"
 REPOSITORY = f"{REGISTRY}/strew"
-IMAGE_TAG = yaml.safe_load((CHARTS / "strew/Chart.yaml").read_text())["appVersion"]
+IMAGE_TAG = "head"
 SERVE = "strew-serve-0"
 SERVICE = "strew-serve.strew.svc.cluster.local"
 TIMEOUT = f"--timeout={WITHIN_S:.0f}s"
@@ -28,44 +27,48 @@ APPLICATIONS = "applications"
 
 
 class Release:
-    """The release `strew` in the namespace `strew`. The volume of serve is on the first machine."""
+    """The release `strew` in the namespace `strew`. Tracker N has its volume on machine N + 1."""
 
     def __init__(self, cluster: Cluster, folder: Path) -> None:
         self.cluster = cluster
         self._folder = folder
 
     def prepare(self) -> None:
-        """Create the namespaces, and a volume for serve."""
+        """Create the namespaces, and volumes for the trackers."""
         cluster = self.cluster
         cluster.kubectl("create", "namespace", APPLICATIONS)
         enforced = "pod-security.kubernetes.io/enforce=restricted"
         cluster.kubectl("label", "namespace", APPLICATIONS, enforced)
         cluster.wait_for("get", "serviceaccount", "default", "-n", APPLICATIONS)
-        cluster.machines[0].mount("tmpfs", "/run/volume", "size=2G,mode=755")
-        first = {"key": "kubernetes.io/hostname", "operator": "In", "values": ["m1"]}
-        volume = {
-            "capacity": {"storage": "100Gi"},
-            "accessModes": ["ReadWriteOnce"],
-            "local": {"path": "/run/volume"},  # the kubelet applies fsGroup to it, as to a disk
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [first]}]}},
-        }
-        cluster.create("PersistentVolume", "serve", spec=volume)
+        for number, machine in enumerate(cluster.machines):
+            machine.mount("tmpfs", "/run/volume", "size=2G,mode=755")
+            here = {"key": "kubernetes.io/hostname", "operator": "In", "values": [machine.name]}
+            volume = {
+                "capacity": {"storage": "100Gi"},
+                "accessModes": ["ReadWriteOnce"],
+                "claimRef": {"namespace": "strew", "name": f"data-strew-serve-{number}"},
+                "local": {"path": "/run/volume"},  # the kubelet applies fsGroup to it, as to a disk
+                "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}},
+            }
+            cluster.create("PersistentVolume", f"serve-{number}", spec=volume)
 
     def remove(self) -> None:
         """Leave the cluster as it was before `prepare`."""
         cluster = self.cluster
+        cluster.kubectl("delete", "namespace", APPLICATIONS, TIMEOUT)  # while the driver runs
         cluster.control.attempt("helm", "uninstall", "strew", "-n", "strew")
-        cluster.kubectl("delete", "namespace", "strew", APPLICATIONS, "--ignore-not-found", TIMEOUT)
-        cluster.kubectl("delete", "persistentvolume", "serve", TIMEOUT)
-        cluster.machines[0].run("umount", "--lazy", "/run/volume")
+        cluster.kubectl("delete", "namespace", "strew", "--ignore-not-found", TIMEOUT)
+        cluster.kubectl("delete", "persistentvolumes", "--all", TIMEOUT)
         for machine in cluster.machines:
+            machine.run("umount", "--lazy", "/run/volume")
             shutil.rmtree(machine.path("/var/lib/strew"), ignore_errors=True)
 
     # --- the chart -------------------------------------------------------------------------------
 
     def install(self, values: dict[str, Any] | None = None, chart: Path = CHARTS / "strew") -> None:
-        image = {"repository": REPOSITORY, "tag": IMAGE_TAG}
-        self._helm("install", chart, (values or {}) | {"image": image}, "--create-namespace")
+        values = values or {}
+        image = {"repository": REPOSITORY} | values.get("image", {"tag": IMAGE_TAG})
+        self._helm("install", chart, values | {"image": image}, "--create-namespace")
 
     def upgrade(self, values: dict[str, Any]) -> None:
         """Upgrade to today's chart, with the values of the release and these."""
@@ -85,8 +88,8 @@ class Release:
         for workload in ("statefulset/strew-serve", "daemonset/strew-node"):
             self.kubectl("rollout", "status", workload, TIMEOUT)
         self.kubectl("wait", "--for=condition=Ready", "pods", "--all", TIMEOUT)
-        machines = len(self.cluster.machines)
-        eventually(lambda: self.api("node")["gossip"]["living"] == machines, "gossip with serve")
+        others = len(self.pods()) - 1
+        eventually(lambda: self.api("node")["gossip"]["living"] == others, "gossip with serve")
 
     # --- its pods --------------------------------------------------------------------------------
 
@@ -107,12 +110,22 @@ class Release:
         return base64.b64decode(secret["data"]["fleet.key"]).decode()
 
     def api(self, path: str, host: str = "strew-serve.strew.svc") -> Any:
-        """What serve answers at /api/v1/`path`, when it is asked by the name `host`."""
-        token = FleetKey.parse(self.key()).viewer_token()
+        """What serve answers at /api/v1/`path`, when it is asked by the name `host`. A locked
+        fleet is asked as Prometheus does."""
+        token, url = (
+            FleetKey.parse(self.key()).viewer_token(),
+            [f"http://{SERVICE}:7300/api/v1/{path}"],
+        )
+        if join := self.kubectl("get", "secret", "strew-join", "--ignore-not-found", "-o=json"):
+            authority = self._folder / "ca.pem"
+            authority.write_bytes(base64.b64decode(json.loads(join)["data"]["ca.pem"]))
+            token = self.strew("token", "new", "--role=read").strip()
+            url = ["--cacert", str(authority), "--connect-to", f"::{SERVICE}:"]
+            url.append(f"https://{NODE_HOST}:7300/api/v1/{path}")
         answer = self.cluster.control.run(
             *("curl", "--silent", "--show-error", "--fail", "--header", f"Host: {host}"),
             *("--retry", 60, "--retry-delay", 1, "--retry-all-errors"),  # DNS may lag
-            *("--oauth2-bearer", token, f"http://{SERVICE}:7300/api/v1/{path}"),
+            *("--oauth2-bearer", token, *url),
         )
         return json.loads(answer)
 
@@ -150,6 +163,7 @@ class Release:
         shutil.copytree(CHARTS / "strew-fetch", chart / "charts/strew-fetch")
         values |= {
             "strewRepository": REPOSITORY,
+            "strewTag": IMAGE_TAG,
             "image": IDLE_IMAGE,
             "reference": reference,
             "nodeSelector": {"kubernetes.io/hostname": machine.name},

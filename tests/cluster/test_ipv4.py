@@ -13,9 +13,20 @@ import pytest
 from tests.cluster.cluster import IDLE_IMAGE, IPV4, REGISTRY, Cluster, eventually
 from tests.cluster.guide import follow_guide
 from tests.cluster.hosts import Host
-from tests.cluster.release import APPLICATIONS, SERVE, SERVICE, TIMEOUT, Release, installed
+from tests.cluster.images import checkout, strew_image
+from tests.cluster.pods import VOLUMES, await_event, await_pods, delete_pods, mounting_s, start_pod
+from tests.cluster.release import (
+    APPLICATIONS,
+    IMAGE_TAG,
+    REPOSITORY,
+    SERVE,
+    SERVICE,
+    TIMEOUT,
+    Release,
+    installed,
+)
 from tests.members import make_file
-from tests.upgrade.released import THIRD, unpack
+from tests.upgrade.released import LAST
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
 
@@ -31,13 +42,6 @@ def all_have(cluster: Cluster, name: str, content: bytes) -> bool:
 
 def test_the_guide_works_as_typed(cluster: Cluster, release: Release, tmp_path: Path) -> None:
     follow_guide(cluster, tmp_path)
-
-    # The nodes still have the version before, so its pods do not wait for other machines.
-    release.wait_until_ready()
-    release.give_token("model:*")
-    release.start_example("earlier", cluster.machines[1], "model:v7")
-    assert release.pod_has("earlier", "/models/model/weights", b"seven\n")
-    assert "no node sent" not in release.fetch_log("earlier")
 
 
 def test_a_push_reaches_all_machines(cluster: Cluster, release: Release, tmp_path: Path) -> None:
@@ -158,15 +162,26 @@ def test_images_come_through_the_mirror_until_it_is_uninstalled(
     assert left == [*kept, "configmap/kube-root-ca.crt"]
 
 
-def test_the_last_chart_is_upgraded(cluster: Cluster, release: Release, tmp_path: Path) -> None:
-    unpack(f"chart-{THIRD}.tar.xz", tmp_path)
-    release.install(chart=tmp_path / "strew")
+def test_the_last_release_is_upgraded(
+    cluster: Cluster, release: Release, tmp_path: Path, cache: pytest.Cache
+) -> None:
+    """Its image has the tag that its own guide gave it."""
+    cluster.upload(strew_image(cache, LAST), f"{REPOSITORY}:0.2.0-dev")
+    release.install({"image": {}}, chart=checkout(LAST, tmp_path) / "deploy/helm/strew")
     release.push("model:v7", V7, EVERYWHERE)
-    key = release.key()
+    release.give_token("model:*")
+    key, version = release.key(), release.strew("--version")
 
-    release.upgrade({"mirror": {"enabled": True}})
-    assert release.key() == key
+    release.upgrade({"image": {"tag": IMAGE_TAG}})
+    assert release.key() == key and release.strew("--version") != version
+    for pod in release.pods().values():
+        assert not any(it["restartCount"] for it in pod["status"]["containerStatuses"])
     assert [name["reference"] for name in release.api("names")] == ["model:v7"]
+    release.start_example("copying", cluster.machines[1], "model:v7")
+    assert release.pod_has("copying", "/models/model", V7)
+    release.upgrade(VOLUMES)
+    start_pod(cluster, "mounting", cluster.machines[1], "model:v7")
+    assert release.pod_has("mounting", "/model/model", V7)
     release.push("model:v8", V8, EVERYWHERE)
     assert all_have(cluster, "model", V8)
 
@@ -175,8 +190,9 @@ def test_the_last_chart_is_upgraded(cluster: Cluster, release: Release, tmp_path
     assert release.pods()[SERVE]["metadata"]["uid"] == serve
 
     release.upgrade({"fleetKey": {"value": "ab" * 32}})
-    release.push("model:v9", V7, EVERYWHERE)
-    assert all_have(cluster, "model", V7)
+    release.push("model:v9", V8[::-1], EVERYWHERE)
+    assert all_have(cluster, "model", V8[::-1])
+    assert release.pod_has("mounting", "/model/model", V7)
 
 
 def test_a_push_does_not_make_the_kubelet_evict_pods(cluster: Cluster, release: Release) -> None:
@@ -189,7 +205,7 @@ def test_a_push_does_not_make_the_kubelet_evict_pods(cluster: Cluster, release: 
     assert release.pod_has("shop", "/content", b"", namespace="strew")
     filler = full.path("/var/lib/filler")
     disk = shutil.disk_usage(filler.parent)
-    content = random.Random(1).randbytes(disk.total * 8 // 100)
+    content = b"".join(random.Random(seed).randbytes(disk.total // 100) for seed in range(8))
     try:
         with filler.open("wb") as file:
             os.posix_fallocate(file.fileno(), 0, disk.free - disk.total * 21 // 100)
@@ -202,3 +218,144 @@ def test_a_push_does_not_make_the_kubelet_evict_pods(cluster: Cluster, release: 
     eventually(lambda: installed(full, "large") and installed(other, "large"), "the file")
     assert all_have(cluster, "large", content)
     assert not cluster.get("events", "-A", "--field-selector=reason=Evicted")["items"]
+
+
+def test_eight_pods_share_one_copy_and_need_no_tracker(
+    cluster: Cluster, release: Release, tmp_path: Path
+) -> None:
+    other, machine = cluster.machines
+    release.install(VOLUMES)
+    (weights := tmp_path / "model/weights").parent.mkdir()
+    weights.touch(0o600)
+    with weights.open("wb") as file:
+        file.writelines(random.Random(seed).randbytes(10**6) for seed in range(1000))
+    for number in range(20_000):
+        make_file(tmp_path / f"small/{number // 500}/{number}", 100, number).chmod(0o600)
+    for name in ("model", "small"):
+        release.push_from_outside(tmp_path / name, f"{name}:1")
+
+    def used_bytes() -> int:
+        machine.run("sync", "--file-system", "/var/lib")
+        return shutil.disk_usage(machine.path("/var/lib")).used
+
+    before_bytes, eight = used_bytes(), [f"server-{number}" for number in range(8)]
+    for pod in eight:
+        start_pod(cluster, pod, machine, "model:1")
+    await_pods(cluster, *eight)
+    copies = (used_bytes() - before_bytes) / weights.stat().st_size
+    assert release.pod_has(eight[-1], "/model/weights", weights.read_bytes())
+    start_pod(cluster, "both", machine, "model:1", "small:1")
+    assert release.pod_has("both", "/small/39/19999", (tmp_path / "small/39/19999").read_bytes())
+    delete_pods(cluster, "both", *eight)
+    assert not os.listdir(machine.path("/var/lib/strew/data/volumes"))
+
+    release.kubectl("scale", "statefulset/strew-serve", "--replicas=0")
+    eventually(lambda: SERVE not in release.pods(), "the end of the tracker")
+    took_s = {}
+    for name in ("model", "small"):
+        before_s = mounting_s(cluster, machine)
+        start_pod(cluster, name, machine, f"{name}:1")
+        await_pods(cluster, name)
+        took_s[name] = mounting_s(cluster, machine) - before_s
+    print(f"copies: {copies:.4f}; seconds to mount: {took_s}")
+    assert copies <= 1.01
+    assert 0 < took_s["model"] <= 2 and 0 < took_s["small"] <= 5
+    for folder in ("held", "manifests"):
+        assert not list(files_below(other.path(f"/var/lib/strew/data/{folder}")))
+
+
+def test_a_pod_shows_why_it_waits_and_keeps_its_files(cluster: Cluster, release: Release) -> None:
+    machine = cluster.machines[1]
+    release.install(VOLUMES | {"node": {"settings": {"rate-down": "200k"}}})
+    start_pod(cluster, "denied", machine, "secret:1")
+    start_pod(cluster, "server", machine, "model:v7")
+    await_event(cluster, "denied", "this namespace may not read secret:1")
+    await_event(cluster, "server", "model:v7 is not published")
+    release.push("model:v7", V7)
+    await_event(cluster, "server", "iB of 4.77 MiB")
+    assert release.pod_has("server", "/model/model", V7)
+
+    release.push("model:v7", V8)
+    release.strew("rm", "model:v7")
+    release.push("model:v8", V8)
+    filler = machine.path("/var/lib/filler")
+    disk = shutil.disk_usage(filler.parent)
+    try:
+        with filler.open("wb") as file:
+            os.posix_fallocate(file.fileno(), 0, disk.free - disk.total * 19 // 100)
+        start_pod(cluster, "next", machine, "model:v8")
+        await_event(cluster, "next", "model:v8 is paused: not enough space")
+        release.upgrade({"node": {"settings": {"rate-down": "1G"}}})
+    finally:
+        filler.unlink()
+    assert release.pod_has("next", "/model/model", V8)
+    assert release.pod_has("server", "/model/model", V7)
+    restart_sandbox(cluster, machine, "server")
+    assert release.pod_has("server", "/model/model", V7)
+
+
+def test_a_node_with_another_key_is_not_ready(cluster: Cluster, release: Release) -> None:
+    release.install()
+    release.kubectl(
+        "patch", "secret", "strew", f'--patch={{"stringData": {{"fleet.key": "{"ab" * 32}"}}}}'
+    )
+    release.kubectl("delete", "pods", "--field-selector=spec.nodeName=m2", TIMEOUT)
+    events = ("get", "events", "--field-selector=reason=Unhealthy")
+    eventually(lambda: "statuscode: 503" in release.kubectl(*events), "a failed probe")
+    assert release.kubectl("get", "daemonset", "-o=jsonpath={..status.numberReady}") == "1"
+
+
+def test_a_second_tracker_is_added_and_stands_in(cluster: Cluster, release: Release) -> None:
+    release.install(VOLUMES)
+    release.push("model:v7", V7)
+    token = release.strew("token", "new", "--role=read", "--scope=model:*")
+    release.kubectl("create", "secret", "generic", "db", f"--from-literal=url={cluster.database()}")
+    database = {"database": {"existingSecret": "db"}}
+    with pytest.raises(AssertionError, match="existingSecret first"):
+        release.upgrade({"serve": database | {"replicas": 2}})
+    release.upgrade({"serve": database})
+    release.upgrade({"serve": {"replicas": 2}})
+    second = ("exec", "-i", "strew-serve-1", "--", "strew")
+    assert token[:16] in release.kubectl(*second, "token", "ls")
+    held = cluster.machines[1].path("/run/volume/strew/held")
+    eventually(lambda: list(held.glob("*/model")), "the second tracker's copy")
+
+    cluster.kubectl("cordon", "m1")
+    try:
+        release.kubectl("delete", "pod", SERVE, TIMEOUT)
+        release.kubectl(*second, "push", "-", "model:v8", f"--size={len(V8)}", given=V8)
+        for tag, content in (("v7", V7), ("v8", V8)):
+            start_pod(cluster, tag, cluster.machines[0], f"model:{tag}")
+            assert release.pod_has(tag, "/model/model", content)
+    finally:
+        cluster.kubectl("uncordon", "m1")
+
+
+@pytest.mark.parametrize("is_new", [True, False], ids=["new", "running"])
+def test_one_value_locks_the_fleet(
+    cluster: Cluster, release: Release, tmp_path: Path, is_new: bool
+) -> None:
+    machine = cluster.machines[1]
+    release.install(VOLUMES | {"locked": is_new})
+    release.push("model:v7", V7)
+    if not is_new:
+        release.upgrade({"locked": True})
+    file = make_file(tmp_path / "model", 3_000_000)
+    with pytest.raises(AssertionError, match="locked"):
+        release.push_from_outside(file, "model:v8")
+    token = release.strew("token", "new", "--role=publish").strip()
+    release.push_from_outside(file, "model:v8", f"--token={token}")
+    release.give_token("model:*")
+    release.start_example("copying", machine, "model:v7")
+    assert release.pod_has("copying", "/models/model", V7)
+
+    # A new machine joins. Then all nodes restart, and need no tracker for that.
+    shutil.rmtree(machine.path("/var/lib/strew/data"))
+    release.kubectl("delete", "pods", "--field-selector=spec.nodeName=m2", TIMEOUT)
+    release.wait_until_ready()
+    start_pod(cluster, "first", machine, "model:v8")
+    assert release.pod_has("first", "/model/model", file.read_bytes())
+    release.kubectl("scale", "statefulset/strew-serve", "--replicas=0")
+    release.kubectl("delete", "pods", "--all", TIMEOUT)
+    start_pod(cluster, "second", machine, "model:v8")
+    assert release.pod_has("second", "/model/model", file.read_bytes())

@@ -1,5 +1,6 @@
 """Builds the root folder of strew's image by the steps of its Dockerfile."""
 
+import re
 import subprocess
 import sys
 import tomllib
@@ -7,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from packages.tree import EXTRAS
 from tests.deploy import debian, dockerfile
 
 WHEELS = "/var/tmp/wheels"
@@ -18,7 +18,8 @@ def _download_wheels(context: Path, folder: Path) -> None:
     project = tomllib.loads((context / "pyproject.toml").read_text())
     needed = [*project["project"]["dependencies"], *project["build-system"]["requires"]]
     needed += ["mypy", "setuptools"]  # what hatch_build.py adds
-    for extra in EXTRAS.split(","):
+    (extras,) = re.findall(r"'\.\[(.*)\]'", (context / "Dockerfile").read_text())
+    for extra in extras.split(","):
         needed += project["project"]["optional-dependencies"][extra]
     constraints = context / "constraints.txt"
     fitting = ("--only-binary", ":all:", "--python-version", "3.11", "-c", constraints)
@@ -38,4 +39,5 @@ def build_image(context: Path, folder: Path, cache: pytest.Cache) -> dockerfile.
         return root
 
     offline = {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": WHEELS, "DEBIAN_FRONTEND": "noninteractive"}
-    return dockerfile.build(context / "Dockerfile", stage, offline)
+    unoptimized = {"CFLAGS": "-O0"}  # gcc then takes a third of the time
+    return dockerfile.build(context / "Dockerfile", stage, offline | unoptimized)

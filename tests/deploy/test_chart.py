@@ -24,6 +24,7 @@ from typing import Any, Self
 import pytest
 import yaml
 
+from strew.security.certificates.identity import NODE_HOST
 from strew.settings.config import load
 from strew.settings.keys import KEYS
 from strew.settings.settings import Settings
@@ -46,6 +47,7 @@ REGION, ZONE = "topology.kubernetes.io/region", "topology.kubernetes.io/zone"
 RACK = "example.com/rack"
 
 EXTRAS: dict[str, Any] = {
+    "podLabels": {"team": "files"},
     "podAnnotations": {"example.com/team": "files"},
     "extraVolumes": [{"name": "hooks", "configMap": {"name": "hooks"}}],
     "extraVolumeMounts": [{"name": "hooks", "mountPath": "/hooks"}],
@@ -53,6 +55,11 @@ EXTRAS: dict[str, Any] = {
 
 EVERYTHING: dict[str, Any] = {
     "fleetKey": {"value": "ab" * 32},
+    "image": {"tag": "7", "digest": "sha256:" + "0" * 64},
+    "locked": True,
+    "commonLabels": {"owner": "platform"},
+    "serviceAccount": {"annotations": {"eks.amazonaws.com/role-arn": "arn"}},
+    "volumes": {"enabled": True, "namespaces": {"shop": ["model:*"], "*": ["public"]}},
     "sources": {"existingSecret": "tokens"},
     "ipFamily": "IPv6",
     "clusterDomain": "example.internal",
@@ -60,6 +67,8 @@ EVERYTHING: dict[str, Any] = {
     "zones": {"labelsBelow": [RACK]},
     "imagePullSecrets": [{"name": "registry"}],
     "serve": {
+        "replicas": 3,
+        "database": {"existingSecret": "database"},
         "settings": {"keep": 5, "store-limit": "20G"},
         "storage": {"storageClassName": "fast"},
         "resources": {"requests": {"cpu": 1, "memory": "256Mi"}},
@@ -140,7 +149,19 @@ def test_the_chart_passes_helms_own_check() -> None:
         {"ipFamily": "6"},
         {"zones": {"labelsBelow": ["a", "b", "c", "d"]}},
         {"zones": {"labelsAbove": ["a b"]}},
-        {"node": {"follow": []}},
+        {"node": {"follow": ["a b"]}},
+        {"node": {"settings": {"rate-upp": "1M"}}},
+        {"node": {"settings": {"store-limit": "lots"}}},
+        {"volumes": {"namespaces": {"shop": ["hf://org/model"]}}},
+        {"node": {"resources": {"limit": {"memory": "1Gi"}}}},
+        {"node": {"resources": {"limits": {"memory": "1GB"}}}},
+        {"node": {"tolerations": [{"operator": "exists"}]}},
+        {"node": {"affinity": {"nodeAfinity": {}}}},
+        {"node": {"podLabels": {"app.kubernetes.io/name": "other"}}},
+        {"image": {"digest": "0" * 64}},
+        {"serve": {"replicas": 2}},
+        {"volumes": {"namespaces": {"shop": "model:*"}}},
+        {"volumes": {"namespaces": {"Shop": ["model:*"]}}},
         {"node": {"settings": {"join": ["10.0.0.1"]}}},
         {"node": {"seLinuxOptions": {"kind": "spc_t"}}},
         {"networkPolicy": {"enabled": True}},
@@ -160,17 +181,25 @@ def test_settings_and_variables_are_those_of_strew() -> None:
     assert set(re.findall(r"\bSTREW_[A-Z_]+", text)) <= known
 
 
-def test_the_key_is_the_given_one_or_a_secret_of_the_users_or_new() -> None:
-    def key(**values: str) -> str:
-        secret = rendered({"fleetKey": values})["Secret", "strew"]
-        assert secret["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
-        return base64.b64decode(secret["data"]["fleet.key"]).decode()
+def test_the_schema_has_the_settings_of_strew() -> None:
+    """After a new setting, add its key to `definitions` in values.schema.json."""
+    schema = json.loads((CHART / "values.schema.json").read_text())
+    of_chart = {"listen", "data", "into", "fleet-key", "zone", "join", "follow", "profile"}
+    keys = {
+        key for it in KEYS.values() if it.key not in of_chart for key in (it.key, *it.earlier_keys)
+    }
+    assert set(schema["definitions"]["settings"]["propertyNames"]["enum"]) == keys
 
-    assert key(value="ab" * 32) == "ab" * 32
-    made = {key(), key()}
-    assert len(made) == 2 and all(re.fullmatch("[0-9a-f]{64}", text) for text in made)
+
+def test_the_key_is_the_given_one_or_a_secret_of_the_users_or_made_in_the_cluster() -> None:
+    secret = rendered({"fleetKey": {"value": "ab" * 32}})["Secret", "strew"]
+    assert secret["metadata"]["annotations"]["helm.sh/resource-policy"] == "keep"
+    assert base64.b64decode(secret["data"]["fleet.key"]).decode() == "ab" * 32
+    plain = rendered()
+    assert plain == rendered() and ("Job", "strew-key") in plain
+    assert ("Secret", "strew") not in plain
     theirs = rendered({"fleetKey": {"existingSecret": "theirs"}})
-    assert not [kind for kind, _ in theirs if kind == "Secret"]
+    assert not [kind for kind, _ in theirs if kind in ("Secret", "Job")]
     for workload in (theirs["DaemonSet", "strew-node"], theirs["StatefulSet", "strew-serve"]):
         assert '"secret": {"name": "theirs"' in json.dumps(workload)
 
@@ -233,7 +262,7 @@ def test_more_stays_free_than_the_kubelet_needs_unless_the_user_says_so() -> Non
 
 
 def test_all_containers_have_requests_and_nodes_are_critical() -> None:
-    serve, node = pods({"mirror": {"enabled": True}})
+    serve, node = pods({"mirror": {"enabled": True}, "volumes": {"enabled": True}})
     for pod in (serve, node):
         for container in (*pod["initContainers"], *pod["containers"]):
             assert set(container["resources"]["requests"]) == {"cpu", "memory"}
@@ -256,6 +285,66 @@ def test_pods_get_the_given_annotations_volumes_and_family() -> None:
         assert EXTRAS["extraVolumeMounts"][0] in container["volumeMounts"]
         assert re.search(r'"STREW_LISTEN", "value": "\[::\]:730', json.dumps(container))
     assert rendered(EVERYTHING)["Service", "strew-serve"]["spec"]["ipFamilies"] == ["IPv6"]
+
+
+def test_a_tag_that_all_builds_have_is_pulled_at_each_start() -> None:
+    def images(**image: str) -> set[tuple[str, str]]:
+        text = json.dumps(list(rendered({"image": image, "volumes": {"enabled": True}}).values()))
+        return set(re.findall(r'"image": "(.*?)", "imagePullPolicy": "(.*?)"', text))
+
+    version, digest = VERSION.replace(".dev", "-dev"), "sha256:" + "0" * 64
+    policy = "Always" if version.endswith("-dev") else "IfNotPresent"
+    assert images() == {(f"strew:{version}", policy)}
+    assert images(tag="7") == {("strew:7", "IfNotPresent")}
+    assert images(tag="7", digest=digest) == {(f"strew:7@{digest}", "IfNotPresent")}
+
+
+def test_labels_reach_all_objects_but_no_selector() -> None:
+    manifests = rendered(EVERYTHING)
+    for manifest in manifests.values():
+        assert manifest["metadata"]["labels"]["owner"] == "platform"
+        assert "platform" not in json.dumps(manifest.get("spec", {}).get("selector"))
+    for template in templates(EVERYTHING):
+        assert {"owner": "platform", "team": "files"}.items() < template["metadata"][
+            "labels"
+        ].items()
+    account = manifests["ServiceAccount", "strew"]["metadata"]
+    assert account["annotations"] == EVERYTHING["serviceAccount"]["annotations"]
+
+
+def test_nodes_keep_to_real_machines_with_linux_whatever_the_affinity() -> None:
+    required = "requiredDuringSchedulingIgnoredDuringExecution"
+    terms = [{"matchExpressions": [{"key": key, "operator": "Exists"}]} for key in ("gpu", "tpu")]
+    given = {"affinity": {"nodeAffinity": {required: {"nodeSelectorTerms": terms}}}}
+    for values, own in (({}, [[]]), (given, [["gpu"], ["tpu"]])):
+        _, node = pods({"node": values | {"nodeSelector": {"disk": "large"}}})
+        assert node["nodeSelector"] == {"disk": "large", "kubernetes.io/os": "linux"}
+        found = node["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"]
+        keys = [[rule["key"] for rule in term["matchExpressions"]] for term in found]
+        assert keys == [[*first, "eks.amazonaws.com/compute-type", "type"] for first in own]
+
+
+def test_nodes_with_volumes_follow_only_what_is_given(tmp_path: Path) -> None:
+    def follow(is_enabled: bool, **node: list[str]) -> tuple[str, ...]:
+        return settings_of({"volumes": {"enabled": is_enabled}, "node": node}, tmp_path)[1].follow
+
+    assert (follow(False), follow(False, follow=[])) == (("*:*",), ())
+    assert (follow(True), follow(True, follow=["a:*"])) == ((), ("a:*",))
+
+
+def test_nodes_join_each_tracker_by_a_name_that_it_accepts(tmp_path: Path) -> None:
+    serve, node = settings_of({"serve": EVERYTHING["serve"] | {"replicas": 8}}, tmp_path)
+    hosts = [f"strew-serve-{number}.strew-serve.files.svc" for number in range(8)]
+    assert [address.host for address in node.join] == hosts
+    assert set(hosts) < set(serve.allow_host)
+
+
+def test_only_the_trackers_of_a_locked_fleet_may_write_its_join_token() -> None:
+    serve, node = pods({"locked": True})
+    (subject,) = rendered({"locked": True})["RoleBinding", "strew-join"]["subjects"]
+    assert subject["name"] == serve["serviceAccountName"] != node["serviceAccountName"]
+    (endpoint,) = rendered(EVERYTHING)["ServiceMonitor", "strew"]["spec"]["endpoints"]
+    assert (endpoint["scheme"], endpoint["tlsConfig"]["serverName"]) == ("https", NODE_HOST)
 
 
 def test_serve_has_no_volume_that_stops_a_drain() -> None:
@@ -519,6 +608,48 @@ def test_the_example_is_valid_and_has_no_fleet_key(example: Path) -> None:
     assert "STREW_TOKEN" in json.dumps(pod) and "fleet" not in json.dumps(pod).lower()
     both = helm("template", "strew", example, values={"access": {"keySecret": "strew"}})
     assert "either tokenSecret or keySecret" in both.stderr
+
+
+def test_the_deployment_of_the_guide_is_valid() -> None:
+    deployment = yaml.safe_load((DEPLOY / "kubernetes/server.yaml").read_text())
+    validating.validate(deployment, KUBERNETES[0], strict=True)
+
+
+@pytest.mark.long
+def test_init_containers_give_a_pod_several_models_that_all_can_read(
+    example: Path, tmp_path: Path
+) -> None:
+    volume = tmp_path / "volume"
+    with Members(tmp_path) as fleet:
+        serve = fleet.tracker("serve")
+
+        def fetch(reference: str, **access: str) -> subprocess.CompletedProcess[str]:
+            given = {"tokenSecret": None, "keySecret": "key", "port": serve.port, **access}
+            pod = rendered({"reference": reference, "access": given}, example)["Pod", "strew"]
+            (container,) = pod["spec"]["initContainers"]
+            assert container["name"] == access.get("name", "strew-fetch")
+            env = {
+                it["name"]: it.get("value", "").replace("/fetched", str(volume))
+                for it in container["env"]
+            }
+            path = f"{Path(sys.executable).parent}:{fleet.env['PATH']}"
+            env |= {"MACHINE": serve.host, "POD": "1", "STREW_KEEP_FREE": "0", "PATH": path}
+            env = fleet.env | env | {"STREW_FLEET_KEY": fleet.key.text}
+            return subprocess.run(container["command"], env=env, capture_output=True, text=True)
+
+        for seed, name in enumerate(("base", "adapter", "other")):
+            make_file(tmp_path / name / "model/weights", 1000, seed).chmod(0o600)
+            fleet.publish(tmp_path / name / "model", f"{name}:1", serve)
+        make_file(volume / "secret", 1).chmod(0o600)
+        assert fetch("base:1").returncode == 0
+        assert fetch("adapter:1", name="second", folder="adapter").returncode == 0
+        for name, path in (("base", "model/weights"), ("adapter", "adapter/model/weights")):
+            assert (volume / path).read_bytes() == (tmp_path / name / "model/weights").read_bytes()
+            assert (volume / path).stat().st_mode & 0o777 == 0o644
+        assert (volume / "secret").stat().st_mode & 0o777 == 0o600
+        for _ in range(2):  # the kubelet starts it again
+            clash = fetch("other:1", name="third")
+            assert clash.returncode == 2 and "give each a folder" in clash.stdout
 
 
 def test_serve_starts_on_a_volume_that_was_opened_to_the_group(tmp_path: Path) -> None:

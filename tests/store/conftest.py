@@ -35,3 +35,9 @@ def into(tmp_path: Path) -> Path:
 @pytest.fixture
 def manifest(origin: MemoryStore, tmp_path: Path) -> Manifest:
     return origin.ingest(write_file(tmp_path / "file"))
+
+
+@pytest.fixture(autouse=True)
+def fresh_listings(monkeypatch: pytest.MonkeyPatch) -> None:
+    """On a busy machine a small folder seems large, and its listing would be used again."""
+    monkeypatch.setattr("strew.store.target.leftovers._LOOKED_QUICKLY_S", float("inf"))

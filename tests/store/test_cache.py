@@ -132,6 +132,17 @@ def test_what_a_power_loss_left_is_never_read(
     assert sorted(os.listdir(path.parent)) == sorted(["a user's", path.name])
 
 
+def test_a_range_that_begins_inside_a_damaged_chunk_is_not_read(
+    store: DiskStore, origin: MemoryStore, manifest: Manifest
+) -> None:
+    path = download(store, origin, manifest)
+    status = path.stat()
+    overwrite(path, 1000, bytes(100))
+    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+    with pytest.raises(NotFoundError):
+        store.read_range(manifest.id, 1000, 10)
+
+
 @pytest.mark.parametrize("how", ["pin", "pin while partial", "begin", "install", "take"])
 def test_it_leaves_the_cache_when_it_is_needed_for_more(
     origin: MemoryStore, manifest: Manifest, tmp_path: Path, into: Path, how: str

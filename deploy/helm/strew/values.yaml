@@ -3,15 +3,26 @@
 image:
   # Built with the Dockerfile of the repository, and pushed to a registry of yours.
   repository: strew
-  tag: "" # the chart's appVersion
+  # Give each build a tag of its own. Empty: the chart's appVersion. Between releases all builds have
+  # the same one, so pods then pull it at each start.
+  tag: ""
+  digest: "" # sha256:...; it counts instead of the tag
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
+commonLabels: {} # of all objects and pods
+
+serviceAccount:
+  annotations: {} # for example eks.amazonaws.com/role-arn, to read from S3
+
 fleetKey:
-  # One of the two, or none: then the first installation makes a key, and upgrades keep it. Tools that
-  # only render the chart (Argo CD, helm template) need existingSecret, or they make a new one each time.
+  # One of the two, or none: then a job makes a key in the cluster, unless the release has one already.
   value: "" # 64 hex digits
   existingSecret: "" # a Secret with the key `fleet.key`; after you change it, restart the pods
+
+# Each machine gets a certificate of its own, and can neither publish nor pass as another. Commands
+# outside the tracker's pod, and Prometheus, then need tokens. This cannot be undone.
+locked: false
 
 # IPv4 or IPv6. Empty: the first family of the cluster.
 ipFamily: ""
@@ -36,6 +47,10 @@ zones:
 
 serve:
   port: 7300
+  # Several trackers need a database. Each has a volume of its own, with all that is published.
+  replicas: 1
+  database:
+    existingSecret: "" # a Secret with the key `url`: postgresql://USER:PASSWORD@HOST/DATABASE
   # Settings of `strew config explain`, for example {keep: 5}. The chart sets {keep-free: 20%}, because
   # the volume may be a folder of a machine's disk. On a disk of its own, less is enough.
   settings: {}
@@ -47,14 +62,16 @@ serve:
   tolerations: []
   affinity: {}
   priorityClassName: ""
+  podLabels: {}
   podAnnotations: {}
   extraVolumes: []
   extraVolumeMounts: []
 
 node:
   port: 7301
-  # What all machines fetch, as soon as it is published. The default is everything.
-  follow: ["*"]
+  # What all machines fetch, as soon as it is published. [] is nothing.
+  # The default is everything; with volumes.enabled it is nothing.
+  follow: null
   # The chart sets {keep-free: 20%}: with less than 15 % of its disk free, the kubelet evicts pods.
   settings: {}
   # On each machine. Pods mount <path>/files to read what was published.
@@ -62,15 +79,27 @@ node:
   # Where SELinux is enforced (OpenShift, RHEL), a pod may write to that path only with {type: spc_t}.
   seLinuxOptions: {}
   resources: {} # empty: requests of 50m and 128Mi
+  # The chart adds to these two: only Linux, and no virtual node such as those of Fargate.
   nodeSelector: {}
+  affinity: {}
   tolerations:
     - operator: Exists
   # A machine that is short of disk space admits only critical pods, and only the node deletes its files.
   priorityClassName: system-node-critical
   maxUnavailable: 10%
+  podLabels: {}
   podAnnotations: {}
   extraVolumes: []
   extraVolumeMounts: []
+
+volumes:
+  # Pods mount versions as inline CSI volumes. This adds a privileged container to each node's pod.
+  enabled: false
+  # The names that the pods of each namespace may mount, for example {shop: ["llm:*"]}.
+  # The namespace "*" stands for all.
+  namespaces: {}
+  kubeletDir: /var/lib/kubelet # k0s: /var/lib/k0s/kubelet
+  resources: {} # of that container; empty: requests of 10m and 64Mi
 
 mirror:
   # All machines pull images through their node, and from the registry if it is away or refuses.

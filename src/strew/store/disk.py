@@ -59,6 +59,7 @@ from strew.store.system.room import KeepFree, Room
 from strew.store.target import hidden, parts, repair, shape, swap, user_files
 from strew.store.target.changes import Changes
 from strew.store.target.hard_links import FileLinker
+from strew.store.target.link_tree import link_verified
 from strew.store.target.mark import Mark
 from strew.store.values import ChunkWriter, Kind, ProgressCallback, StoredArtifact
 
@@ -250,12 +251,15 @@ class DiskStore:
             raise UsageError(f"{artifact} is not a provisional artifact")
         return copy
 
-    def read_range(self, artifact: ArtifactId, offset_bytes: int, length_bytes: int) -> bytes:
+    def read_range(
+        self, artifact: ArtifactId, offset_bytes: int, length_bytes: int, continues: bool = False
+    ) -> bytes:
         """A range of the content, up to the first chunk that is not here; empty if it starts there.
-        A provisional artifact is read from the final one once that has taken it over.
+        A provisional artifact is read from the final one once that has taken it over. A caller that
+        `continues` has just read the bytes before the range, whose chunk is not hashed again.
 
         Raises NotFoundError if a chunk is damaged and is not being downloaded again."""
-        return self._ranges.read(artifact, offset_bytes, length_bytes)
+        return self._ranges.read(artifact, offset_bytes, length_bytes, continues)
 
     def confirm(self, provisional: ArtifactId) -> None:
         """Check that all that could be read from a provisional artifact is in its final one.
@@ -574,6 +578,15 @@ class DiskStore:
         """The status of a regular file at the artifact's path, if all of it was verified there, and
         nobody has written to it since."""
         return self._catalogue.places(artifact)[0].intact_file(entry_index)
+
+    def link(self, artifact: ArtifactId, folder: Path) -> bool:
+        """Make hard links to an artifact's file, or to the files of its folder, in an empty folder
+        on the same mount. Returns False, and may leave some links, unless all of it is here and
+        intact. A cached artifact does not count, because it is not flushed. Raises DiskError if a
+        link cannot be made."""
+        with self._changing(artifact, "link"):
+            copy = self._catalogue.known(artifact)
+            return copy is not None and not copy.is_cached and link_verified(copy, str(folder))
 
     def hide(self, artifact: ArtifactId) -> bool:
         """Take an installed version from its target with one rename. It is among `replaced` then.

@@ -34,18 +34,20 @@ class Ranges:
             else:
                 self._converted[provisional] = converted
 
-    def read(self, artifact: ArtifactId, offset_bytes: int, length_bytes: int) -> bytes:
+    def read(
+        self, artifact: ArtifactId, offset_bytes: int, length_bytes: int, continues: bool
+    ) -> bytes:
         """A range of the content, up to the first missing chunk; see `DiskStore.read_range`."""
         converted = self._converted.get(artifact)
         if converted is None:
             try:
-                data = self._read(artifact, offset_bytes, length_bytes)
+                data = self._read(artifact, offset_bytes, length_bytes, continues)
                 if (converted := self._converted.get(artifact)) is None:
                     return data  # otherwise the download may have written to it meanwhile
             except NotFoundError:
                 if (converted := self._converted.get(artifact)) is None:
                     raise
-        return self._read(converted.final, offset_bytes, length_bytes)
+        return self._read(converted.final, offset_bytes, length_bytes, continues)
 
     def confirm(self, provisional: ArtifactId) -> None:
         """Check that what was read from a provisional artifact is in its final one; see
@@ -61,11 +63,13 @@ class Ranges:
                 raise InputChangedError(f"{name!r} changed while it was read", hint="try again")
         self.redirect(provisional, Converted(converted.final, []))
 
-    def _read(self, artifact: ArtifactId, offset_bytes: int, length_bytes: int) -> bytes:
+    def _read(
+        self, artifact: ArtifactId, offset_bytes: int, length_bytes: int, continues: bool = False
+    ) -> bytes:
         places = self._catalogue.places(artifact)
         manifest, end_bytes = places[0].manifest, offset_bytes + length_bytes
         # No peer reports a bad disk here, and a container runtime that got wrong bytes from its
-        # mirror fails each time. So a chunk is hashed whenever its beginning is read.
+        # mirror fails each time. So each reader hashes a chunk when it first reads from it.
         is_checked = places[-1].is_cached and places[-1].state is CopyState.COMPLETE
         pieces: list[bytes] = []
         for index in manifest.chunks_of(offset_bytes, length_bytes):
@@ -76,7 +80,7 @@ class Ranges:
             start_bytes = manifest.offset(index)
             low = max(offset_bytes - start_bytes, 0)
             high = min(end_bytes - start_bytes, manifest.lengths[index])
-            if is_checked and not low and not places[-1].recheck(index):
+            if is_checked and not (low and continues) and not places[-1].recheck(index):
                 raise lost_chunk(artifact, index)
             with (
                 self._catalogue.read(artifact, index, LocalCopy.data_reader) as reader,

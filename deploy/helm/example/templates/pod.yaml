@@ -6,7 +6,7 @@ spec:
   nodeSelector: {{ toJson .Values.nodeSelector }}
   initContainers:
     {{- include "strew.fetch" (merge (dict
-        "image" (printf "%s:%s" .Values.strewRepository .Chart.AppVersion)
+        "image" (printf "%s:%s" .Values.strewRepository (.Values.strewTag | default .Chart.AppVersion))
         "reference" .Values.reference
         "volume" "models") .Values.access) | nindent 4 }}
   containers:

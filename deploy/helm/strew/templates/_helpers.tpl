@@ -2,13 +2,40 @@
 {{- if contains "strew" .Release.Name }}{{ .Release.Name }}{{ else }}{{ .Release.Name }}-strew{{ end }}
 {{- end }}
 
-{{- define "strew.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- /* Between releases all builds have one appVersion, so a machine may have another build under that tag. */ -}}
+{{- define "strew.hasSharedTag" -}}
+{{ if and (not .Values.image.tag) (not .Values.image.digest) (hasSuffix "-dev" .Chart.AppVersion) }}true{{ end }}
+{{- end }}
+
+{{- define "strew.imageFields" -}}
+{{- with .Values.image -}}
+image: {{ .repository }}:{{ .tag | default $.Chart.AppVersion }}{{ with .digest }}@{{ . }}{{ end }}
+imagePullPolicy: {{ and (ne .pullPolicy "Never") (not (empty (include "strew.hasSharedTag" $))) | ternary "Always" .pullPolicy }}
+{{- end }}
+{{- end }}
+
+{{- define "strew.selector" -}}
+app.kubernetes.io/name: strew
+app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
 {{- define "strew.labels" -}}
-app.kubernetes.io/name: strew
-app.kubernetes.io/instance: {{ .Release.Name }}
+{{ include "strew.selector" . }}
+{{- with .Values.commonLabels }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{- /* The metadata of what exists only before an installation or an upgrade: (list ROOT NAME WEIGHT). */ -}}
+{{- define "strew.hook" -}}
+metadata:
+  name: {{ index . 1 }}
+  labels:
+    {{- include "strew.labels" (first .) | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: {{ last . | quote }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end }}
 
 {{- define "strew.keySecret" -}}
@@ -21,6 +48,14 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 
 {{- define "strew.serveHost" -}}
 {{ include "strew.name" . }}-serve.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{- /* The name of each tracker, with blanks between them. */ -}}
+{{- define "strew.trackerHosts" -}}
+{{- $count := .Values.serve.replicas | default 1 | int }}
+{{- if eq $count 1 }}{{ include "strew.serveHost" . }}{{ else }}
+{{- range until $count }}{{ if . }} {{ end }}{{ include "strew.name" $ }}-serve-{{ . }}.{{ include "strew.serveHost" $ }}{{ end }}
+{{- end }}
 {{- end }}
 
 {{- /* A Service whose name resolves to the addresses of its pods. */ -}}
@@ -40,11 +75,38 @@ resources:
   {{- first . | default (dict "requests" (dict "cpu" (index . 1) "memory" (last .))) | toYaml | nindent 2 }}
 {{- end }}
 
-{{- /* The annotations of the pods of `role`. A pod restarts when something changes that it reads only at its start. */ -}}
-{{- define "strew.annotations" -}}
+{{- /* The labels and annotations of the pods of `role`. A pod restarts when something changes that it reads only at its start. */ -}}
+{{- define "strew.podMetadata" -}}
+{{- $labels := include "strew.selector" .root | fromYaml }}
+{{- $_ := set $labels "app.kubernetes.io/component" .role }}
+{{- $own := dict "kubectl.kubernetes.io/default-container" "strew" }}
+{{- if ne .role "key" }}
 {{- $read := list (include (printf "strew.%sSettings" .role) .root) .root.Values.fleetKey.value (.root.Values.caBundle | default "") }}
-{{- $own := dict "checksum/settings" (toJson $read | sha256sum) "kubectl.kubernetes.io/default-container" "strew" }}
-{{- merge $own (.values.podAnnotations | default dict) | toYaml }}
+{{- $_ := set $own "checksum/settings" (toJson $read | sha256sum) }}
+{{- end -}}
+labels:
+  {{- merge $labels (.values.podLabels | default dict) (.root.Values.commonLabels | default dict) | toYaml | nindent 2 }}
+annotations:
+  {{- merge $own (.values.podAnnotations | default dict) | toYaml | nindent 2 }}
+{{- end }}
+
+{{- /* A function in Python that calls the API of Kubernetes with the pod's service account. */ -}}
+{{- define "strew.kubernetesClient" -}}
+import json, os, ssl, urllib.error, urllib.request
+
+def kubernetes(method, path, body=None):
+    account = "/var/run/secrets/kubernetes.io/serviceaccount/"
+    host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
+    host = f"[{host}]" if ":" in host else host
+    headers = {
+        "Authorization": "Bearer " + open(account + "token").read(),
+        "Content-Type": "application/merge-patch+json" if method == "PATCH" else "application/json",
+    }
+    data = body and json.dumps(body).encode()
+    request = urllib.request.Request(f"https://{host}:{port}/api/v1/{path}", data, headers, method=method)
+    trusted = ssl.create_default_context(cafile=account + "ca.crt")
+    with urllib.request.urlopen(request, timeout=30, context=trusted) as answer:
+        return json.load(answer)
 {{- end }}
 
 {{- /* What the container of every process of strew has. */ -}}
@@ -78,24 +140,17 @@ The containers of a pod share /dev/shm; with an emptyDir, `kubectl drain` would 
 */ -}}
 {{- define "strew.zoneContainer" -}}
 - name: zone
-  image: {{ include "strew.image" . }}
-  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  {{- include "strew.imageFields" . | nindent 2 }}
   command:
     - python3
     - -c
     - |
-      import base64, hashlib, json, os, ssl, urllib.request
+      {{- include "strew.kubernetesClient" . | nindent 6 }}
+      import base64, hashlib
 
       ZONE_MAX, HASH_CHARS = 64, 8
 
-      account = "/var/run/secrets/kubernetes.io/serviceaccount/"
-      host, port = os.environ["KUBERNETES_SERVICE_HOST"], os.environ["KUBERNETES_SERVICE_PORT"]
-      host = f"[{host}]" if ":" in host else host
-      machine = urllib.request.Request(f"https://{host}:{port}/api/v1/nodes/{os.environ['MACHINE']}")
-      machine.add_header("Authorization", "Bearer " + open(account + "token").read())
-      trusted = ssl.create_default_context(cafile=account + "ca.crt")
-      with urllib.request.urlopen(machine, timeout=30, context=trusted) as answer:
-          labels = json.load(answer)["metadata"].get("labels", {})
+      labels = kubernetes("GET", f"nodes/{os.environ['MACHINE']}")["metadata"].get("labels", {})
 
       # A level that is too long ends in a hash. Its room does not depend on the values below it,
       # so that all machines of a region write that region alike.
@@ -121,9 +176,25 @@ The containers of a pod share /dev/shm; with an emptyDir, `kubectl drain` would 
     {{- include "strew.confined" . | nindent 4 }}
 {{- end }}
 
-{{- /* What the pods of both roles have in common: `root` is the chart's scope, `values` those of the role. */ -}}
+{{- /*
+The given affinity, and in each of its terms no virtual node: those of Fargate and of Virtual Kubelet
+have neither a disk nor a network of their own for strew.
+*/ -}}
+{{- define "strew.affinity" -}}
+{{- $real := list
+  (dict "key" "eks.amazonaws.com/compute-type" "operator" "NotIn" "values" (list "fargate"))
+  (dict "key" "type" "operator" "NotIn" "values" (list "virtual-kubelet")) }}
+{{- $affinity := deepCopy (. | default dict) }}
+{{- $terms := list }}
+{{- range (($affinity.nodeAffinity).requiredDuringSchedulingIgnoredDuringExecution).nodeSelectorTerms | default (list dict) }}
+{{- $terms = append $terms (set . "matchExpressions" (concat (.matchExpressions | default list) $real)) }}
+{{- end }}
+{{- $ofNodes := set ($affinity.nodeAffinity | default dict) "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" $terms) }}
+{{- set $affinity "nodeAffinity" $ofNodes | toYaml }}
+{{- end }}
+
+{{- /* What the pods of all roles have in common: `root` is the chart's scope, `values` those of the role. */ -}}
 {{- define "strew.pod" -}}
-serviceAccountName: {{ include "strew.name" .root }}
 terminationGracePeriodSeconds: 60
 enableServiceLinks: false # a service named strew would set variables such as STREW_PORT
 {{- with .values.priorityClassName }}
@@ -139,10 +210,10 @@ securityContext:
 imagePullSecrets:
   {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- with .values.nodeSelector }}
 nodeSelector:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
+  {{- merge (dict "kubernetes.io/os" "linux") (.values.nodeSelector | default dict) | toYaml | nindent 2 }}
+affinity:
+  {{- include "strew.affinity" .values.affinity | nindent 2 }}
 {{- with .values.tolerations }}
 tolerations:
   {{- toYaml . | nindent 2 }}
@@ -151,8 +222,7 @@ tolerations:
 
 {{- /* The container of `role`. What strew prints has the fleet key in it, and must not get into the logs. */ -}}
 {{- define "strew.process" -}}
-image: {{ include "strew.image" .root }}
-imagePullPolicy: {{ .root.Values.image.pullPolicy }}
+{{ include "strew.imageFields" .root }}
 command:
   - /bin/sh
   - -c
@@ -161,6 +231,13 @@ command:
     case $POD_ADDRESS in *:*) STREW_LISTEN="[::]:{{ .values.port }}" ;; esac
     {{- if .root.Values.caBundle }}
     cat /etc/ssl/certs/ca-certificates.crt /etc/strew/ca.pem > "$SSL_CERT_FILE" || exit
+    {{- end }}
+    {{- if (.values.database).existingSecret }}
+    if test -e "$STREW_DATA/tracker.sqlite" && ! test -e /data/state-copied; then
+      # 2: the database has versions already. serve refuses those of another fleet.
+      strew state copy "$STREW_DATA" "$STREW_STATE" || test $? = 2 || exit
+      touch /data/state-copied
+    fi
     {{- end }}
     exec strew "$@" > /dev/null
   - strew
@@ -173,10 +250,16 @@ env:
   - {name: STREW_DATA, value: {{ .data }}}
   {{- if eq .role "node" }}
   - {name: STREW_INTO, value: /machine/files}
+  {{- if .root.Values.locked }}
+  - {name: STREW_JOIN_TOKEN, value: /etc/strew/join.token}
+  {{- end }}
   {{- else }}
   # These two are also for commands in this pod. `strew push -` keeps its input in TMPDIR.
   - {name: TMPDIR, value: /data}
   - {name: STREW_AT, value: "127.0.0.1:{{ .values.port }}"}
+  {{- end }}
+  {{- with (.values.database).existingSecret }}
+  - {name: STREW_STATE, valueFrom: {secretKeyRef: {name: {{ quote . }}, key: url}}}
   {{- end }}
   {{- if .root.Values.caBundle }}
   - {name: SSL_CERT_FILE, value: /dev/shm/ca.pem}
@@ -214,6 +297,12 @@ securityContext:
           name: {{ include "strew.keySecret" .root }}
           items:
             - {key: fleet.key, path: fleet.key}
+      {{- if and .root.Values.locked (eq .role "node") }}
+      - secret:
+          name: {{ include "strew.joinSecret" .root }}
+          items:
+            - {key: token, path: join.token}
+      {{- end }}
       {{- with include "strew.loginSecret" .root }}
       - secret:
           name: {{ quote . }}

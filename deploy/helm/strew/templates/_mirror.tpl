@@ -17,8 +17,7 @@ It is root to own the files, but has no capability, no key and no socket of the 
 {{- define "strew.runtimeContainer" -}}
 {{- $folder := include "strew.runtimeFolder" . -}}
 - name: runtime
-  image: {{ include "strew.image" . }}
-  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  {{- include "strew.imageFields" . | nindent 2 }}
   command: [strew, mirror, install, {{ include "strew.runtime" . }}]
   args:
     - --watch

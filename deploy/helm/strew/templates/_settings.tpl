@@ -31,15 +31,24 @@
 {{- $service := printf "%s-serve" (include "strew.name" .) }}
 {{- $host := include "strew.serveHost" . }}
 {{- $full := printf "%s.%s" $host (.Values.clusterDomain | default "cluster.local") }}
-{{- include "strew.extend" (list $settings "allow-host" (list $service (printf "%s.%s" $service .Release.Namespace) $host $full)) -}}
+{{- include "strew.extend" (list $settings "allow-host" (list $service (printf "%s.%s" $service .Release.Namespace) $host $full)) }}
+{{- include "strew.extend" (list $settings "allow-host" (without (include "strew.trackerHosts" . | splitList " ") $host)) -}}
 [serve]
 {{- include "strew.section" (list . $settings) }}
 {{- end }}
 
 {{- define "strew.nodeSettings" -}}
 {{- $settings := deepCopy (.Values.node.settings | default dict) }}
-{{- $_ := set $settings "join" (list (printf "%s:%v" (include "strew.serveHost" .) .Values.serve.port)) }}
-{{- $_ := set $settings "follow" .Values.node.follow }}
+{{- $join := list }}
+{{- range include "strew.trackerHosts" . | splitList " " }}
+{{- $join = append $join (printf "%s:%v" . $.Values.serve.port) }}
+{{- end }}
+{{- $_ := set $settings "join" $join }}
+{{- if kindIs "slice" .Values.node.follow }}
+{{- with .Values.node.follow }}{{ $_ := set $settings "follow" . }}{{ end }}
+{{- else if not (.Values.volumes).enabled }}
+{{- $_ := set $settings "follow" (list "*") }}
+{{- end }}
 {{- if (.Values.mirror).enabled }}
 {{- include "strew.extend" (list $settings "mirror" (list "oci")) }}
 {{- include "strew.extend" (list $settings "oci-skip" (list .Values.image.repository)) }}

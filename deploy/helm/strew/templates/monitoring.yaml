@@ -14,7 +14,7 @@ spec:
   jobLabel: app.kubernetes.io/name # the alerts are for the job "strew"
   selector:
     matchLabels:
-      {{- include "strew.labels" $ | nindent 6 }}
+      {{- include "strew.selector" $ | nindent 6 }}
   {{- if $.Values.zones.label }}
   attachMetadata:
     node: true
@@ -24,6 +24,13 @@ spec:
       interval: {{ .interval }}
       authorization:
         credentials: {name: {{ .tokenSecret }}, key: token}
+      {{- if $.Values.locked }}
+      scheme: https
+      tlsConfig:
+        serverName: node.strew.internal # all certificates of the fleet have this name
+        ca:
+          secret: {name: {{ include "strew.joinSecret" $ }}, key: ca.pem}
+      {{- end }}
       {{- if $.Values.zones.label }}
       # Each rule appends one level to the zone, if the machine has that label. None is shortened.
       relabelings:

@@ -9,12 +9,16 @@ metadata:
 spec:
   podSelector:
     matchLabels:
-      {{- include "strew.labels" . | nindent 6 }}
+      {{- include "strew.selector" . | nindent 6 }}
       app.kubernetes.io/component: serve
   policyTypes: [Ingress]
   ingress:
     - from:
         {{- toYaml .Values.networkPolicy.from | nindent 8 }}
+        - podSelector: # the trackers reach each other
+            matchLabels:
+              {{- include "strew.selector" . | nindent 14 }}
+              app.kubernetes.io/component: serve
       ports:
         - {port: strew, protocol: TCP}
         - {port: gossip, protocol: UDP}

@@ -11,7 +11,7 @@ metadata:
 spec:
   {{- include "strew.headless" . | nindent 2 }}
   selector:
-    {{- include "strew.labels" . | nindent 4 }}
+    {{- include "strew.selector" . | nindent 4 }}
     app.kubernetes.io/component: node
   ports:
     - {name: strew, port: {{ .Values.node.port }}, targetPort: strew, protocol: TCP}
@@ -26,28 +26,24 @@ metadata:
 spec:
   selector:
     matchLabels:
-      {{- include "strew.labels" . | nindent 6 }}
+      {{- include "strew.selector" . | nindent 6 }}
       app.kubernetes.io/component: node
   updateStrategy:
     rollingUpdate:
       maxUnavailable: {{ .Values.node.maxUnavailable }}
   template:
     metadata:
-      labels:
-        {{- include "strew.labels" . | nindent 8 }}
-        app.kubernetes.io/component: node
-      annotations:
-        {{- include "strew.annotations" $role | nindent 8 }}
+      {{- include "strew.podMetadata" $role | nindent 6 }}
     spec:
       # Machines send to each other: pods with addresses of their own would cost a hop, and pass a NAT.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
+      serviceAccountName: {{ include "strew.name" . }}
       {{- include "strew.pod" $role | nindent 6 }}
       initContainers:
         # The kubelet makes the folder for root alone.
         - name: folders
-          image: {{ include "strew.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "strew.imageFields" . | nindent 10 }}
           command: [/bin/sh, -ec, "cd /machine; mkdir -p data files; chown 7300:7300 data files"]
           securityContext:
             runAsNonRoot: false
@@ -75,7 +71,13 @@ spec:
         {{- if (.Values.mirror).enabled }}
         {{- include "strew.runtimeContainer" . | nindent 8 }}
         {{- end }}
+        {{- if (.Values.volumes).enabled }}
+        {{- include "strew.volumesContainer" . | nindent 8 }}
+        {{- end }}
       volumes:
+        {{- if (.Values.volumes).enabled }}
+        {{- include "strew.kubeletVolumes" . | nindent 8 }}
+        {{- end }}
         {{- if (.Values.mirror).enabled }}
         {{- include "strew.runtimeVolumes" . | nindent 8 }}
         {{- end }}

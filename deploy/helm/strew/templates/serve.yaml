@@ -1,6 +1,31 @@
 {{- $name := printf "%s-serve" (include "strew.name" .) }}
 {{- $role := dict "root" . "values" .Values.serve "role" "serve" "data" "/data/strew" }}
 {{- $resources := include "strew.resources" (list .Values.serve.resources "100m" "256Mi") }}
+{{- $replicas := .Values.serve.replicas | default 1 | int }}
+{{- if gt $replicas 1 }}
+{{- if not (or (.Values.serve.database).existingSecret (.Values.serve.settings).state) }}
+{{- fail "several trackers need a database: set serve.database.existingSecret" }}
+{{- end }}
+{{- /* Kubernetes would start the new trackers first, and they would fill the empty database with new keys. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if not (or (toJson .spec.template | contains "STREW_STATE") ($.Values.serve.settings).state) }}
+{{- fail "upgrade with serve.database.existingSecret first, so that the tracker copies its state; then raise serve.replicas" }}
+{{- end }}
+{{- end }}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "strew.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- include "strew.selector" . | nindent 6 }}
+      app.kubernetes.io/component: serve
+---
+{{- end }}
 apiVersion: v1
 kind: Service
 metadata:
@@ -12,7 +37,7 @@ spec:
   {{- include "strew.headless" . | nindent 2 }}
   publishNotReadyAddresses: true
   selector:
-    {{- include "strew.labels" . | nindent 4 }}
+    {{- include "strew.selector" . | nindent 4 }}
     app.kubernetes.io/component: serve
   ports:
     - {name: strew, port: {{ .Values.serve.port }}, targetPort: strew, protocol: TCP}
@@ -26,24 +51,29 @@ metadata:
     {{- include "strew.labels" . | nindent 4 }}
     app.kubernetes.io/component: serve
 spec:
-  replicas: 1
+  replicas: {{ $replicas }}
   serviceName: {{ $name }}
   selector:
     matchLabels:
-      {{- include "strew.labels" . | nindent 6 }}
+      {{- include "strew.selector" . | nindent 6 }}
       app.kubernetes.io/component: serve
   template:
     metadata:
-      labels:
-        {{- include "strew.labels" . | nindent 8 }}
-        app.kubernetes.io/component: serve
-      annotations:
-        {{- include "strew.annotations" $role | nindent 8 }}
+      {{- include "strew.podMetadata" $role | nindent 6 }}
     spec:
+      serviceAccountName: {{ include "strew.serveAccount" . }}
       {{- include "strew.pod" $role | nindent 6 }}
-      {{- with .Values.serve.affinity }}
-      affinity:
-        {{- toYaml . | nindent 8 }}
+      {{- if gt $replicas 1 }}
+      topologySpreadConstraints:
+        {{- range list "kubernetes.io/hostname" .Values.zones.label | compact | uniq }}
+        - topologyKey: {{ . }}
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              {{- include "strew.selector" $ | nindent 14 }}
+              app.kubernetes.io/component: serve
+        {{- end }}
       {{- end }}
       {{- if .Values.zones.label }}
       initContainers:
@@ -57,6 +87,9 @@ spec:
           volumeMounts:
             {{- include "strew.mounts" .Values.serve | nindent 12 }}
             - {name: data, mountPath: /data}
+        {{- if .Values.locked }}
+        {{- include "strew.lockContainer" . | nindent 8 }}
+        {{- end }}
       volumes:
         {{- include "strew.volumes" $role | nindent 8 }}
   volumeClaimTemplates:

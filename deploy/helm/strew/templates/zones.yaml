@@ -5,6 +5,10 @@ metadata:
   name: {{ $name }}
   labels:
     {{- include "strew.labels" . | nindent 4 }}
+  {{- with (.Values.serviceAccount).annotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 automountServiceAccountToken: {{ ne .Values.zones.label "" }}
 {{- if .Values.zones.label }}
 ---
@@ -33,4 +37,7 @@ subjects:
   - kind: ServiceAccount
     name: {{ $name }}
     namespace: {{ .Release.Namespace }}
+  {{- if .Values.locked }}
+  - {kind: ServiceAccount, name: {{ include "strew.serveAccount" . }}, namespace: {{ .Release.Namespace }}}
+  {{- end }}
 {{- end }}

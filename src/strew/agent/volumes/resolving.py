@@ -1,0 +1,90 @@
+"""Finds the version that a volume names. Its signature is checked as that of a followed name."""
+
+import asyncio
+import contextlib
+
+from strew import clocks
+from strew.agent.fleet.known_names import KnownNames
+from strew.agent.fleet.trackers import Trackers
+from strew.agent.trust.trusting import Trusting
+from strew.agent.volumes.calls import Take
+from strew.content.pattern import any_matches
+from strew.content.reference import Link, Name, parse_reference
+from strew.errors import DeniedError, NotFoundError, StrewError, UsageError
+from strew.logs import Logger
+from strew.protocol.publication import Publication, is_withdrawn
+
+TRACKERS_WITHIN_S = 1.0
+"""How long the trackers may take to say what a name means. Lower: a busy one is passed over, and a
+tag that has moved a moment ago may be missed; higher: pods start later while they hang."""
+
+_log = Logger(__name__)
+
+
+class Resolver:
+    """Answers from the names that this node knows, so it also works while all trackers are away."""
+
+    def __init__(self, names: KnownNames, trackers: Trackers, trusting: Trusting) -> None:
+        self._names = names
+        self._trackers = trackers
+        self._trusting = trusting
+        self._is_current = True
+        """Whether a tracker answered the last question."""
+
+    async def resolve(self, take: Take) -> Publication:
+        """Raises UsageError, DeniedError, NotFoundError, or IntegrityError for a name that is not
+        trusted."""
+        reference = parse_reference(take.reference)
+        if isinstance(reference, Link):
+            raise UsageError(f"{reference} names a tracker", hint="write NAME:TAG")
+        if isinstance(reference, Name):
+            record = await self._named(reference, take)
+        else:
+            names = self._names.index().of_artifact(reference)
+            if not (allowed := [it for it in names if any_matches(take.allowed, it.reference)]):
+                raise NotFoundError(f"{reference} has no name that this namespace may read")
+            record = allowed[-1]
+        if not record.name:
+            raise UsageError(f"{record.reference} is a container image")
+        if not await self._trusting.begin([record], clocks.unix_s()):
+            self._trusting.require(record, clocks.unix_s())  # raises the reason
+        return record
+
+    async def _named(self, name: Name, take: Take) -> Publication:
+        if not any_matches(take.allowed, str(name)):
+            raise DeniedError(
+                f"this namespace may not read {name}",
+                hint="add the name to volumes.namespaces in the values of strew's chart",
+            )
+        if not take.is_repeated:
+            self._is_current = await self._ask_trackers(name)
+        record = self._names.index().get(str(name))
+        if record is None or is_withdrawn(record):
+            unsure = "" if self._is_current else ", as far as is known while no tracker answers"
+            raise NotFoundError(f"{name} is not published{unsure}")
+        if not (self._is_current or take.is_repeated):
+            _log.warning("no tracker answers: using the last known version", reference=str(name))
+        return record
+
+    async def _ask_trackers(self, name: Name) -> bool:
+        """Learn of a push that gossip has not brought yet. Returns False if there are trackers, and
+        none answers."""
+        trackers = self._trackers
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(TRACKERS_WITHIN_S):
+                for tracker in sorted(trackers.names, key=lambda it: it != trackers.answering):
+                    try:
+                        record = await trackers.client(tracker).resolve(name)
+                    except NotFoundError:
+                        return True
+                    except StrewError:
+                        continue
+                    break
+                else:
+                    return not trackers.names
+            if self._trusting.admits(record):
+                self._names.add(record)
+            elif self._names.index().get(record.reference) is None:
+                self._trusting.require(record, clocks.unix_s())  # raises the reason
+            return True
+        return False

@@ -1,0 +1,169 @@
+"""What a node does for the CSI driver. tests/csi has the driver and its mounts."""
+
+import os
+import socket
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from strew.agent.volumes import keeping
+from strew.agent.volumes.calls import SOCKET_NAME_FILE, Answer, Call, ListPods, Release, Take
+from strew.agent.volumes.folder import files_of
+from strew.security.trust.keys import SigningKey
+from tests.cli.processes import until
+from tests.members import Members, Process, make_file
+
+pytestmark = pytest.mark.virtual
+
+UNWANTED_S = 30.0
+
+
+@pytest.fixture
+def fleet(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Members]:
+    monkeypatch.setattr(keeping, "UNWANTED_S", UNWANTED_S)
+    with Members(tmp_path) as fleet:
+        fleet.tracker("serve")
+        yield fleet
+
+
+def member(fleet: Members, name: str, *flags: str) -> Process:
+    return fleet.member(name, *flags, by=[fleet.machines["serve"].at])
+
+
+def push(fleet: Members, reference: str, seed: int, size_bytes: int = 100_000) -> bytes:
+    file = make_file(fleet.folder / "source/model/weights", size_bytes, seed)
+    fleet.publish(file.parent, reference, fleet.machines["serve"])
+    return file.read_bytes()
+
+
+def ask(node: Process, call: Call) -> Answer:
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.connect(b"\0" + (node.data / SOCKET_NAME_FILE).read_bytes())
+        connection.sendall(msgspec.json.encode(call) + b"\n")
+        return msgspec.json.decode(connection.recv(1 << 16), type=Answer)
+
+
+def take(node: Process, volume: str, reference: str) -> Answer:
+    return ask(node, Take(volume, "pod", reference, ("model:*",)))
+
+
+def weights(node: Process, volume: str, reference: str) -> Path:
+    artifact = until(lambda: take(node, volume, reference).artifact, reference)
+    return files_of(node.data, artifact) / "weights"
+
+
+def copies(*folders: Path) -> int:
+    return len({path.stat().st_ino for folder in folders for path in folder.rglob("weights")})
+
+
+def test_only_machines_with_a_volume_fetch_and_they_need_no_tracker(fleet: Members) -> None:
+    first, second, idle = (member(fleet, name) for name in ("first", "second", "idle"))
+    assert take(first, "a", "model:1").code == "not-found"
+    content = push(fleet, "model:1", 1)
+    assert weights(first, "a", "model:1").read_bytes() == content
+    assert ask(first, Release("a")) == Answer()
+    time.sleep(60)
+
+    fleet.machines["serve"].kill()
+    first.kill()
+    first.start()
+    assert take(first, "b", "model:1").artifact, "at once, from the store"
+    assert "no tracker answers" in first.running.errors
+    assert weights(second, "c", "model:1").read_bytes() == content
+    assert [copies(node.data) for node in (first, second, idle)] == [1, 1, 0]
+
+
+@pytest.mark.parametrize("flags", [(), ("--follow", "model:*")], ids=["asked", "followed"])
+def test_a_volume_keeps_its_version_until_it_is_released(
+    fleet: Members, flags: tuple[str, ...]
+) -> None:
+    node = member(fleet, "node", *flags)
+    old = push(fleet, "model:1", 1)
+    path = weights(node, "a", "model:1")
+    time.sleep(30)
+    assert copies(node.data, node.into) == 1
+    new = push(fleet, "model:1", 2)
+    assert weights(node, "b", "model:1").read_bytes() == new
+    assert fleet.call("rm", "model:1", "--at", fleet.machines["serve"].at).code == 0
+    time.sleep(60)
+    node.kill()
+    node.start()
+    time.sleep(UNWANTED_S + 60)
+
+    assert take(node, "c", "model:1").code == "not-found"
+    assert weights(node, "a", "model:1") == path and path.read_bytes() == old
+    assert weights(node, "b", "model:1").read_bytes() == new
+    assert ask(node, ListPods()).pods == {"a": "pod", "b": "pod"}
+    for volume in "aba":
+        assert ask(node, Release(volume)) == Answer()
+    assert not os.listdir(node.data / "volumes")
+
+
+def test_a_download_shows_its_progress_and_ends_when_nobody_asks(fleet: Members) -> None:
+    node = member(fleet, "node", "--rate-down", "1k")
+    push(fleet, "model:1", 1, 2_000_000)
+    assert take(node, "a", "model:1").problem == "downloading model:1: 0 B of 1.91 MiB"
+    time.sleep(UNWANTED_S + 10)
+    assert not node.node()["swarms"]
+    assert not os.listdir(node.data / "volumes") and not copies(node.data)
+
+
+def test_what_is_in_use_is_not_deleted_for_its_room(fleet: Members) -> None:
+    node = member(fleet, "node", "--store-limit", "1M")
+    push(fleet, "model:1", 1, 700_000)
+    push(fleet, "model:2", 2, 700_000)
+    for tag in "12":
+        weights(node, tag, f"model:{tag}")
+    assert len(node.node()["swarms"]) == 2
+    ask(node, Release("1"))
+    push(fleet, "model:3", 3)
+    weights(node, "3", "model:3")
+    until(lambda: copies(node.data) == 2, "the deletion of the released version")
+
+
+def test_a_full_disk_is_the_reason(fleet: Members) -> None:
+    node = member(fleet, "node", "--keep-free", "1000T")
+    push(fleet, "model:1", 1)
+    answer = take(node, "a", "model:1")
+    assert answer.code == "disk" and "model:1 is paused: not enough space" in answer.problem
+
+
+def test_an_edited_file_is_not_given_to_a_new_volume(fleet: Members) -> None:
+    node = member(fleet, "node")
+    content = push(fleet, "model:1", 1)
+    weights(node, "a", "model:1")
+    ask(node, Release("a"))
+    (stored,) = node.data.rglob("weights")
+    stored.write_bytes(content[::-1])
+    assert weights(node, "b", "model:1").read_bytes() == content
+
+
+def test_names_must_be_allowed_and_trusted(fleet: Members) -> None:
+    node = member(fleet, "node")
+    wary = member(fleet, "wary", "--trust", SigningKey(bytes(32)).public.text)
+    push(fleet, "model:1", 1)
+    push(fleet, "secret:1", 2)
+    ids = [until(lambda: node.names(name), name) for name in ("model:1", "secret:1")]  # noqa: B023
+    assert take(node, "a", "secret:1").code == "denied"
+    assert take(node, "a", ids[1]).code == "not-found"
+    assert take(node, "a", "strew://elsewhere:7300/model:1").code == "usage"
+    assert take(node, "../a", "model:1").code == "usage"
+    assert take(wary, "a", "model:1").code == "integrity"
+    assert not copies(node.data, wary.data)
+    assert weights(node, "a", ids[0]).exists()
+
+
+def test_a_node_that_the_fleet_refuses_is_not_ready(fleet: Members) -> None:
+    node = member(fleet, "node")
+    fleet.all_know()
+    assert node.api.bytes("/readyz") == b"ready\n"
+    node.running.stop()
+    fleet.env["STREW_FLEET_KEY"] = "ab" * 32
+    node.start()
+    time.sleep(5)
+    with pytest.raises(OSError, match="503"):
+        node.api.bytes("/readyz")
+    assert node.api.bytes("/healthz") == b"ok\n"
