@@ -9,7 +9,7 @@ import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-USED = ("top", "otel", "postgres")
+USED = ("top", "otel", "postgres", "csi")
 """Extras that users install."""
 
 

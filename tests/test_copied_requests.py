@@ -100,6 +100,7 @@ def state(fleet: Members, serve: Process) -> dict[str, Any]:
     }
 
 
+@pytest.mark.usefixtures("plain_http")
 def test_a_copied_request_changes_nothing(fleet: Members, tmp_path: Path) -> None:
     serve = fleet.tracker("serve")
     admin = (serve.data / ADMIN_FILE).read_text().strip()

@@ -70,7 +70,7 @@ def test_in_lab_the_fleet_gets_a_new_key_and_the_others_join_again(tmp_path: Pat
         assert fleet.serve.process.poll() is None and fleet.serve.process.pid == pid
         assert list(done["join_tokens"]) == [stays.at]
 
-        refused(run("ls", env=leaves.env | old, cwd=tmp_path), "valid token of this fleet")
+        refused(run("ls", env=leaves.env | old, cwd=tmp_path), "has a different fleet key")
         with_token = leaves.env | old | {"STREW_TOKEN": publisher}
         path = make_file(folder / "app.bin", 300_000)
         assert run("push", str(path), "app:1", env=with_token, cwd=tmp_path).code == 6

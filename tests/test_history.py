@@ -54,6 +54,47 @@ def test_a_rollback_walks_back_through_plain_pushes(tmp_path: Path, tags: str) -
         assert push(fleet, "5", "good 5") == 0 and file.read_text() == "good 5"
 
 
+def changes(fleet: Fleet) -> list[tuple[str, str, str]]:
+    """Action, version and author of each change, the oldest first."""
+    return [
+        (change["action"], change["reference"], change["token"] or change["source"] or "key")
+        for change in reversed(fleet.result("show", "app", "--history")["changes"])
+    ]
+
+
+def test_the_history_says_who_changed_what_also_after_a_restart(tmp_path: Path) -> None:
+    with Fleet(tmp_path) as fleet:
+        fleet.node("one", *SIDE_BY_SIDE)
+        fleet.knows("one")
+        ci, ops = (
+            fleet.result("token", "new", "--role", "publish", *name)
+            for name in (("--name", "ci"), ())
+        )
+        assert push(fleet, "1", "one") == 0
+        assert push(fleet, "2", "two", "--stage", "--token", ci["token"]) == 0
+        for words in (("activate", "app:2"), ("rollback", "app"), ("rm", "app:2")):
+            assert wait_for(fleet, *words, "--token", ops["token"])[0] == 0
+        expected = [
+            ("published", "app:1", "127.0.0.1"),
+            ("activated", "app:1", "127.0.0.1"),
+            ("published", "app:2", ci["id"]),
+            ("activated", "app:2", ops["id"]),
+            ("activated", "app:1", ops["id"]),
+            ("rolled back", "app:2", ops["id"]),
+            ("removed", "app:2", ops["id"]),
+        ]
+        assert changes(fleet) == expected
+        listed = call("show", "app", "--history", env=fleet.env, cwd=fleet.folder).out
+        assert f"app:2    ci (token {ci['id']}) from 127.0.0.1" in listed
+        fleet.serve.kill()
+        fleet.start("serve", "--listen", fleet.at).event("listening")
+        assert changes(fleet) == expected
+        shown = call("show", "app:1", env=fleet.env, cwd=fleet.folder).out
+        assert "UTC by fleet key from 127.0.0.1" in shown
+        path = str(tmp_path / "input/app.txt")
+        assert fleet.run("push", path, "app:strew.history.0").code == 2
+
+
 def test_a_failed_rollout_destroys_nothing_also_over_a_restart(tmp_path: Path) -> None:
     with Fleet(tmp_path, "--keep", "1") as fleet:
         machine = fleet.node("one", *SIDE_BY_SIDE, "--keep", "1", *GOOD)
@@ -170,6 +211,7 @@ def test_members_without_a_tracker_share_the_history(tmp_path: Path) -> None:
             assert (two.into / "app.txt").read_text() == text
         done = fleet.call("show", "app", "--history", "--at", two.at)
         assert [entry["reference"][-1] for entry in done.final["activations"]] == list("12321")
+        assert [change["action"] for change in done.final["changes"]].count("rolled back") == 2
 
 
 @pytest.mark.real
@@ -185,6 +227,7 @@ def test_released_nodes_and_commands_take_part(tmp_path: Path) -> None:
         assert again.code == 0 and "not waited for" in again.err, again.err
         assert fleet.start("rollback", "app", wrapped=last).event("result")["reference"] == "app:2"
         assert [version for version, _ in history(fleet)] == ["app:2", "app:3", "app:2", "app:1"]
+        assert changes(fleet)[-1] == ("activated", "app:2", "127.0.0.1")
         assert roll_back(fleet) == "app:3" and active(old) == "3"
         until(lambda: (first.into / "app.txt").read_text() == "3", "0.1.0 to follow")
         assert [path.name for path in first.into.iterdir() if path.name[0] != "."] == ["app.txt"]

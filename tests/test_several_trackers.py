@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from contextlib import closing
 from pathlib import Path
 
 import aiohttp
@@ -12,6 +13,10 @@ from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.errors import UnavailableError
 from strew.fleet_key import FleetKey
+from strew.security.certificates.holders import Holder
+from strew.security.certificates.holding import Holding
+from strew.tracker.postgres.database import Database
+from strew.tracker.postgres.shared_files import SharedHolders
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file
 from tests.postgres import PASSWORD, server
@@ -218,3 +223,20 @@ def test_nodes_that_would_refuse_the_second_tracker_are_reported(
             assert fleet.call("key", "trust", second_key, "--data", str(node.data)).code == 0
             assert levels() == ["ok"]
         until(lambda: node.shows(file), "the node to install the version", WITHIN_S)
+
+
+@pytest.mark.real
+def test_trackers_on_one_database_have_one_authority(database_url: str, tmp_path: Path) -> None:
+    with Members(tmp_path) as fleet:
+        fleet.env["STREW_STATE"] = database_url
+        one, two = fleet.tracker("one"), fleet.tracker("two")
+        node = fleet.member("node", by=[two.at], follow="app:*")
+        until(lambda: Holding(node.data).certified, "the node to enrol", WITHIN_S)
+        assert len({(each.data / "tls/ca.pem").read_text() for each in (one, two, node)}) == 1
+        peer = node.node()["id"]
+        node.kill()
+        (tmp_path / "copy").mkdir(mode=0o700)
+        with closing(Database(database_url)) as database:
+            holders = SharedHolders(tmp_path / "copy", database)
+            assert holders.get(peer) is not None
+            assert not holders.claim(Holder(peer, bytes(16), "", 0))

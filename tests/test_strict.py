@@ -221,7 +221,7 @@ def test_files_go_to_outside_tools_over_https(fleet: Strict, tmp_path: Path) -> 
 
 
 def test_a_plain_client_is_refused_in_one_line(fleet: Strict) -> None:
-    refused(fleet.call("ls", env={}), "profile strict: TLS 1.3 with client certificates only")
+    refused(fleet.call("ls", env={}), "give --tls-ca, --tls-cert and --tls-key")
 
 
 def test_a_client_of_another_authority_is_refused_in_one_line(
@@ -268,10 +268,10 @@ def test_a_machine_with_a_wrong_clock_learns_that_its_certificate_has_expired(
     running.stop()
 
 
-def test_a_strict_client_reports_a_fleet_without_tls(fleet: Strict, tmp_path: Path) -> None:
+def test_a_strict_client_reports_a_fleet_of_another_profile(fleet: Strict, tmp_path: Path) -> None:
     with Fleet(tmp_path) as plain:
         at = ("--at", plain.at)
-        refused(fleet.run("ls", *at), "does not use TLS")
+        refused(fleet.run("ls", *at), "check that it belongs to this fleet")
 
 
 def test_the_tracker_takes_the_identity_from_the_certificate(fleet: Strict, tmp_path: Path) -> None:
@@ -316,7 +316,7 @@ def test_the_tracker_takes_the_identity_from_the_certificate(fleet: Strict, tmp_
         ({"STREW_TLS_KEY": ""}, "profile strict needs --tls-key"),
         ({"STREW_TLS_CA": ""}, "profile strict needs --tls-ca"),
         ({"STREW_TLS_CERT": "nowhere.pem"}, "'nowhere.pem': No such file"),
-        ({"STREW_PROFILE": "lab"}, "tls-ca is set, but profile shared-key uses no TLS"),
+        ({"STREW_PROFILE": "lab"}, "tls-ca is set, but only profile strict takes hand-made"),
         ({"STREW_PROFILE": "severe"}, "not one of shared-key, strict"),
     ],
     ids=["certificate", "key", "ca", "missing file", "lab", "profile"],

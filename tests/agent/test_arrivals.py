@@ -20,7 +20,7 @@ from strew.protocol.messages import (
     Role,
     swarm_key_of,
 )
-from strew.swarm.runs import SLOW_RUN_S
+from strew.swarm.push.runs import SLOW_RUN_S
 from strew.telemetry.protocol import ChunkSource
 from tests.memory_store import MemoryStore
 from tests.store.makers import KIB, write_file

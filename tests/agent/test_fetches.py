@@ -188,6 +188,7 @@ class Holder:
 
 
 @pytest.mark.virtual
+@pytest.mark.usefixtures("plain_http")
 async def test_a_manifest_comes_from_whoever_one_is_referred_to_once_that_one_has_it(
     tmp_path: Path,
 ) -> None:
@@ -212,6 +213,7 @@ async def test_a_manifest_comes_from_whoever_one_is_referred_to_once_that_one_ha
         assert busy.queries == [f"{PORT}={second.port.port}"]
 
 
+@pytest.mark.usefixtures("plain_http")
 async def test_who_was_referred_in_vain_is_answered(tmp_path: Path) -> None:
     """By a machine that has never heard of it."""
     theirs, ours = DiskStore(tmp_path / "theirs"), DiskStore(tmp_path / "ours")
@@ -239,6 +241,7 @@ class OddHolder(Holder):
         return web.Response(status=400, body=body, content_type=CONTENT_TYPE)
 
 
+@pytest.mark.usefixtures("plain_http")
 async def test_a_holder_that_calls_the_question_wrong_keeps_nobody_from_asking_others(
     tmp_path: Path,
 ) -> None:
@@ -260,6 +263,7 @@ async def test_a_holder_that_calls_the_question_wrong_keeps_nobody_from_asking_o
         assert transfer.manifest is not None and transfer.manifest.raw == manifest.raw
 
 
+@pytest.mark.usefixtures("plain_http")
 async def test_only_what_the_user_named_is_asked_where_that_is_wanted(tmp_path: Path) -> None:
     manifest = DiskStore(tmp_path / "made").ingest(_write(tmp_path / "input/file", bytes(300_000)))
     store = DiskStore(tmp_path / "ours")

@@ -17,7 +17,10 @@ class Link:
 
 
 def speeds_of(*links, cores=1, uplink=None):
-    return LinkSpeeds(dict(enumerate(links)), ByteRate(uplink, lambda: 0.0), cores)
+    speeds = LinkSpeeds(ByteRate(uplink, lambda: 0.0), cores)
+    for link in links:
+        speeds.rate_of(link, 0, 0.0)
+    return speeds
 
 
 def verdict(speeds, link, *samples, now=0.0, peer_limit=0):

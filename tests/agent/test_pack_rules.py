@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 
 from strew.agent.packs import packs
+from strew.agent.packs.making import RecordMaker
 from strew.agent.packs.packs import SWARMS_PER_LINK_MAX, Packs, RecordKey
 from strew.agent.packs.predecessors import stored_base
 from strew.agent.packs.receiving import UnfitRecordError, Unpacking
@@ -21,7 +22,6 @@ from strew.packing.records import BaseRange, Method, Recipe, compressor_for, enc
 from strew.protocol.messages import ChunkNotSent, Role, SendChunk, swarm_key_of
 from strew.protocol.packing import BASES_MAX, REFUSED_MAX, Form, OfferedBase, Unpacks
 from strew.store.disk import DiskStore
-from strew.swarm.runs import DELAY_S, SLOW_RUN_S
 from tests.agent.gossiping_fleet import until, write
 from tests.packing.contents import program, rebuilt
 
@@ -37,7 +37,6 @@ class Link:
 
     def __init__(self, peer, rate_limit=None):
         self.peer, self.rate_limit, self.delivery_rate = peer, rate_limit, FAST
-        self.sending_rate = FAST
         self.headers, self.payloads, self.cancelled, self.messages = [], [], [], []
 
     def send(self, message):
@@ -79,8 +78,9 @@ class Node:
         self.packs = Packs("auto", self, self.store.records, self.running, ByteRate(5000, self.now))
         self.unpacking = Unpacking(self.packs, self.store)
         self.sending = PackedSending(
-            *(self.packs, self, self.store, self.links, ByteRate(None, self.now)),
-            *(lambda swarm: self.pushed_with, lambda link: None),
+            *(self.packs, self, self.store, ByteRate(None, self.now)),
+            RecordMaker(self.packs, self, self.store, lambda swarm: self.pushed_with),
+            lambda link: None,
         )
 
     def now(self):
@@ -318,13 +318,6 @@ async def test_runs_are_only_for_fast_links_in_this_site(node, name, value):
     node.pushed_with = "auto"
     setattr(link, name, value)
     assert node.sending.run_rate(link, node.swarm) == 0
-
-
-async def test_no_run_is_made_that_a_link_has_become_too_slow_for(node):
-    link = fast_link(node)
-    link.sending_rate = 128 << 10
-    run_bytes = node.sending.run_rate(link, node.swarm) * DELAY_S
-    assert run_bytes / link.sending_rate == pytest.approx(SLOW_RUN_S)
 
 
 async def test_a_record_says_nothing_about_the_rate_of_its_link(node):

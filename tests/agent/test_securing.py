@@ -65,9 +65,9 @@ def serial(security: Security) -> int:
 
 def test_lab_needs_nothing_and_takes_nothing(tmp_path: Path) -> None:
     assert Security.from_settings(load({"data": str(tmp_path)}, environ={}).settings) is None
-    for key in ("tls-ca", "tls-cert", "tls-key", "tls-issuer"):
+    for key in ("tls-ca", "tls-cert", "tls-key"):
         settings = load({key: str(tmp_path)}, environ={}).settings
-        with pytest.raises(ConfigurationError, match=f"{key} is set, but profile shared-key"):
+        with pytest.raises(ConfigurationError, match=f"{key} is set, but only profile strict"):
             Security.from_settings(settings)
 
 

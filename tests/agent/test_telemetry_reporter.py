@@ -266,13 +266,13 @@ async def test_a_slow_disk_is_blamed(tmp_path: Path, monkeypatch: pytest.MonkeyP
         write(*words, **more)
 
     monkeypatch.setattr(Placement, "write", slowly)
-    async with small_fleet(tmp_path, monkeypatch, nodes=1, rate=None) as fleet:
+    async with small_fleet(tmp_path, monkeypatch, nodes=1, rate=10 * RATE) as fleet:
         manifest = await fleet.publish(file_in(tmp_path))
         await until_reported(fleet, fleet.nodes[0])
         report = await report_at(fleet, manifest)
         # how long fsync takes is up to the machine that this runs on, and what else takes its time
         lost = [loss for loss in report.causes if loss.cause != LossCause.FINISHING]
-        assert lost[0].cause == LossCause.DISK
+        assert lost[0].cause == LossCause.DISK and lost[0].seconds > 2.0
 
 
 async def test_a_sender_that_is_slow_is_blamed(tmp_path: Path) -> None:

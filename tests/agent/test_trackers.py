@@ -22,7 +22,7 @@ from tests.agent.test_fetches import KEY, settings_in
 from tests.tracker.served import KEY as TRACKER_KEY
 from tests.tracker.served import listening, served
 
-pytestmark = pytest.mark.virtual
+pytestmark = [pytest.mark.virtual, pytest.mark.usefixtures("plain_http")]
 
 
 class Strict:

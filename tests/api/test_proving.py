@@ -76,10 +76,15 @@ async def test_who_proves_nothing_gets_no_token(tmp_path: Path) -> None:
 
 
 async def test_a_token_alone_cannot_tell_old_servers_from_others(tmp_path: Path) -> None:
-    """The limit that SECURITY.md names. A fleet key or `signed_only` lifts it."""
+    """The limit that SECURITY.md names. A pin, a fleet key or `signed_only` lifts it."""
     copy = bytearray()
     async with process(tmp_path, is_tracker=True) as on, changing(on.address, copy) as between:
         assert on.guard.vault is not None
+        pinned = on.guard.vault.make("admin")[1]
+        with pytest.raises(DeniedError):
+            await NodeClient(on.session, between, None, pinned).tokens()
+        assert pinned.encode() not in copy
+        on.guard.vault.pin = b""  # as in earlier releases
         token = on.guard.vault.make("admin")[1]
         for more in ({"witness": KEY}, {"signed_only": True}):
             with pytest.raises(DeniedError):

@@ -18,7 +18,8 @@ from prometheus_client import CollectorRegistry
 
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import FeedEvent
-from strew.api.handlers.tokens import JOINS_PER_MINUTE, TokenHandlers
+from strew.api.handlers.joining import JOINS_PER_MINUTE, JoinHandlers
+from strew.api.handlers.tokens import TokenHandlers
 from strew.api.server import gate
 from strew.api.server.gate import Gate, Guard, RequestMetrics
 from strew.content.reference import Address
@@ -64,7 +65,8 @@ async def issuing(folder: Path) -> AsyncIterator[Issuer]:
     guard = Guard(vault=vault, audit=AuditLog(folder))
     gate = Gate(KEY, RequestMetrics(CollectorRegistry()), guard)
     app = web.Application(middlewares=[gate.strangers])
-    app.add_routes(gate.routes(TokenHandlers(gate, KEY, vault, lambda: ANCHORS).handlers()))
+    app.add_routes(gate.routes(TokenHandlers(gate, vault).handlers()))
+    app.add_routes(gate.routes(JoinHandlers(gate, KEY, vault, lambda: ANCHORS).handlers()))
     async with AsyncExitStack() as stack:
         address = await stack.enter_async_context(listening(app))
         session = await stack.enter_async_context(aiohttp.ClientSession())
@@ -100,7 +102,7 @@ async def test_a_machine_joins_once_by_a_token(tmp_path: Path) -> None:
     async with issuing(tmp_path) as issuer:
         token = (await issuer.admin.make("join")).token
         assert await issuer.holder().join(token) == Welcome(KEY.text, ANCHORS)
-        with pytest.raises(DeniedError, match="used, revoked or expired"):
+        with pytest.raises(DeniedError, match="is used up"):
             await issuer.holder().join(token)
         [used] = [t for t in await issuer.admin.tokens() if t.role == "join"]
         assert (used.state, used.used_from) == ("used", "127.0.0.1")

@@ -1,12 +1,15 @@
-"""A process that answers HTTP with what no tracker answers, from a thread of the tests."""
+"""A member that answers HTTPS with what no tracker answers, from a thread of the tests."""
 
 import contextlib
 import socket
+import ssl
 import threading
 from collections.abc import Callable, Iterator
 
 from strew.content.reference import Address
+from strew.fleet_key import FleetKey
 from strew.security.access.signing import REPLAY_NONCE
+from strew.security.certificates import derived
 
 ROOM_S = 20.0
 """Nobody is answered for longer; a client that hangs fails its own test before."""
@@ -23,7 +26,9 @@ class Liar:
     `asked` are the requests' first lines.
     """
 
-    def __init__(self, answers: dict[str, Answer]) -> None:
+    def __init__(self, key: FleetKey, answers: dict[str, Answer]) -> None:
+        self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        derived.load_into(self._tls, key)
         # what it takes to be sent signed requests
         healthz = answered(200, head=f"{REPLAY_NONCE}: {'0' * 32}\r\n")
         self.answers: dict[str, Answer] = {"/healthz": healthz} | answers
@@ -46,13 +51,16 @@ class Liar:
     def _accept(self) -> None:
         with contextlib.suppress(OSError):  # closed: the test is over
             while True:
-                connection, _ = self._server.accept()
+                connection = self._tls.wrap_socket(
+                    self._server.accept()[0], server_side=True, do_handshake_on_connect=False
+                )
                 self._open.append(connection)
                 threading.Thread(target=self._answer, args=(connection,), daemon=True).start()
 
-    def _answer(self, connection: socket.socket) -> None:
+    def _answer(self, connection: ssl.SSLSocket) -> None:
         with contextlib.suppress(OSError), connection:  # whom it lies to may end it at any time
             connection.settimeout(ROOM_S)
+            connection.do_handshake()
             head = b""
             while b"\r\n\r\n" not in head:
                 piece = connection.recv(65536)
@@ -102,8 +110,8 @@ def endless(kind: str, *, length_bytes: int | None) -> Callable[[socket.socket],
 
 
 @contextlib.contextmanager
-def lying(answers: dict[str, Answer]) -> Iterator[Liar]:
-    liar = Liar(answers)
+def lying(key: FleetKey, answers: dict[str, Answer]) -> Iterator[Liar]:
+    liar = Liar(key, answers)
     try:
         yield liar
     finally:

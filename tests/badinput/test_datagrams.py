@@ -8,6 +8,7 @@ import json
 import random
 import socket
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -206,21 +207,29 @@ def test_a_rumour_that_one_is_dead_is_refuted(daemons: Daemons, outsider: Outsid
     assert me.id in {node["id"] for node in nodes}
 
 
+@pytest.fixture
+def own_daemons(tmp_path: Path) -> Iterator[Daemons]:
+    """For a test that leaves them busy for minutes."""
+    with running_daemons(tmp_path, "--dht-open") as daemons:
+        yield daemons
+
+
 def test_a_hundred_thousand_invented_members_fill_no_table(
-    daemons: Daemons, outsider: Outsider
+    own_daemons: Daemons, outsider: Outsider
 ) -> None:
     """Told in bodies of exchanges, which hold most: the table keeps its limit, the true stay."""
+    daemons = own_daemons
     true_port = daemons.ports["serve"]
     for first in range(0, INVENTED, INVENTED_IN_ONE):
         claims = tuple(
-            Member(PeerId(f"{number:032x}"), f"10.{number >> 16}.{number >> 8 & 255}.9", 9)
+            Member(PeerId(f"{number:032x}"), f"127.{99 + (number >> 16)}.{number >> 8 & 255}.9", 9)
             for number in range(first + 1, first + INVENTED_IN_ONE + 1)
         )
         body = encode(Entries(member(outsider), claims))
         answer = daemons.ask("node", "POST", "/api/v1/gossip", body)
         assert answer.status == 200, answer.body
     known = gossip(daemons, "node")
-    assert known["living"] <= 20_000
+    assert 1_000 < known["living"] <= 20_000
     nodes = json.loads(daemons.ask("node", "GET", "/api/v1/nodes").body)
     assert true_port in {node["port"] for node in nodes}
 

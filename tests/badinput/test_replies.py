@@ -73,7 +73,7 @@ REPLIES: dict[str, tuple[Answer, int, str]] = {
     "204": (answered(204), 1, "bad answer"),
     "304": (answered(304), 1, "304"),
     "a redirect to a file": (redirect(302, "file:///etc/passwd"), 1, "302"),
-    "a redirect to metadata": (redirect(307, "http://169.254.169.254/"), 1, "307"),
+    "a redirect to another path": (redirect(307, "/elsewhere"), 1, "307"),
     "a redirect to itself": (redirect(301, "/api/v1/names/app/1"), 1, "301"),
     "a bare 500": (answered(500, b"<html>", "text/html"), 5, "500"),
     "a bare 502": (answered(502, b"\xff\xfe", "text/html"), 5, "502"),
@@ -133,7 +133,7 @@ def check_refused(done: Done, code: int, words: str, folder: Path) -> None:
 @pytest.mark.parametrize("name", REPLIES)
 def test_a_reply_that_no_tracker_gives_is_one_line(daemons: Daemons, name: str) -> None:
     answer, code, words = REPLIES[name]
-    with lying({"/": answer}) as liar:
+    with lying(daemons.key, {"/": answer}) as liar:
         check_refused(get(daemons, liar), code, words, daemons.fleet.folder)
         # nobody follows a redirect; whose connection breaks without a word is asked once more
         assert len(set(liar.requests)) == 1 and len(liar.requests) <= 2
@@ -162,12 +162,12 @@ def test_a_broken_manifest_under_its_own_id_is_not_fetched(daemons: Daemons, nam
     make, rule = manifests.BROKEN[name]
     raw = make()
     artifact = artifact_id_of(raw)
-    with lying(answers_for(artifact, raw)) as liar:
+    with lying(daemons.key, answers_for(artifact, raw)) as liar:
         check_refused(get(daemons, liar, artifact), 4, rule, daemons.fleet.folder)
 
 
 def test_a_manifest_of_something_else_is_not_fetched(daemons: Daemons) -> None:
-    with lying(answers_for(ID, manifests.packed())) as liar:
+    with lying(daemons.key, answers_for(ID, manifests.packed())) as liar:
         check_refused(get(daemons, liar, ID), 4, "wrong manifest", daemons.fleet.folder)
 
 
@@ -188,12 +188,12 @@ STREAMS: dict[str, Answer] = {
     "an event without end": endless("text/event-stream", length_bytes=None),
     "a line of 1 MiB": events(b"data: " + b"x" * (1 << 20)),
     "HTML": answered(200, b"<html>", "text/html"),
-    "a redirect": redirect(302, "http://169.254.169.254/"),
+    "a redirect": redirect(302, "/elsewhere"),
 }
 
 HANDOUTS: dict[str, Answer] = {
     "HTML": answered(200, b"<html>", "text/html"),
-    "a redirect": redirect(302, "http://169.254.169.254/"),
+    "a redirect": redirect(302, "/elsewhere"),
     "1 GiB": endless("application/json", length_bytes=GIB),
     "no end": endless("application/json", length_bytes=None),
     "gzip": answered(200, BOMB, head="Content-Encoding: gzip\r\n"),
@@ -215,7 +215,7 @@ def test_a_node_gets_along_with_trackers_of_all_those_kinds(daemons: Daemons, pa
         )
     ]
     with contextlib.ExitStack() as running:
-        liars = [running.enter_context(lying(script)) for script in scripts]
+        liars = [running.enter_context(lying(daemons.key, script)) for script in scripts]
         joined = [word for liar in liars for word in ("--join", str(liar.address))]
         node = fleet.start(
             *("node", *joined, "--join", fleet.at, "--follow", "app:*", "--into", into),
@@ -265,7 +265,7 @@ def test_a_node_does_not_dial_what_a_handout_must_not_name(daemons: Daemons) -> 
 
     with contextlib.ExitStack() as running:
         running.enter_context(contextlib.closing(trap))
-        liar = running.enter_context(lying({"/api/v1/announce": answer}))
+        liar = running.enter_context(lying(daemons.key, {"/api/v1/announce": answer}))
         (fleet.folder / "caught.data").mkdir()
         (fleet.folder / "caught.data" / PEER_ID_FILE).write_text(own)
         node = fleet.start(

@@ -105,6 +105,7 @@ def test_another_fleets_key_is_said_to_be_that(fleet: Fleet) -> None:
     assert "reached" not in findings
 
 
+@pytest.mark.usefixtures("plain_http")
 def test_an_older_process_is_reported_as_unable(fleet: Fleet) -> None:
     class Older(BaseHTTPRequestHandler):
         def do_GET(self) -> None:

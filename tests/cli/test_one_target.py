@@ -128,7 +128,7 @@ def test_what_a_killed_command_and_a_node_without_its_data_folder_left(fleet: Me
         tracker = fleet.tracker("tracker", "--rate-up", RATE)
         node = fleet.member("node", by=[tracker.at], follow="app:*")
         publish(fleet, tracker, 1)
-        until(lambda: node.into.exists() and left_in(node.into), "the node to begin")
+        until(lambda: node.into.exists() and len(left_in(node.into)) == 2, "the node to begin")
         node.kill()
         node.forget()
         publish(fleet, tracker, 2)

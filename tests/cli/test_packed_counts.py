@@ -1,5 +1,6 @@
 """What commands say of a packed transfer between real processes."""
 
+import random
 import re
 import sys
 from collections.abc import Iterator
@@ -49,6 +50,24 @@ def test_the_node_its_metrics_the_status_and_the_report_agree(pushed: tuple[Flee
 def test_get_says_what_travelled(pushed: tuple[Fleet, str]) -> None:
     done = pushed[0].run("get", "app:1", "-o", "copy", "--pack", "always")
     assert re.search(f"fetched {SAVED} in ", done.out + done.err), done.err
+
+
+def test_a_selection_is_not_credited_with_the_savings_of_other_files(
+    pushed: tuple[Fleet, str],
+) -> None:
+    fleet, noise = pushed[0], random.Random(1).randbytes(SIZE_BYTES)
+    (folder := fleet.folder / "mixed").mkdir()
+    for name, content in {
+        "a": bytes(20_000),
+        "b": noise,
+        "c": noise[::-200],
+        "d": b"d" * 9000,
+    }.items():
+        (folder / name).write_bytes(content)
+    fleet.run("push", "./mixed", "mixed:1")
+    for name in "bc":
+        got = fleet.result("get", "mixed:1", "-o", name, "--include", name, "--pack", "always")
+        assert (got["fetched_bytes"], got["saved_bytes"]) == ((folder / name).stat().st_size, 0)
 
 
 @pytest.mark.long

@@ -95,9 +95,9 @@ def test_with_a_token_only_selected_chunks_travel(
     requested: list[int] = []
     request = NodeClient.chunks
 
-    async def counted(client: NodeClient, manifest: Manifest, indexes: list[int], token: str):
+    async def counted(client: NodeClient, manifest: Manifest, indexes: list[int], *rest: Any):
         requested.extend(map(manifest.length, indexes))
-        return await request(client, manifest, indexes, token)
+        return await request(client, manifest, indexes, *rest)
 
     monkeypatch.setattr(NodeClient, "chunks", counted)
     done = call("get", "model:1", "--exclude", "*.{bin,onnx}", env=env, cwd=tmp_path)

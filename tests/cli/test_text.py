@@ -1,6 +1,5 @@
 """Text from other machines on its way to a terminal, a log and a shell."""
 
-import io
 import json
 import sys
 
@@ -117,9 +116,9 @@ def test_a_log_line_has_no_password(form: str, capsys: pytest.CaptureFixture[str
 
 def test_a_shell_completes_no_name_that_it_would_run(monkeypatch: pytest.MonkeyPatch) -> None:
     names = ["app:1", "$(touch${IFS}pwned):1", "a b:1", "x\n;id:1", "lib/x:2"]
-    answer = io.BytesIO(json.dumps([{"reference": name} for name in names]).encode())
+    answer = json.dumps([{"reference": name} for name in names]).encode()
     monkeypatch.setenv("STREW_FLEET_KEY", "0" * 64)
-    monkeypatch.setattr("urllib.request.urlopen", lambda *_args, **_more: answer)
+    monkeypatch.setattr(completion, "_first_answer", lambda *_: answer)
     assert completion.candidates("strew get ") == ["app:1", "lib/x:2"]
 
 

@@ -8,8 +8,9 @@ import pytest
 
 from strew.client.chunks import reader
 from strew.fleet_key import FleetKey
+from strew.security.certificates.own import has_enrolled
 from strew.security.trust.keys import member_key
-from tests.cli.processes import Done, call, environment
+from tests.cli.processes import Done, call, environment, until
 from tests.members import Members, Process, make_file
 from tests.trees import same_bytes
 
@@ -106,6 +107,7 @@ def test_only_one_of_two_trackers_knows_the_token(tmp_path: Path) -> None:
         assert get("app:1", "-o", "one").code == 0
         refused = get("web:1")
         assert refused.code == 6 and "does not include web:1" in refused.err
+        until(lambda: has_enrolled(node.data) and has_enrolled(second.data), "their certificates")
         first.running.kill()
         during = get("app:1", "-o", "two")
         assert during.code == 0 and "last known version" in during.err, during.err

@@ -473,7 +473,28 @@ def test_a_rollout_has_a_row_for_each_wave(tmp_path: Path, chromium: Browser) ->
             last, before = (" ".join(text.split()) for text in rows.all_inner_texts())
             assert last.startswith("2 ✕ failed active, some waves only")
             assert before.startswith("1 ✓ succeeded active, rollback leads here")
+            rows = look.page.get_by_role("table", name="changes of app").locator("tbody tr")
+            change = " ".join(rows.first.inner_text().split())
+            assert change.startswith("2 activated on canary fleet key from 127.0.0.1")
             look.picture("releases")
+            look.go("/artifact/app:2")
+            look.has("Who changed app")
+
+
+def test_the_limit_of_a_site_is_shown_with_its_machine(tmp_path: Path, chromium: Browser) -> None:
+    """A fleet of its own, with two sites."""
+    with Fleet(tmp_path, "--zone", "hq/dc") as fleet:
+        fleet.node("one", "--zone", "lis/office", "--site-rate", "2MiB")
+        fleet.knows("one")
+        (path := tmp_path / "app.bin").write_bytes(bytes(1000))
+        fleet.result("push", str(path), "app:1", "--wait")
+        until(lambda: "site-rate 2.00 MiB/s" in fleet.run("status", "app:1").out, "the sites")
+        shown = Shown(fleet)
+        with looking(chromium, shown.root) as look:
+            look.go("/members", shown.token)
+            row = look.page.get_by_role("table", name="rate limits of sites").locator("tbody tr")
+            text = " ".join(row.inner_text().split())
+            assert text.startswith(f"lis/office 2.00 MiB/s {socket.gethostname()}")
 
 
 def test_a_lost_connection_is_shown_and_restored(tmp_path: Path, chromium: Browser) -> None:

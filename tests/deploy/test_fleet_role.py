@@ -43,9 +43,9 @@ def file_on_page(name: str) -> str:
     return textwrap.dedent("".join(itertools.takewhile(lambda line: line[:4] == "    ", lines)))
 
 
-def steps_on_page(heading: str) -> list[tuple[str, str]]:
+def steps_on_page(heading: str, page: str = PAGE) -> list[tuple[str, str]]:
     """The commands of a section, each with the output that the page shows."""
-    section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    section = page.partition(f"## {heading}\n")[2].partition("\n## ")[0]
     steps = re.findall(r"^    [$#] (.+)\n((?:    (?![$#] ).+\n)*)", section, re.MULTILINE)
     assert steps, heading
     return steps
@@ -182,11 +182,26 @@ def test_from_nothing_to_a_release_and_through_changes(fleet: Fleet) -> None:
     fleet.play(f"--limit web2 --extra-vars strew_version={newest[:-1]}1")
     assert fleet.on(WEB2, "dpkg-query --show strew").endswith("-1\n")
 
+    assert "needs a token" in fleet.on(WEB2, "echo > a; ! strew push a app:2 --at 10.0.0.1")
+    assert " live " not in fleet.on(WEB1, "strew token ls | grep ansible")
+    fleet.assert_kept_secret(WEB2, "/etc/strew/join.token")
+    fleet.assert_kept_secret(WEB2, "/var/lib/strew-node/data/fleet.key")
+    assert "web2" in fleet.on(WEB1, "strew evict web2")
+
+
+def test_a_running_fleet_is_locked_without_a_restart(fleet: Fleet) -> None:
+    fleet.edit("fleet.yml", "profile: strict", "profile: shared-key")
+    fleet.play()
+    first = fleet.pids()
     assert fleet.on(WEB2, "stat -c '%a %U' /etc/strew/fleet.key") == "600 root\n"
     fleet.assert_kept_secret(WEB2, "/etc/strew/fleet.key")
+    assert fleet.changes("--extra-vars strew_profile=strict") == {"web1": 1, "web2": 0}
+    fleet.release()
+    assert fleet.pids() == first
+    assert "The fleet is locked" in fleet.play(succeeds=False)
 
 
-def test_profile_strict_and_a_machine_with_dnf(fleet: Fleet, tmp_path: Path) -> None:
+def test_hand_made_certificates_and_a_machine_with_dnf(fleet: Fleet, tmp_path: Path) -> None:
     """web2 installs with Debian's dnf, which is told what the system already has."""
     provided = "python3 = 3.11.2, libstdc++.so.6()(64bit), /usr/sbin/useradd, /bin/sh, findutils"
     system = repositories.empty_rpm(tmp_path, "system", provides=f"{provided}, polkit, openssl")
@@ -195,11 +210,13 @@ def test_profile_strict_and_a_machine_with_dnf(fleet: Fleet, tmp_path: Path) -> 
         WEB2, "dnf --assumeyes install ./system.rpm; mkdir -p /etc/pki/rpm-gpg /etc/yum.repos.d"
     )
     fleet.edit("inventory.yml", "strew_labels:", "strew_installer: dnf\n      strew_labels:")
-    fleet.edit("fleet.yml", "  vars:\n", "  vars:\n    strew_profile: strict\n")
+    by_hand = "strew_serve_settings: {tls-cert: /etc/strew/tls/serve.pem}"
+    fleet.edit("fleet.yml", "  vars:\n", f"  vars:\n    {by_hand}\n")
     fleet.play()
     assert "@strew" in fleet.on(WEB2, "dnf list --installed strew")
     assert fleet.changes() == {"web1": 0, "web2": 0}
-    fleet.release(before="\n".join(command for command, _ in steps_on_page("With profile strict")))
+    steps = steps_on_page("With profile strict", (ROOT / "docs/reference/packages.md").read_text())
+    fleet.release(before="\n".join(command for command, _ in steps))
     fleet.assert_kept_secret(WEB2, "/etc/strew/tls/node.key")
     fleet.assert_kept_secret(WEB1, "/etc/strew/root.key")
     assert "web2" in fleet.on(WEB1, "strew evict web2")

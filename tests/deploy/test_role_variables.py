@@ -3,6 +3,7 @@ test_fleet_role.py runs the whole role."""
 
 import json
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -11,6 +12,8 @@ import yaml
 
 from packages.tree import ROOT
 from strew.client.machine.systemd import UNITS
+from strew.security.certificates.own import files_in
+from strew.security.fleet_state import STATE_FILE
 from strew.settings.keys import KEYS
 from tests.programs import program
 
@@ -27,6 +30,15 @@ def test_the_role_shows_no_secret_setting() -> None:
 
 def test_the_role_finds_the_keys_of_serve() -> None:
     assert VARIABLES["strew_serve_data"] == str(UNITS["serve"].data)
+    assert VARIABLES["strew_node_data"] == str(UNITS["node"].data)
+    assert VARIABLES["strew_state_file"] == STATE_FILE
+    assert Path(VARIABLES["strew_certificate_file"]) == files_in(Path()).certificate
+
+
+def test_the_role_does_not_take_its_own_results_for_unknown_variables() -> None:
+    tasks = "".join(path.read_text() for path in (ROOT / "deploy/ansible/tasks").iterdir())
+    results = re.findall(r"(?:register: |set_fact:\s+)(strew_\w+)", tasks)
+    assert set(VARIABLES["strew_results"]) == set(results)
 
 
 WRONG = {
@@ -36,6 +48,15 @@ WRONG = {
     "no-list": ({"strew_hook_may": "reload app"}, "strew_hook_may must be a list"),
     "any-unit": ({"strew_hook_may": ["reload *"]}, "strew_hook_may must be a list"),
     "verb": ({"strew_hook_may": ["enable app"]}, "strew_hook_may must be a list"),
+    "unknown": ({"strew_profil": "strict"}, "strew_profil: The role has no such variable"),
+    "labels": ({"strew_labels": "wave=canary"}, "strew_labels: This must be a mapping"),
+    "label": ({"strew_labels": {"wave": ["a"]}}, "Each value in strew_labels"),
+    "port": ({"strew_node_port": "73o1"}, "strew_node_port: This must be a number"),
+    "version": ({"strew_version": 0.2}, "strew_version: This must be a text"),
+    "installer": ({"strew_installer": "yum"}, "must be apt or dnf"),
+    "unsigned": ({"strew_repository_unsigned": "ture"}, "must be true or false"),
+    "hook": ({"strew_node_settings": {"run": ["systemctl reload app"]}}, "one word in each"),
+    "hooks": ({"strew_node_settings": {"run": {"a:*": ["touch x"]}}}, "one word in each"),
     "data": ({"strew_node_settings": {"data": "/big"}}, "cannot be used with the settings"),
 }
 """Machines with wrong variables, and what the role says of each."""
@@ -43,8 +64,10 @@ WRONG = {
 
 @pytest.mark.long
 def test_wrong_variables_are_refused_before_a_machine_is_reached(tmp_path: Path) -> None:
+    hooks = {"a:*": "systemctl reload app", "b:*": ["/opt/my app/hook", "two words"]}
+    right = {"strew_hook_may": ["reload app@1.service"], "strew_node_settings": {"run": hooks}}
     inventory = {
-        "strew_serve": {"hosts": {"right": {"strew_hook_may": ["reload app@1.service"]}}},
+        "strew_serve": {"hosts": {"right": right}},
         "strew_nodes": {"hosts": {name: given for name, (given, _) in WRONG.items()}},
     }
     check = {"import_role": {"name": str(ROOT / "deploy/ansible"), "tasks_from": "check"}}

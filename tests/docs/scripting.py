@@ -29,6 +29,8 @@ strew activate --json: pause.seconds pause.wave {_AWAY}
   result.waves[].failed[].address result.waves[].failed[].node result.waves[].failed[].why
 strew gc --json: result.leftovers[].path result.leftovers[].size_bytes result.leftovers[].what
   result.leftovers_kept[].path result.leftovers_kept[].size_bytes result.leftovers_kept[].what
+strew lock --json: shut-out.host shut-out.name shut-out.reason shut-out.what
+  result.shut_out[].host result.shut_out[].kind result.shut_out[].name result.shut_out[].reason
 strew node --json: failed.artifact failed.code failed.hint failed.message failed.reference
   leaving.chunks
 strew push --json: result.missing[].address result.missing[].cause result.missing[].name

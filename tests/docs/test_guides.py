@@ -187,5 +187,6 @@ def test_the_chart_accepts_the_values_of_the_guide_for_kubernetes() -> None:
     for words in typed:
         if words[0] == "helm" and "deploy/helm/strew" in words:
             flags = [word for word in words[2:] if word not in ("--wait", "--reuse-values")]
+            flags = [flag.replace("$TAG", "a-build") for flag in flags]
             rendered += subprocess.check_output([helm, "template", *flags], cwd=ROOT, text=True)
     assert "registry.example.org/strew:" in rendered and "name: runtime" in rendered

@@ -22,7 +22,7 @@ _CALL = re.compile(r"^(\d+) +(\w+)\((.*)")
 _NAME = re.compile(r"\"([^\"]+)\"")
 _DESCRIPTOR = re.compile(r"<([^<>]*)>")
 _IN_PART = re.compile(r"[<\"][^<>\"]*(\.part)(?:/[^<>\"]*[>\"]|>, \"[^\"])")
-_NO_FILE = ("socket:", "pipe:", "anon_inode:", "/dev/", "TCP", "UDP", "UNIX")
+_NO_FILE = ("socket:", "pipe:", "anon_inode:", "/dev/", "/memfd:", "TCP", "UDP", "UNIX")
 
 Call = tuple[str, str]
 """A system call, and the file it was for; all files inside of a `.part` are one."""

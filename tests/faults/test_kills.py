@@ -73,6 +73,13 @@ WHOLE = (
     "incarnation",
     "joined",
     "addresses",
+    "reload.name",
+    "settings.name",
+    "volumes.name",
+    "fleet.state",
+    "tls/own.key",
+    "tls/ca.pem",
+    "tls/own.pem",
 )
 """Files of a data folder that are written as a whole, by several threads."""
 
@@ -152,6 +159,7 @@ class Victims:
             "floors": state_files(data / SIGNED_FILE),
             **{name: [data / f"{name}.new"] for name in WHOLE},
             "manifest": [data / f"manifests/{self.manifest.id[7:]}.manifest.new"],
+            **{name: [data / name] for name in ("tls", "imports")},
             "reserve": [data / reserve.FILE],
             "migration": [data / migration.FOLDER, data / migration.FOLDER / migration.LIST_NAME],
             "links": [Path(self.fleet.env["HOME"], ".local/share/strew", ELSEWHERE)],
@@ -172,7 +180,8 @@ class Victims:
         log = self.fleet.folder / "undisturbed"
         node = self.start(name, strace(log, f"trace={CHANGES}"))
         node.event("transfer", artifact=self.manifest.id, within_s=WITHIN_S)
-        until((self.fleet.folder / f"{name}.data/names.json").exists, "names to be kept", WITHIN_S)
+        data = self.fleet.folder / f"{name}.data"
+        until(lambda: is_idle(node, data), "names and certificate to be kept", WITHIN_S)
         node.kill()
         places = self.places(name)
         counted = Counter[tuple[str, str, str]]()
@@ -264,9 +273,9 @@ def state_files(path: Path) -> list[Path]:
 
 
 def is_idle(node: Running, data: Path) -> bool:
-    """Whether a node has done all there is to do, and kept the names it heard of."""
+    """Whether a node has done all there is to do, and kept its names and certificate."""
     ended = any(event["type"] == "transfer" for event in node.events)
-    return ended and (data / "names.json").exists()
+    return ended and (data / "names.json").exists() and (data / "tls/own.pem").exists()
 
 
 def kill_at_all(folder: Path, kind: str, choose: int | None) -> tuple[Outcome, set[Call], int]:

@@ -100,6 +100,7 @@ def test_a_tracker_of_the_fleet_with_another_publishers_key_gives_nodes_nothing(
     assert "--sign-with" in denied.final["hint"]
 
 
+@pytest.mark.usefixtures("plain_http")
 async def test_a_tracker_that_forges_records_gives_a_node_nothing(
     fleet: Members, tmp_path: Path
 ) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.fleet import Fleet, Host
-from tests.fleets.records import Disturbance
+from tests.fleets.records import Command, Disturbance
 from tests.virtual.disks import used_bytes
 
 STOPS_WITHIN_S = 90.0
@@ -144,8 +144,49 @@ class Faults:
             shutil.rmtree(host.data / "held" if host.role == "serve" else host.data, True)
             time.sleep(1.0)
 
+    def restore(self, for_s: float) -> None:
+        """The tracker goes back to a backup from before a token was revoked. Its holder tries it at
+        once."""
+        fleet, machine = self._fleet, "tracker1"
+        data, at = fleet.hosts[machine].data, {"at": [machine]}
+        backup = self._world.folder / "backup"
+
+        def as_owner(*words: str) -> Command:
+            return fleet.command("token", at, ["token", *words, f"--data={data}"], machine=machine)
+
+        made = as_owner("new", "--role=admin", "--name=lost")
+        if made.code != 0:
+            return
+        with self._stopping("restore", machine) as host:
+            self.stop(host)
+            _copy(data, backup)
+        time.sleep(2.0)
+        revoked = as_owner("revoke", made.last["id"])
+        time.sleep(for_s)
+        with self._stopping("restore", machine) as host:
+            self.stop(host)
+            shutil.rmtree(data)
+            _copy(backup, data)
+        time.sleep(0.2)
+        if revoked.code == 0:
+            words = ["token", "ls", f"--token={made.last['token']}"]
+            fleet.command("use_revoked", at | {"revoked_s": made.began_s}, words)
+
     def wrong_clock(self, machine: str, for_s: float, by_s: float) -> None:
         with self._disturbing("wrong_clock", machine) as host:
             host.machine.epoch_s += by_s
             time.sleep(for_s)
             host.machine.epoch_s -= by_s
+
+
+def _copy(source: Path, target: Path) -> None:
+    """shutil.copytree cannot copy links in the virtual world."""
+    if source.is_symlink():
+        target.symlink_to(source.readlink())
+    elif source.is_dir():
+        target.mkdir()
+        for entry in sorted(source.iterdir()):
+            _copy(entry, target / entry.name)
+        shutil.copystat(source, target)
+    else:
+        shutil.copy2(source, target)

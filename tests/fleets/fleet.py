@@ -16,13 +16,14 @@ from pathlib import Path
 from typing import Any
 
 from strew import clocks
+from strew.agent.data_folder import PEER_ID_FILE
 from strew.errors import StrewError
 from strew.fleet_key import FleetKey
 from strew.security.certificates.authority import CERTIFICATE_FILE, Authority
 from strew.security.certificates.files import write_private, write_public
 from strew.security.key_files import new_signing_key
 from tests.fleets.contents import Reader
-from tests.fleets.plans import LAPTOP, Shape
+from tests.fleets.plans import GUEST, LAPTOP, Shape
 from tests.fleets.records import Command, Records, Violation
 from tests.virtual.machines import Link, Machine, Site
 from tests.virtual.processes import Process
@@ -172,6 +173,9 @@ class Fleet:
         host.settings = {name: value for name, value in settings.items() if value}
         host.settings |= shape.settings.get(host.name, {})
         host.save_settings()
+        if shape.is_upgraded:
+            host.data.mkdir(mode=0o700)
+            write_private(host.data / PEER_ID_FILE, os.urandom(16).hex().encode())
 
     def boot(self, *, with_read_token: bool) -> None:
         """Start all services, and wait until they have met."""
@@ -179,7 +183,7 @@ class Fleet:
             self.start_service(host)
             time.sleep(0.2)
         time.sleep(2.0)
-        if self.shape.is_strict:
+        if self.shape.is_strict or self.shape.will_lock:
             self.hosts[LAPTOP].env["STREW_TOKEN"] = self._new_token("publish")
         self.read_token = (
             self._new_token("read", "--scope=*") if with_read_token and self.shape.trackers else ""
@@ -215,6 +219,15 @@ class Fleet:
             words = [host.role, "--config", str(host.settings_file), "--json"]
             process = self.world.start_strew(host.machine, words, host.env, self.world.folder)
             host.service = self._watch(host, process, [])
+
+    def start_guest(self) -> Process:
+        """Run a node that follows nothing, and that no checker expects."""
+        host = self.hosts[GUEST]
+        words = ["node", f"--join={self.addresses()}", "--listen=0.0.0.0:7301", "--json"]
+        words += [f"--data={host.data}", "--log-format=json"]
+        env = {name: value for name, value in host.env.items() if value}
+        process = self.world.start_strew(host.machine, words, env, self.world.folder)
+        return self._watch(host, process, [])
 
     def command(
         self,

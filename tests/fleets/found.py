@@ -39,6 +39,7 @@ def _racing(shape: Shape, first: list[Step], last: Step, *after_s: float) -> lis
 _RESTART = Step("restart", {"machine": "node1", "for_s": 1.0}, overlaps=True)
 _FAILING = {"machine": "node1", "for_s": 8.0, "failing": 0.2, "call_s": 0.001}
 _REPAIRED_EDIT = {"machine": "node1", "name": "app", "how": "edit", "repairs": True}
+_MIRRORED = {"machines": ["node1"], "changes": False}
 _KEEP_ONE = {name: {"keep": 1} for name in ("node1", "node2")}
 
 FOUND: dict[str, list[Plan]] = {
@@ -114,6 +115,44 @@ FOUND: dict[str, list[Plan]] = {
             push(1, staged, waits=False, stages=True),
         )
     ],
+    "a second rm of a version leaves the other names of its files": plans(
+        Shape(trackers=0),
+        *(push(1, SMALL), push(2, SMALL), remove(1)),
+        Step("remove", {"version": "app:1"}, 4.0),
+    ),
+    "a mirror sends no range of a chunk that has rotted": plans(
+        Shape(nodes=1, has_mirrors=True),
+        Step("mirror", _MIRRORED | {"is_range": False}),
+        Step("rot", {"machine": "node1"}, 1.0),
+        Step("mirror", _MIRRORED | {"is_range": True}),
+        seeds=4,
+    ),
+    "a push does not activate its version after that was removed": _racing(
+        Shape(layout="releases", link_bytes_per_s=5e5),
+        [push(1, SMALL), push(2, FILE, overlaps=True, waits=False)],
+        remove(2),
+        *(1.75, 1.8, 1.85),
+    ),
+    "an origin that restarts during a push is not done before it has installed it": [
+        plan
+        for calls in (29, 30, 31)
+        for plan in plans(
+            Shape(trackers=0, nodes=1, has_hooks=True, disk_call_s=0.005),
+            Step("kill", {"machine": "node1", "for_s": 2.0, "disk_calls": calls}, 1.0, True),
+            push(1, SMALL, 0.1),
+        )
+    ],
+    "a push of an id fails if no machine has its removed files": plans(
+        Shape(), push(1, FOLDER), push(2, SMALL), remove(1), push(3, FOLDER, 1.0, source="id")
+    ),
+    "a removal that only a killed tracker knew reaches the other": plans(
+        Shape(trackers=2, nodes=1),
+        push(1, SMALL),
+        Step("kill", {"machine": "tracker1", "for_s": 4.0, "disk_calls": 0}, 1.0, True),
+        Step("remove", {"version": "app:1", "at": ["tracker2"]}, 0.1),
+        Step("kill", {"machine": "tracker2", "for_s": 12.0, "disk_calls": 0}, 0.0, True),
+        Step("lose_data", {"machine": "node1"}),
+    ),
     "two stop signals at once": plans(Shape(disk_call_s=0.005), _RESTART, _RESTART),
 }
 

@@ -12,10 +12,11 @@ from typing import Any
 
 import strew
 import strew.aio
+from strew.security.certificates.holding import Holding
 from tests.fleets.checkers.installed import Installed
 from tests.fleets.contents import OF_USERS, Content, digest_of
 from tests.fleets.fleet import SOURCE_HOST, Fleet
-from tests.fleets.plans import LAPTOP
+from tests.fleets.plans import GUEST, LAPTOP
 from tests.fleets.records import Command, Disturbance, HookRun
 from tests.fleets.source import Source
 
@@ -83,6 +84,36 @@ class Operations:
 
         words = ["rm", given["version"]]
         self._fleet.command("remove", given, by_python if given.get("by_python") else words)
+
+    def encrypt(self, kind: str = "encrypt") -> None:
+        first = self._fleet.hosts[self._fleet.shape.origins[0]]
+        words = [kind, "--data", str(first.data)]
+        self._fleet.command(kind, {"at": [first.name]}, words, machine=first.name)
+
+    def lock(self) -> None:
+        """It may refuse, as a machine can lack its certificate."""
+        self.encrypt("lock")
+
+    def evict(self) -> None:
+        """A guest joins with a token that has uses left. It is evicted if the fleet is locked."""
+        fleet, tracker = self._fleet, self._fleet.hosts["tracker1"]
+
+        def as_owner(kind: str, *words: str) -> Command:
+            line = [kind, *words, f"--data={tracker.data}"]
+            return fleet.command(kind, {"at": [tracker.name]}, line, machine=tracker.name)
+
+        made = as_owner("token", "new", "--role=join", "--uses=5")
+        if made.code != 0:
+            return
+        fleet.add(GUEST, "10.1.0.101", fleet.first_site, "")
+        guest = fleet.hosts[GUEST]
+        guest.env |= {"STREW_FLEET_KEY": "", "STREW_JOIN_TOKEN": made.last["token"]}
+        node = fleet.start_guest()
+        time.sleep(self._rng.choice((1.0, 6.0)))
+        if (holder := Holding(guest.data).certified) is not None:
+            as_owner("evict", holder.digits, "--off")
+            time.sleep(self._rng.choice((0.0, 6.0)))
+        node.kill()
 
     def remove_all(self) -> None:
         for version in self.listed(self._fleet.shape.origins) or ():

@@ -6,13 +6,16 @@ which is how the shortest history of a failure is found.
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from tests.fleets.contents import Content, draw_content
 
 LAPTOP = "laptop"
 """The machine at which commands are typed. It runs no node."""
+
+GUEST = "guest"
+"""A machine that joins with a token, and is evicted."""
 
 
 @dataclass(frozen=True)
@@ -26,6 +29,9 @@ class Shape:
     has_nat: bool = False
     has_zones: bool = False
     is_strict: bool = False
+    is_upgraded: bool = False
+    """Its data folders are those of a released version, so it starts in clear."""
+    will_lock: bool = False
     layout: str = "flat"
     has_hooks: bool = False
     has_mirrors: bool = False
@@ -307,4 +313,27 @@ def draw_plan(seed: int) -> Plan:
                 add(one, True)
     if rng.random() < 0.25:
         steps.append(Step("remove_all", {}))
-    return Plan(seed, shape, dict(enumerate(steps)))
+    if shape.trackers and (own := random.Random(f"restore {seed}")).random() < 0.15:
+        steps.append(Step("restore", {"for_s": own.choice((8, 40))}))
+    return _protected(
+        random.Random(f"{seed} protection"), Plan(seed, shape, dict(enumerate(steps)))
+    )
+
+
+def _protected(rng: random.Random, plan: Plan) -> Plan:
+    """Some fleets are encrypted or locked on the way, and evict a machine. In a locked one, a
+    machine that loses its data needs a person, and monitoring another token."""
+    shape, steps = plan.shape, list(plan.steps.values())
+    if shape.is_strict:
+        return plan
+    can_lock = shape.trackers == 1 and not {"lose_data", "monitor"} & {step.kind for step in steps}
+    shape = replace(
+        shape, is_upgraded=rng.random() < 0.3, will_lock=can_lock and rng.random() < 0.5
+    )
+    for kind in ["encrypt"] * shape.is_upgraded + ["lock"] * shape.will_lock:
+        step = Step(kind, {}, rng.choice((0, 0.05, 0.5)), overlaps=True)
+        steps.insert(rng.randint(1, len(steps)), step)
+    if shape.will_lock and rng.random() < 0.7:
+        after = [step.kind for step in steps].index("lock") + 1
+        steps.insert(rng.randint(after, len(steps)), Step("evict", {}, 1.0, overlaps=True))
+    return Plan(plan.seed, shape, dict(enumerate(steps)))

@@ -94,7 +94,7 @@ class Run:
         self.finish()
 
     def finish(self) -> None:
-        judges = (self._reports.check, self._rollbacks.check)
+        judges = (self._reports.check, self._rollbacks.check, self.ending.refuse_evicted)
         for check in (self.ending.converge, self.ending.push_again, *judges):
             self.fleet.log(f"STEP {check.__qualname__}")
             check()
@@ -118,6 +118,8 @@ class _Standard(logging.Handler):
             self._fleet.violated("crash", text)
         else:
             self._fleet.log(text)
+            for listener in self._fleet.on_line:  # the Python API logs its warnings
+                listener(process, text)
 
 
 @contextlib.contextmanager

@@ -3,6 +3,7 @@ own: `python -m tests.fleets.ways RULE [WAY ...]`."""
 
 import itertools
 import json
+import os
 import random
 import signal
 import sys
@@ -11,6 +12,7 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import strew
@@ -19,8 +21,9 @@ from tests.fleets.plans import LAPTOP, Plan, Shape, Step
 from tests.fleets.running import Run, run_plan
 from tests.virtual.machines import Link, Site
 
-OFFICE, NEIGHBOUR, NODE = "office", "neighbour", "node1"
-"""Machines in another site and in that of the origin, which have no node, and one that has."""
+OFFICE, HOME, NEIGHBOUR, NODE = "office", "home", "neighbour", "node1"
+"""Machines in another site, behind a slow link and in the site of the origin, which have no node,
+and one that has."""
 
 ROUND_TRIP_S, LINK_RATE, LIMIT = 0.15, 12.5e6, 200_000
 SIZE = 3_000_000
@@ -47,37 +50,47 @@ class Cell:
 
     def __init__(self, run: Run, way: str) -> None:
         self.run, self.fleet, self._numbers = run, run.fleet, itertools.count(1)
-        self._tool, _, self._access = way.rpartition(" ")
+        self.tool, _, self.access = way.rpartition(" ")
         self._reference, self._data = "", b""
         far = Site("eu/ams", ROUND_TRIP_S / 2, "", Link(LINK_RATE), Link(LINK_RATE))
         self.fleet.add(OFFICE, "10.2.1.1", far, "")
+        self.fleet.add(HOME, "10.3.1.1", Site("eu/home", 0.01, "", Link(2e6), Link(2e6)), "")
         self.fleet.add(NEIGHBOUR, "10.1.1.99", self.fleet.first_site, "")
 
     def publish(self, data: bytes, name: str = "app") -> str:
         fleet, number = self.fleet, next(self._numbers)
         self._data, content = data, Content("folder", {"a.bin": data, "b.txt": b"%d" % number})
         self._reference = f"{name}:{number}"
-        if self._access != "ticket":
+        if self.access != "ticket":
             pushed = self.run.operations.push(version=self._reference, content=content, waits=True)
             assert pushed.code == 0, pushed
             return self._reference
         content.write(source := fleet.hosts[LAPTOP].machine.folder / f"{number}/app")
         words = ["share", str(source), f"--listen=10.1.0.100:{8000 + number}"]
+        words += [f"--base={source.parent.parent}/{number - 1}/app"] * (number > 1)
         threading.Thread(target=fleet.command, args=("share", {}, words), daemon=True).start()
         time.sleep(2.0)
         self._reference = fleet.records.of("share")[-1].last["ticket"]
         return self._reference
 
-    def download(self, machine: str = OFFICE, *, after: str = "", **settings: str) -> Download:
+    def download(
+        self,
+        machine: str = OFFICE,
+        *,
+        after: str = "",
+        selected: str = "",
+        between: Callable[[Path], None] = lambda file: None,
+        **settings: str,
+    ) -> Download:
         """Download the last version, and compare its bytes. The version `after` is downloaded
-        first, and does not count."""
+        first, or its file `selected`, and does not count; then `between` gets the large file."""
         fleet, reference, data, seen = self.fleet, self._reference, self._data, Download()
         target = fleet.hosts[machine].machine.folder / "got"
         env = {f"STREW_{name.upper()}": value for name, value in settings.items()}
-        if self._access != "key":
+        if self.access != "key":
             env |= {
                 "STREW_FLEET_KEY": "",
-                "STREW_TOKEN": fleet.read_token * (self._access == "token"),
+                "STREW_TOKEN": fleet.read_token * (self.access == "token"),
             }
         read: list[bytes] = []
 
@@ -111,11 +124,13 @@ class Cell:
             is_from_other = end.peer is not None and end.peer.machine is not end.machine
             seen.received_bytes += count_bytes * (end.machine.name == machine and is_from_other)
 
-        words = [*self._tool.replace("--include", "--include=a.bin").split(), reference]
-        work = {"strew.get": by_get, "strew.open": by_open}.get(self._tool)
+        words = [*self.tool.replace("--include", "--include=a.bin").split(), reference]
+        work = {"strew.get": by_get, "strew.open": by_open}.get(self.tool)
         if after and work is not by_open:
-            earlier = ["get", after, *words[1:-1], "-o", str(target)]
+            earlier = ["get", after, "-o", str(target)]
+            earlier += [f"--include={selected}"] if selected else words[1:-1]
             assert fleet.command("download", {}, earlier, machine=machine, env=env).code == 0
+            between(target / "a.bin")
         fleet.on_start.append(
             lambda host, process: host.name == machine and on_start(host, process)
         )
@@ -141,15 +156,23 @@ def _random(size_bytes: int, seed: int = 1) -> bytes:
     return random.Random(seed).randbytes(size_bytes)
 
 
+def _publish_twice(cell: Cell, content: bytes) -> str:
+    """Publish content, and a version in which all chunks differ a little. Returns the first."""
+    earlier, data = cell.publish(content, "web"), bytearray(content)
+    data[::5000] = bytes(len(data[::5000]))
+    cell.publish(bytes(data), "web")
+    return earlier
+
+
 def _keeps_limit(seen: Download) -> None:
     assert 0.9 < seen.seconds * LIMIT / SIZE < 1.4, seen.seconds
 
 
 def distance(cell: Cell) -> None:
-    """It costs a few round trips at the start, but does not lower the rate."""
+    """It costs some round trips at the start, also for TLS, but does not lower the rate."""
     cell.publish(_random(size_bytes := 30_000_000))
     seconds = cell.download().seconds
-    assert seconds < 1.3 * size_bytes / LINK_RATE + 20 * ROUND_TRIP_S, seconds
+    assert seconds < 1.3 * size_bytes / LINK_RATE + 24 * ROUND_TRIP_S, seconds
 
 
 def rate_down(cell: Cell) -> None:
@@ -175,6 +198,73 @@ def reuse(cell: Cell) -> None:
     cell.publish(data[: SIZE // 2] + b"changed" + data[SIZE // 2 :])
     received_bytes = cell.download(after=earlier).received_bytes
     assert received_bytes < SIZE / 4, received_bytes
+
+
+def compression(cell: Cell) -> None:
+    """It also makes a limited download quicker."""
+    cell.publish(b"".join(b"%d,in stock\n" % number for number in range(SIZE // 15)))
+    seen = cell.download(NEIGHBOUR, rate_down=f"{LIMIT}B")
+    assert seen.received_bytes < SIZE / 5 and seen.seconds < SIZE / LIMIT / 3, seen
+
+
+def packed_rate(cell: Cell) -> None:
+    """A limit counts what travels, also on a long path and where the content changes."""
+    text = b"".join(b"%d,in stock\n" % number for number in range(SIZE // 3))
+    cell.publish(text + _random(SIZE // 3))
+    for machine, start_s in ((NEIGHBOUR, 1.0), (OFFICE, 30 * ROUND_TRIP_S)):
+        seen = cell.download(machine, rate_down=f"{LIMIT}B")
+        due_s = seen.received_bytes / LIMIT  # the last chunk is not waited for
+        assert 0.8 * due_s < seen.seconds < 1.1 * due_s + start_s, (seen.seconds, due_s)
+
+
+def measured_link(cell: Cell) -> None:
+    """Nobody says that the link is slow."""
+    cell.publish(b"".join(b"%d,in stock\n" % number for number in range(10 * SIZE // 17)))
+    assert (received_bytes := cell.download(HOME).received_bytes) < 3 * SIZE, received_bytes
+
+
+def patches(cell: Cell, between: Callable[[Path], None] = lambda file: None) -> None:
+    """All chunks change a little. `strew.open` has no earlier version, as it keeps no file."""
+    earlier = _publish_twice(cell, _random(SIZE))
+    seen = cell.download(after=earlier, between=between, pack="always")
+    assert seen.received_bytes < SIZE * (1.2 if cell.tool == "strew.open" else 0.3), seen
+
+
+def edited_base(cell: Cell) -> None:
+    """Only the chunks near an edit come without patches."""
+
+    def edit(file: Path) -> None:
+        with file.open("r+b") as edited:
+            edited.seek(SIZE // 2)
+            edited.write(bytes(20_000))
+
+    patches(cell, edit)
+
+
+def lost_base(cell: Cell) -> None:
+    """An old file that is of no use costs no more than none."""
+
+    def rot(file: Path) -> None:
+        status = file.stat()
+        file.write_bytes(_random(status.st_size))
+        os.utime(file, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+    earlier = _publish_twice(cell, _random(SIZE // 2).hex().encode())
+    damages = {HOME: Path.unlink, NEIGHBOUR: partial(os.truncate, length=1000)}
+    if cell.tool != "strew.open":  # it has no old file
+        for machine, damage in (
+            damages | ({OFFICE: rot} if cell.access == "token" else {})
+        ).items():
+            seen = cell.download(machine, after=earlier, between=damage, pack="always")
+            assert seen.received_bytes < 0.62 * SIZE, (machine, seen)
+
+
+def other_selection(cell: Cell) -> None:
+    """Nor does a file that the last download has left out."""
+    earlier = _publish_twice(cell, _random(SIZE // 2).hex().encode())
+    if cell.tool != "strew.open":
+        seen = cell.download(after=earlier, selected="b.txt", pack="always")
+        assert seen.received_bytes < 0.62 * SIZE, seen
 
 
 def retries(cell: Cell) -> None:
@@ -213,6 +303,15 @@ RULES = {
     rule.__name__: rule
     for rule in (
         *(distance, rate_down, site_rate, hold, reuse, retries, progress),
+        *(
+            compression,
+            packed_rate,
+            measured_link,
+            patches,
+            edited_base,
+            lost_base,
+            other_selection,
+        ),
         *(no_tracker, silent_tracker, frozen_node),
     )
 }
@@ -227,7 +326,8 @@ def _story(rule: Callable[[Cell], None], way: str, run: Run) -> None:
 
 if __name__ == "__main__":
     name, *ways = sys.argv[1:]
-    settings = {machine: {"keep": 1} for machine in ("tracker1", NODE)}
+    keep = 2 if RULES[name] in (patches, edited_base, lost_base, other_selection) else 1
+    settings = {machine: {"keep": keep} for machine in ("tracker1", NODE)}
     shape = Shape(nodes=1, has_zones=True, settings=settings)
     plan = Plan(10**6 + list(RULES).index(name), shape, {0: Step("get", {"way": "token"})})
     failures = []

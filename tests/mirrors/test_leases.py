@@ -45,9 +45,9 @@ class Table:
 
     def __init__(self, *, is_strict: bool = False) -> None:
         self.now = 0.0
-        self.leases = Leases(lambda: self.now, is_strict=is_strict)
+        self.leases = Leases(lambda: self.now, is_strict=lambda: is_strict)
         self.released = ReleasedLeases(
-            lambda: self.now, self.leases, is_tracker=False, is_strict=is_strict
+            lambda: self.now, self.leases, is_tracker=False, is_strict=lambda: is_strict
         )
 
     async def ask(self, node: int, act: Any, key: str = KEY, **fields: Any) -> ReadingReport:

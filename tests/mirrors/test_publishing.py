@@ -68,6 +68,20 @@ def test_get_a_model(origin: Origin, tmp_path: Path) -> None:
     assert origin.hub.sent_bytes < 1.02 * sum(map(len, FILES.values())), "the hub is read once"
 
 
+def test_a_model_does_not_replace_one_of_the_same_name_silently(origin: Origin) -> None:
+    def warnings(owner: str, reference: str, *flags: str) -> str:
+        publish(origin.hub, "5" * 40, {"config.json": reference.encode()}, f"{owner}/twin")
+        done = origin.fleet.call(
+            "push", f"hf://{owner}/twin", reference, "--at", origin.at.at, *flags
+        )
+        return "".join(event["message"] for event in done.events if event["type"] == "warning")
+
+    origin.fleet.all_know()
+    assert not warnings("first", "first:1") and not warnings("fork", "first:2")
+    assert not warnings("second", "second:1", "--file-name=second")
+    assert "same file name as first:2, and replaces it on 1 machine" in warnings("third", "third:1")
+
+
 def test_a_program_opens_a_file_of_a_model(origin: Origin, tmp_path: Path) -> None:
     options = strew.Options(at=origin.at.at, fleet_key=origin.fleet.key, data=tmp_path)
     with strew.open("hf://org/model", "model.safetensors", **options) as file:

@@ -26,6 +26,7 @@ from strew.net.receiving import SliceBuffer
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import PeerFault, PeerId, Wire
 from strew.security.certificates.credentials import TlsCredentials
+from strew.security.certificates.keyring import Keyring
 from tests.security.certificates.issued import Issuer
 
 KEY = FleetKey(bytes(range(32)))
@@ -193,12 +194,13 @@ class Station:
         down: float | None = None,
         identity: Identity | None = None,
         credentials: TlsCredentials | None = None,
+        keyring: Keyring | None = None,
     ) -> None:
         clock = asyncio.get_running_loop().time
         self.owner = Owner()
         self.buckets = Buckets.limited(up, down, clock)
         identity = identity or Identity(name, "rack")
-        security = Contexts(credentials.server, credentials.met) if credentials else None
+        security = Contexts(credentials.server, credentials.met) if credentials else keyring
         loops = Threads(0 if up or down else PAYLOAD_LOOPS)
         self.port = Port(identity, key, self.owner, self.buckets, security, loops)
 

@@ -25,7 +25,7 @@ from strew.protocol.codec import (
     pack_chunk_header,
 )
 from strew.protocol.messages import PeerFault
-from strew.swarm.runs import SLOW_RUN_S
+from strew.swarm.push.runs import SLOW_RUN_S
 from tests.net.ends import until
 
 
@@ -80,12 +80,14 @@ class Sink:
 class Reader:
     """A receiver and the stream that a kernel would hand it, in pieces of any size."""
 
-    def __init__(self, *, buffers: int = 4, rate: float | None = None, keep: bool = False) -> None:
+    def __init__(
+        self, *, buffers: int = 4, rate: float | None = None, keep: bool = False, opener=None
+    ) -> None:
         self.sink = Sink(keep)
         self.pool = BufferPool(buffers)
         self.clock = 100.0
         self.bucket = ByteRate(rate, lambda: self.clock)
-        self.receiver = ChunkReceiver(self.pool, self.bucket, self.sink)
+        self.receiver = ChunkReceiver(self.pool, self.bucket, self.sink, None, opener)
         self.transport = Pipe()
         self.receiver.connection_made(self.transport)
         self.waiting = b""

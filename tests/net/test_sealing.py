@@ -227,3 +227,18 @@ def test_random_bytes_do_not_open_and_do_not_raise(data: bytes) -> None:
     bob = Seal(KEY)
     assert isinstance(bob.open(data, 0.0), DatagramFault)
     assert not bob.knows(data)
+
+
+def test_keys_overlap_while_they_turn_and_the_old_one_cannot_spoil_the_new() -> None:
+    alice, bob = pair()
+    old = alice.seal(LABEL, b"old")
+    thief = Seal(KEY)  # forges a high counter in the name of alice
+    thief._own, thief._counter = alice._own, 1 << 40
+    thief.send_with(KEY)
+    bob.accept(OTHER_KEY)
+    assert bob.open(old, 0.0) == b"old" and bob.open(thief.seal(LABEL, b"lie"), 0.0) == b"lie"
+    alice.send_with(OTHER_KEY)
+    new = alice.seal(LABEL, b"new")
+    assert bob.open(new, 0.0) == b"new" and bob.open(new, 0.0) is DatagramFault.REPLAY
+    bob.drop_before(OTHER_KEY)
+    assert bob.open(Seal(KEY).seal(LABEL, b"late"), 0.0) is DatagramFault.TAG

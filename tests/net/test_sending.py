@@ -75,8 +75,10 @@ class Line:
                 line._incoming.write(await loop.sock_recv(line.far, 1 << 16))
         await loop.sock_sendall(line.far, line._outgoing.read())
         await begun.up.wait()
-        line.sender = SecuredChunkSender(loop, near, line.buckets, line.report, line.lost.append)
         line.near = near.get_extra_info("socket")
+        line.sender = SecuredChunkSender(
+            loop, line.near, line.buckets, line.report, line.lost.append, near
+        )
         line._transport = near
         return line
 

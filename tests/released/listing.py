@@ -142,6 +142,8 @@ def _declared() -> Iterator[tuple[str, str]]:
 
 def _chart() -> Iterator[tuple[str, str]]:
     def walk(schema: dict[str, Any], path: str) -> Iterator[tuple[str, str]]:
+        if "$ref" in schema:
+            schema = whole["definitions"][schema["$ref"].rpartition("/")[2]]
         yield from (("chart values", f"{path}={choice}") for choice in schema.get("enum", ()))
         for name, inner in schema.get("properties", {}).items():
             below = f"{path}.{name}".lstrip(".")
@@ -149,7 +151,8 @@ def _chart() -> Iterator[tuple[str, str]]:
             yield from walk(inner, below)
 
     file = Path(strew.__file__).parents[2] / "deploy/helm/strew/values.schema.json"
-    yield from walk(json.loads(file.read_text()), "")
+    whole = json.loads(file.read_text())
+    yield from walk(whole, "")
 
 
 def _python() -> Iterator[tuple[str, str]]:
@@ -336,6 +339,8 @@ key issue node --ca authority --host localhost
 token new --role publish --scope app:*
 token ls
 token read
+encrypt
+lock --dry-run
 config
 config path
 config reload

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import msgspec
 
 from strew.cli.commands import status
+from strew.client.fleet.addresses import label_of
 from strew.client.fleet.status import fleet_status, transfer_status
 from strew.discovery.announce.protocol import Announce, Holding
 from strew.telemetry.site_map import SiteLinks
@@ -36,6 +37,21 @@ async def test_status_lists_the_sites_of_an_idle_fleet() -> None:
         "eu/fra         2  rack1, rack2  90 ms to us",
         "us             1  -             90 ms to eu/fra",
     ]
+
+
+async def test_a_limit_is_shown_with_the_machine_that_has_the_lowest() -> None:
+    async with served() as on:
+        for number, rate in ((1, 1e6), (2, 16_000.0), (3, 0.0)):
+            said = in_site(number)
+            assert said.site_links is not None
+            links = msgspec.structs.replace(said.site_links, rate_bytes_per_s=rate)
+            await on.client.announce(msgspec.structs.replace(said, site_links=links))
+        await on.tracker.observer.update()
+        fleet = await fleet_status(on.client, trackerless=False)
+    setter = label_of(next(node for node in fleet.nodes if node.id == peer_id(2)))
+    assert [site["rate_set_by"] for site in fleet.facts()["sites"]] == [(setter,), ()]
+    line = f"the site eu/fra has site-rate 15.6 KiB/s = 128 kbit/s, set by {setter}"
+    assert status._overview(fleet)[-1] == line
 
 
 async def test_one_site_is_not_mentioned() -> None:

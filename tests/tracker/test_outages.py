@@ -238,7 +238,7 @@ async def test_of_several_hosts_the_one_that_takes_changes_is_used(
                 await asyncio.to_thread(other.refuse_writes, True)
                 await publish_once_it_answers(a, Name("app", "v2"))
                 await until(lambda: len(b.tracker.state.publications()) == 2)
-                assert len(own.run("SELECT reference FROM strew.names")) == 2
+                assert len(own.run("SELECT 1 FROM strew.names WHERE reference ~ ':v'")) == 2
         finally:
             own.refuse_writes(False)
 

@@ -261,7 +261,7 @@ async def test_a_database_that_lost_its_tables_gets_them_and_the_names_again(
         await asyncio.to_thread(postgres.run, "DROP SCHEMA strew CASCADE")
         await publish_once_it_answers(a, Name("app", "v2"))
         names = await asyncio.to_thread(
-            postgres.run, "SELECT reference FROM strew.names ORDER BY reference"
+            postgres.run, "SELECT reference FROM strew.names WHERE reference ~ ':v' ORDER BY 1"
         )
         assert names == [("app:v1",), ("app:v2",)]
 

@@ -28,7 +28,7 @@ def names(tracker: Process) -> dict[str, tuple[str, int]]:
     return {
         record["reference"]: (record["artifact"], record["version"])
         for record in tracker.api.json("names")
-        if not record["reference"].endswith(":strew.history")
+        if ":strew.history" not in record["reference"]
     }
 
 

@@ -31,7 +31,7 @@ class _RandomMethod(ctypes.Structure):
 
 
 def replacements(scheduler: Scheduler) -> Replacements:
-    seed = random.Random.seed
+    seed, made = random.Random.seed, ec.ECDSA.__init__
 
     def urandom(count: int) -> bytes:
         return scheduler.current.process.entropy.randbytes(count)
@@ -47,12 +47,23 @@ def replacements(scheduler: Scheduler) -> Replacements:
         is_able = "ecdsa_deterministic" in inspect.signature(builder.sign).parameters
         return partialmethod(builder.sign, ecdsa_deterministic=True) if is_able else builder.sign
 
-    builders = (x509.CertificateBuilder, x509.CertificateRevocationListBuilder)
+    builders = (
+        x509.CertificateBuilder,
+        x509.CertificateRevocationListBuilder,
+        x509.CertificateSigningRequestBuilder,
+    )
+    ecdsa: object = ec.ECDSA.__init__
+    if "deterministic_signing" in inspect.signature(ec.ECDSA).parameters:
+
+        def ecdsa(self: ec.ECDSA, algorithm: Any, *_: bool, **__: bool) -> None:
+            made(self, algorithm, True)
+
     return {
         (os, "urandom"): urandom,
         (random, "_urandom"): urandom,
         (random.Random, "seed"): seed_from_stream,
         (ec, "generate_private_key"): generate_key,
+        (ec.ECDSA, "__init__"): ecdsa,
         **{(builder, "sign"): signing_without_chance(builder) for builder in builders},
     }
 

@@ -19,6 +19,7 @@ import structlog._config
 
 import strew.logs
 from strew.agent import supervision
+from strew.api.client import negotiating
 from strew.api.server import parsing
 from strew.client import access
 from strew.client.read import reading
@@ -46,6 +47,7 @@ OWN_STATE: list[tuple[object, str, Callable[["Process"], object]]] = [
     (strew.logs, "_factory", lambda _: None),
     (supervision, "_restarting", lambda _: False),
     (parsing, "_parsed", lambda _: weakref.WeakValueDictionary()),
+    (negotiating, "_authorities", lambda _: BoundedMap(64)),
     (access, "_silent", lambda _: BoundedMap(64)),
     (finding, "_answered", lambda _: BoundedMap(64)),
     (finding, "_last_used", lambda _: BoundedMap(64)),

@@ -46,7 +46,14 @@ FIRST_PID = 1 << 23
 NO_CHECK_TIME = 0x200000
 """X509_V_FLAG_NO_CHECK_TIME: OpenSSL would judge certificates by the real clock."""
 
-_OPTIONAL = ("strew.__main__", "strew.library.arrow", "strew.library.filesystem", "strew.cli.top")
+_OPTIONAL = (
+    "strew.__main__",
+    "strew.library.arrow",
+    "strew.library.filesystem",
+    "strew.cli.top",
+    "strew.csi.messages",
+    "strew.csi.server",
+)
 
 current: "World | None" = None
 

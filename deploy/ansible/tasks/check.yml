@@ -3,11 +3,51 @@
   ansible.builtin.set_fact:
     strew_profile_here: "{{ strew_profile }}"
 
+- name: Check the names and types of the variables
+  ansible.builtin.assert:
+    that: item.wrong == []
+    fail_msg: "{{ item.wrong | join(', ') }}: {{ item.otherwise }}"
+    quiet: true
+  vars:
+    given: "{{ lookup('ansible.builtin.file', role_path ~ '/defaults/main.yml') | from_yaml | list }}"
+    derived: "{{ lookup('ansible.builtin.file', role_path ~ '/vars/main.yml') | from_yaml | list }}"
+    texts:
+      strew_repository: "{{ strew_repository is string }}"
+      strew_repository_key: "{{ strew_repository_key is string }}"
+      strew_version: "{{ strew_version is string }}"
+      strew_zone: "{{ strew_zone is string }}"
+    mappings:
+      strew_labels: "{{ strew_labels is mapping }}"
+      strew_node_settings: "{{ strew_node_settings is mapping }}"
+      strew_serve_settings: "{{ strew_serve_settings is mapping }}"
+    ports:
+      strew_node_port: "{{ strew_node_port | string is match('[0-9]+$') and 0 < strew_node_port | int < 65536 }}"
+      strew_serve_port: "{{ strew_serve_port | string is match('[0-9]+$') and 0 < strew_serve_port | int < 65536 }}"
+  loop_control:
+    label: "{{ item.kind }}"
+  loop:
+    - kind: names
+      wrong: >-
+        {{ query('ansible.builtin.varnames', '^strew_') | difference(given + derived + strew_results) }}
+      otherwise: The role has no such variable. It has {{ given | join(', ') }}.
+    - kind: texts
+      wrong: "{{ texts | dict2items | rejectattr('value') | map(attribute='key') | list }}"
+      otherwise: This must be a text. Put it in quotes.
+    - kind: mappings
+      wrong: "{{ mappings | dict2items | rejectattr('value') | map(attribute='key') | list }}"
+      otherwise: "This must be a mapping, such as {name: value}."
+    - kind: ports
+      wrong: "{{ ports | dict2items | rejectattr('value') | map(attribute='key') | list }}"
+      otherwise: This must be a number from 1 to 65535.
+
 - name: Check the inventory and the variables
   ansible.builtin.assert:
     that: item.holds
     fail_msg: "{{ item.otherwise }}"
     quiet: true
+  vars:
+    run: "{{ strew_node_settings.run | default('', true) }}"
+    hooks: "{{ (run.values() | list if run is mapping else [run]) | select | list }}"
   loop_control:
     label: "{{ item.variable }}"
   loop:
@@ -26,6 +66,21 @@
       otherwise: >-
         Set strew_repository_key to the file strew.asc that 'make packages' wrote. For a repository
         without a signature, set strew_repository_unsigned to true.
+    - variable: strew_repository_unsigned
+      holds: "{{ strew_repository_unsigned | string | lower in ['true', 'false', 'yes', 'no', '1', '0'] }}"
+      otherwise: strew_repository_unsigned must be true or false.
+    - variable: strew_installer
+      holds: "{{ strew_installer | default('apt') in ['apt', 'dnf'] }}"
+      otherwise: strew_installer must be apt or dnf.
+    - variable: strew_labels
+      holds: >-
+        {{ strew_labels.values() | reject('string') | reject('integer') | list == [] }}
+      otherwise: Each value in strew_labels must be a text or a whole number. Put it in quotes.
+    - variable: run in strew_node_settings
+      holds: >-
+        {{ hooks | reject('string') | map('first') | select('match', '[^/]* ') | list == [] }}
+      otherwise: >-
+        A hook that is a list has one word in each entry, such as [systemctl, reload, app].
     - variable: strew_hook_may
       holds: >-
         {{ strew_hook_may is not string and strew_hook_may

@@ -27,6 +27,22 @@
   changed_when: false
   check_mode: false
 
+- name: Look at the fleet
+  ansible.builtin.import_tasks: way.yml
+
 - name: Set up the nodes
   ansible.builtin.include_tasks: node.yml
   when: strew_node_group in group_names
+
+# It refuses while it would shut something out, such as a node that has just started and has no
+# certificate yet. With `serial` it waits for the last batch of machines.
+- name: Lock the fleet
+  ansible.builtin.command: strew lock {{ strew_as_owner }}
+  delegate_to: "{{ strew_serve_host }}"
+  run_once: true
+  register: strew_locking
+  until: strew_locking is succeeded
+  retries: 5
+  delay: 3
+  changed_when: true
+  when: strew_enrols and not strew_is_locked and strew_is_last_batch

@@ -10,7 +10,7 @@
       owner: strew
       name: "{{ inventory_hostname }}"
       hosts: ["{{ strew_address }}", 127.0.0.1]
-  when: strew_is_strict
+  when: strew_is_hand_made
 
 - name: Allow the service actions of hooks
   ansible.builtin.template:
@@ -38,24 +38,8 @@
   changed_when: false
   when: strew_node_settings.into is defined
 
-- name: Read the fleet key
-  ansible.builtin.slurp:
-    src: "{{ strew_serve_data }}/fleet.key"
-  delegate_to: "{{ strew_serve_host }}"
-  run_once: true
-  register: strew_fleet_key
-  no_log: true
-
-- name: Hand out the fleet key
-  ansible.builtin.copy:
-    content: "{{ strew_fleet_key.content | b64decode }}"
-    dest: /etc/strew/fleet.key
-    owner: root
-    group: root
-    mode: "0600"
-  register: strew_fleet_key_file
-  no_log: true
-  diff: false
+- name: Let the node in
+  ansible.builtin.include_tasks: "{{ 'join_token' if strew_enrols else 'fleet_key' }}.yml"
 
 - name: Run the node
   ansible.builtin.include_tasks: process.yml
@@ -64,4 +48,4 @@
     strew_wanted: >-
       {{ strew_derived_for_both
          | combine(strew_derived_for_node, strew_node_settings, strew_trusted) }}
-    strew_has_new_key: "{{ strew_fleet_key_file is changed }}"
+    strew_has_new_key: "{{ strew_secret_file is changed }}"

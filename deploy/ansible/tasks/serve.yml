@@ -1,8 +1,11 @@
 - name: Install strew for serve
   ansible.builtin.include_tasks: "{{ strew_installer }}.yml"
 
-- name: Set up profile strict for serve
-  when: strew_is_strict
+- name: Look at the fleet
+  ansible.builtin.import_tasks: way.yml
+
+- name: Make certificates by hand
+  when: strew_is_hand_made
   block:
     - name: Create the CA
       ansible.builtin.command:

@@ -2,8 +2,17 @@
 
 strew_serve_host: "{{ groups[strew_serve_group][0] }}"
 strew_serve_data: /var/lib/strew-serve/data
+strew_node_data: /var/lib/strew-node/data
+strew_state_file: fleet.state
+strew_certificate_file: tls/own.pem
+strew_token_file: /etc/strew/join.token
 strew_tls: /etc/strew/tls
 strew_is_strict: "{{ strew_profile == 'strict' }}"
+strew_is_hand_made: >-
+  {{ strew_is_strict and ('hand-made' in strew_way.stdout_lines or 'tls-cert' in strew_serve_settings) }}
+strew_enrols: "{{ strew_is_strict and not strew_is_hand_made }}"
+strew_is_locked: "{{ 'locked' in strew_way.stdout_lines }}"
+strew_is_last_batch: "{{ ansible_play_hosts | last in ansible_play_batch }}"
 strew_is_ipv6: "{{ ':' in strew_address }}"
 strew_is_host_name: "{{ not strew_is_ipv6 and strew_address is not match('[0-9.]+$') }}"
 
@@ -15,23 +24,28 @@ strew_serve_at: >-
   {{ ('[%s]' if ':' in strew_serve_address else '%s') % strew_serve_address
   }}:{{ hostvars[strew_serve_host].strew_serve_port | default(strew_serve_port) }}
 
+strew_as_owner: --at {{ strew_serve_at }} --data {{ strew_serve_data }}
+
 # An empty value leaves a setting out of the file.
 strew_derived_for_both:
   listen: "{{ '[::]' if strew_is_ipv6 else '0.0.0.0' }}:{{ strew_ports[strew_process] }}"
   allow-host: "{{ [strew_address] if strew_is_host_name else [] }}"
   zone: "{{ strew_zone }}"
-  # Every version of strew knows the profile shared-key as lab.
-  profile: "{{ 'strict' if strew_is_strict else 'lab' }}"
-  tls-ca: "{{ strew_tls ~ '/ca.pem' if strew_is_strict else '' }}"
-  tls-cert: "{{ strew_tls ~ '/' ~ strew_process ~ '.pem' if strew_is_strict else '' }}"
-  tls-key: "{{ strew_tls ~ '/' ~ strew_process ~ '.key' if strew_is_strict else '' }}"
+  # Every version of strew knows the profile shared-key as lab. A locked fleet needs no setting.
+  profile: "{{ 'strict' if strew_is_hand_made else 'lab' }}"
+  tls-ca: "{{ strew_tls ~ '/ca.pem' if strew_is_hand_made else '' }}"
+  tls-cert: "{{ strew_tls ~ '/' ~ strew_process ~ '.pem' if strew_is_hand_made else '' }}"
+  tls-key: "{{ strew_tls ~ '/' ~ strew_process ~ '.key' if strew_is_hand_made else '' }}"
 strew_ports:
   serve: "{{ strew_serve_port }}"
   node: "{{ strew_node_port }}"
 strew_derived_for_serve:
-  tls-issuer: "{{ strew_tls ~ '/ca' if strew_is_strict else '' }}"
+  tls-issuer: "{{ strew_tls ~ '/ca' if strew_is_hand_made else '' }}"
 strew_derived_for_node:
   join: ["{{ strew_serve_at }}"]
+  join-token: >-
+    {{ strew_token_file if strew_enrols and (strew_needs_token or 'token' in strew_node_has.stdout_lines)
+       else '' }}
   label: "{{ strew_labels.items() | map('join', '=') | list }}"
 strew_trusted:
   trust: >-
@@ -53,6 +67,24 @@ strew_reloadable:
   - run-timeout
   - site-rate
   - trust
+
+# Names that tasks give to their results. They are left from an earlier use of the role in a run.
+strew_results:
+  - strew_ca
+  - strew_file_before
+  - strew_fleet_key
+  - strew_issued
+  - strew_issued_files
+  - strew_issuing
+  - strew_locking
+  - strew_needs_token
+  - strew_node_has
+  - strew_profile_here
+  - strew_secret_file
+  - strew_serve_keys
+  - strew_token
+  - strew_verified
+  - strew_way
 
 # A settings file with one of these is not shown by --diff.
 strew_secrets: [fleet-key, join-token, state, token]

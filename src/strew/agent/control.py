@@ -16,8 +16,11 @@ from pathlib import Path
 from typing import Never
 
 from strew.store.system.posix import write_whole
+from strew.tasks import Tasks
 
 ANSWER_BYTES_MAX = 1 << 20
+
+LINE_WITHIN_S = 10.0
 
 ACCEPT_RETRY_S = 1.0
 """The pause after a connection could not be accepted, as when no descriptor is free."""
@@ -39,17 +42,31 @@ def listen(listener: socket.socket, file: Path, secret: bytes = b"") -> None:
 async def answer_commands(
     listener: socket.socket, answer: Callable[[socket.socket], Awaitable[bytes]]
 ) -> Never:
-    """Send each command the result of `answer` for its connection, one command at a time."""
-    loop = asyncio.get_running_loop()
-    while True:
-        try:
-            connection = await _accept(listener)
-        except OSError:
-            await asyncio.sleep(ACCEPT_RETRY_S)
-            continue
+    """Send each command the result of `answer` for its connection."""
+
+    async def serve(connection: socket.socket) -> None:
         with connection, contextlib.suppress(OSError):  # the command has ended, or is too slow
             if user_at(connection) in (0, os.geteuid()):
                 await loop.sock_sendall(connection, await answer(connection))
+
+    loop = asyncio.get_running_loop()
+    async with Tasks() as tasks:
+        while True:
+            try:
+                tasks.start(serve(await _accept(listener)))
+            except OSError:
+                await asyncio.sleep(ACCEPT_RETRY_S)
+
+
+async def line_from(connection: socket.socket) -> bytes:
+    """What a command sends, up to the end of its line. Raises OSError if it does not come."""
+    loop, line = asyncio.get_running_loop(), b""
+    async with asyncio.timeout(LINE_WITHIN_S):
+        while not line.endswith(b"\n") and len(line) < ANSWER_BYTES_MAX:
+            if not (more := await loop.sock_recv(connection, ANSWER_BYTES_MAX)):
+                raise ConnectionAbortedError
+            line += more
+    return line
 
 
 async def _accept(listener: socket.socket) -> socket.socket:

@@ -20,6 +20,8 @@ from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.security.audit import AuditLog
+from strew.security.certificates.identity import NODE_HOST, TRACKER_HOST
+from strew.security.fleet_state import STATE_FILE, keep_state
 from strew.security.vault import Vault
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
@@ -43,8 +45,8 @@ _log = Logger(__name__)
 
 
 def asks_for_token(settings: Settings) -> bool:
-    """Whether publishing needs a token besides the fleet key."""
-    return settings.publish_token or settings.profile == "strict"
+    """Whether publishing needs a token besides the fleet key, even at the tracker's machine."""
+    return settings.publish_token or settings.tls_cert is not None
 
 
 def asks_for_signatures(settings: Settings) -> bool:
@@ -53,15 +55,18 @@ def asks_for_signatures(settings: Settings) -> bool:
 
 
 @asynccontextmanager
-async def open_guard(settings: Settings, database: Database | None = None) -> AsyncIterator[Guard]:
+async def open_guard(
+    settings: Settings, database: Database | None = None, pin: bytes = b""
+) -> AsyncIterator[Guard]:
     """The access control of a long-running process, with the tokens and the audit log in its data
     folder, and in the `database` of a tracker that has one. The first start creates the admin
-    token."""
+    token. New tokens have the `pin` of the tracker's authority."""
     folder = settings.data_folder
     vault, audit = await in_thread(_access_files, folder, database)
+    vault.pin = pin
     try:
         await in_thread(vault.own_admin_token)
-        rule = host_rule(*settings.allow_host)
+        rule = host_rule(NODE_HOST, TRACKER_HOST, *settings.allow_host)
         yield Guard(
             rule,
             vault,
@@ -155,10 +160,16 @@ def peer_id_in(folder: Path) -> PeerId:
         raise DiskError(
             f"cannot read the node's id in {folder}: {error.strerror}", hint=remedy_for(folder)
         ) from None
-    text = secrets.token_hex(16)
+    return keep_peer_id(folder, secrets.token_hex(16))
+
+
+def keep_peer_id(folder: Path, text: str) -> PeerId:
+    """Give this node an id. Raises DiskError."""
     try:
         make_private_folder(folder)
-        write_whole(path, f"{text}\n".encode())
+        if not any((folder / name).exists() for name in (PEER_ID_FILE, STATE_FILE)):
+            keep_state(folder, "encrypted")  # no released version has used this folder
+        write_whole(folder / PEER_ID_FILE, f"{text}\n".encode())
     except OSError as error:
         raise DiskError(
             f"cannot keep the node's id in {folder}: {error.strerror}",

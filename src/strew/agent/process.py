@@ -59,6 +59,7 @@ from strew.agent.observe.metrics import AgentMetrics, Readings, watch_event_loop
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
 from strew.agent.observe.this_machine import ThisMachine
 from strew.agent.observe.tracing import tracing_of
+from strew.agent.packs.answers import PackedAnswers
 from strew.agent.packs.packs import Packs
 from strew.agent.packs.predecessors import Predecessors
 from strew.agent.rates import RateKeeper, Rates, rates_now
@@ -66,16 +67,24 @@ from strew.agent.requests.node import NodeRequests
 from strew.agent.requests.notices import Notices
 from strew.agent.requests.transfers import TransferRequests
 from strew.agent.trust.eviction import CertificateEviction, FleetKeyReplacement
+from strew.agent.trust.locking import Locking
 from strew.agent.trust.profile import security_for
+from strew.agent.trust.protection import Protection
+from strew.agent.trust.revocations import Revocations
 from strew.agent.trust.trusting import Trusting, trusting_of
+from strew.agent.trust.turning import Turning
+from strew.agent.volumes.keeping import Volumes
+from strew.agent.volumes.resolving import Resolver
 from strew.api.client.client import Clients
 from strew.api.handlers.contents import ContentHandlers
 from strew.api.handlers.files import FileHandlers
 from strew.api.handlers.fleet import FleetHandlers
 from strew.api.handlers.history import HistoryHandlers
+from strew.api.handlers.joining import JoinHandlers
 from strew.api.handlers.names import NameHandlers
 from strew.api.handlers.node import NodeHandlers
 from strew.api.handlers.progress import ProgressHandlers, ProgressReader
+from strew.api.handlers.state import StateHandlers
 from strew.api.handlers.tokens import Evict, TokenHandlers
 from strew.api.handlers.transfers import TransferHandlers
 from strew.api.server.events import EventFeed
@@ -83,7 +92,8 @@ from strew.api.server.gate import Gate, Guard, Handler, RequestMetrics
 from strew.api.server.server import HealthHandlers, application, serving
 from strew.api.server.turns import LoopTurns
 from strew.content.reference import Address
-from strew.discovery.announce.announcer import SendAnnounce
+from strew.discovery.announce.address import address_of
+from strew.discovery.announce.announcer import Nudge, SendAnnounce
 from strew.discovery.announce.protocol import FOLLOWS_MAX
 from strew.discovery.gossip.gossip import Evicted
 from strew.discovery.gossip.protocol import FOLLOWS_ALL
@@ -106,6 +116,9 @@ from strew.protocol.publication import Publication
 from strew.protocol.releases import DeploymentChanged
 from strew.security.access.confinement import Confinement
 from strew.security.audit import AuditLog
+from strew.security.certificates.derived import pin_of_derived
+from strew.security.certificates.keyring import Keyring
+from strew.security.trust.keys import member_key
 from strew.security.vault import Vault
 from strew.settings.changes import reloaded
 from strew.settings.settings import Settings
@@ -118,6 +131,7 @@ from strew.tracker.view.followers import Followers
 
 if TYPE_CHECKING:
     from strew.agent.trust.securing import Security
+    from strew.security.certificates.issuing import Issuer
     from strew.tracker.service import Tracker
 
 HAND_OVER_MAX_S = 15.0
@@ -126,6 +140,9 @@ are missing until it is back; higher: the service manager waits longer (systemd 
 s)."""
 
 HAND_OVER_CHECK_S = 0.05
+
+TELL_WITHIN_S = 2.0
+"""After a change of its protection, a node announces within this time."""
 
 PORT_TRIES = 16
 """Tries to find a port that is free for both TCP and UDP."""
@@ -152,19 +169,29 @@ class Process:
         confinement: Confinement | None = None,
         prefers_ipv4: bool = False,
         security: Security | None = None,
+        issuer: Issuer | None = None,
+        keyring: Keyring | None = None,
     ) -> None:
         self._confinement, self._prefers_ipv4 = confinement, prefers_ipv4
         loop = self._loop = asyncio.get_running_loop()
         self.settings, self.store, self.key = settings, store, key
-        self.tracker, self.trusting = tracker, trusting
+        self.tracker, self.trusting, self.issuer = tracker, trusting, issuer
         self.security = security or security_for(settings)
         if self.security is not None:
             peer = self.security.certified.peer_id()
-            self.security.on_evicted = self._on_evicted
-        self.identity = Identity(peer or PeerId(secrets.token_hex(16)), settings.zone)
-        self.clients = Clients(key, self.security, signed_only=settings.signed_requests)
+        self._is_lasting = peer is not None and confinement is None
+        self._protect(keyring)
+        if keyring is not None and keyring.holder is not None:
+            peer = peer or keyring.holder.command_id()
+        peer = peer or PeerId(secrets.token_hex(16))
+        self.identity = Identity(peer, settings.zone, takes_plain_payload=settings.plain_payload)
+        self.clients = Clients(
+            key, self.protection.for_clients, signed_only=settings.signed_requests
+        )
         self.metrics = AgentMetrics()
-        self._machine = ThisMachine(settings, self.metrics.image_pulls, trusting.trust)
+        self._machine = ThisMachine(
+            settings, self.metrics.image_pulls, trusting.trust, self.protection
+        )
         trusting.on_refusal = self.metrics.name_refused
         self.tracing = tracing_of(settings, self.identity.node)
         self.driver = Driver(loop)
@@ -189,16 +216,33 @@ class Process:
         if seeds is not None and is_member:
             self.saved_names = SavedNames(self.driver, trusting, settings.data_folder)
         self._readers: KnownTokens | None = None
-        if self.saved_names is not None and tracker is None and confinement is None:
+        if self.saved_names is not None and issuer is None and confinement is None:
             self._readers = KnownTokens(self.driver, key, settings.data_folder)
         self._connect_artifacts(into)
         self._connect_links(trackers, rates, announces=announces)
         self._connect_transfers(on_transfer)
         self._connect_fleet()
+        self._connect_turning()
         self.progress: ProgressReader | None = None
         """Once it has its HTTP API."""
         self._connect_metrics()
         self._stopping = False
+
+    def _protect(self, keyring: Keyring | None) -> None:
+        """A ticket has a hand-made certificate, or else wants no TLS."""
+        self.protection = Protection(
+            self.key if self._confinement is None else None,
+            self.trusting,
+            self.security,
+            self.settings.data_folder if self._is_lasting else None,
+            keyring,
+            is_strict=self.settings.profile == "strict",
+        )
+        self.protection.on_evicted = self._on_evicted
+        if self.issuer is not None:
+            self.issuer.evictions = self.protection.evictions
+            self.protection.lock_with(self.issuer.authority)
+        self._locking: Locking | None = None
 
     def _connect_metrics(self) -> None:
         """What is read when somebody scrapes."""
@@ -268,7 +312,7 @@ class Process:
             self.cached,
             self.follower,
             self.prefetches,
-            self.security,
+            self.protection,
         )
 
     def _connect_links(
@@ -290,7 +334,7 @@ class Process:
             self.repairs,
             self.metrics,
             self.buckets,
-            self.security,
+            self.protection.for_port,
             payload_threads=threads_for(settings.payload_threads),
             pacer=pacer,
             packs=self.packs,
@@ -298,6 +342,10 @@ class Process:
             confinement=self._confinement,
         )
         self.port, self.sampler = self._links.port, self._links.sampler
+        self.protection.on_change += (
+            self.port.replace_links,
+            lambda: self.tell(Nudge(TELL_WITHIN_S)),
+        )
         self.link_manifests = self._links.link_manifests
         self._site = SiteReporter(self.driver, self.port.links, self.sampler, rates.site)
         self._rates = RateKeeper(settings, rates, self.port, pacer, self._site)
@@ -316,7 +364,7 @@ class Process:
             is_tracker=tracker is not None,
             on_published=self.retention.named,
             on_date=self.trusting.set_tracker_date,
-            readers=self._readers,
+            readers=self._readers if tracker is None else None,
         )
         self._reporter = TelemetryReporter(self.sampler, self.trackers)
 
@@ -405,6 +453,7 @@ class Process:
         )
         tracker, settings = self.tracker, self.settings
         self._clock = SteadyClock()
+        self._revocations: Revocations | None = None
         clock = tracker.clock if tracker is not None else self._clock
         # a tracker saves its own followers
         folder = settings.data_folder if tracker is None and self.saved_names else None
@@ -423,6 +472,42 @@ class Process:
             self.retention,
         )
 
+    def _connect_turning(self) -> None:
+        """The shared key of a locked fleet, for a process that lasts."""
+        self._turning: Turning | None = None
+        gossiping, protection = self.gossiping, self.protection
+        if gossiping is None or not self._is_lasting:
+            return
+        turning = self._turning = Turning(
+            self.driver,
+            protection,
+            self.names,
+            gossiping.port.seal,
+            lambda: self.trackers.fleet_size,
+        )
+        protection.on_change.append(turning.review)
+        if self.tracker is not None:
+            turning.on_key.append(self.tracker.share)
+        if self._readers is not None:
+            self._readers.on_shared = turning.take
+
+        def on_stream(tracker: Address) -> None:
+            if turning.shared is not None:
+                gossiping.seed_returned(tracker)
+
+        self.trackers.on_stream = on_stream
+
+    def _start_turning(self) -> None:
+        """Hand-made certificates may be those of released nodes, which know only the fleet key."""
+        turning = self._turning
+        if turning is None or self.tracker is None or self.security is not None:
+            return
+        if self.issuer is not None:
+            turning.make_with(self.issuer)
+        elif self._readers is not None:
+            others = [self.clients.at(address, named=True) for address in self.settings.join]
+            self.driver.keep("shared key", partial(turning.ask, self._readers, others))
+
     def _handlers(self) -> dict[type, Callable[[Any], None]]:
         """What carries out the node's actions, by type."""
         handlers: dict[type, Callable[[Any], None]] = {
@@ -438,31 +523,39 @@ class Process:
 
     def application(self, guard: Guard, pages: Mapping[str, Handler]) -> web.Application:
         """The HTTP API."""
-        tracker, vault = self.tracker, guard.vault
-        fleet = self.fleet
+        tracker, vault, fleet = self.tracker, guard.vault, self.fleet
         registries = [self.metrics.registry]
         if tracker is not None:
             self.progress = tracker.observer
-            gate, running, feed = tracker.gate, tracker.running, tracker.feed
-            fleet = tracker.fleet
+            gate, running, feed, fleet = tracker.gate, tracker.running, tracker.feed, tracker.fleet
             by_gossip = FleetHandlers(
                 self.fleet, Observer(self.fleet, EventFeed(), tracker.clock).swarm
             )
             handlers = tracker.handlers(self.clients)
             registries.append(tracker.metrics)
             vault = gate.guard.vault
+            if vault is not None and self.trusting.trust.own:
+                self._revocations = Revocations(
+                    tracker,
+                    vault,
+                    self.driver,
+                    self.names,
+                    self.clients,
+                    admits=self._admits,
+                    trust=self.trusting.trust,
+                    member=member_key(self.key).public.id,
+                )
         else:
-            known = self._readers
-            readers = (lambda: known.tokens) if known is not None else None
-            gate = Gate(self.key, RequestMetrics(self.metrics.registry), guard, readers)
+            gate = self._gate_of_node(guard)
             events = GossipEvents(fleet, self._clock, self._gossip.telemetry)
             running = partial(events.running, is_member=self._is_member)
             feed, observer = events.feed, events.observer
             by_gossip = FleetHandlers(fleet, observer.swarm, store=self.store, clients=self.clients)
+            history = HistoryHandlers(fleet, self.publisher, gate, self.clients)
             handlers = {
                 **by_gossip.handlers(),
-                **NameHandlers(self.publisher, gate).handlers(),
-                **HistoryHandlers(fleet, self.publisher, gate, self.clients).handlers(),
+                **NameHandlers(self.publisher, gate, history).handlers(),
+                **history.handlers(),
                 **ProgressHandlers(observer, feed, has_publications=False).handlers(),
             }
             self.progress = observer
@@ -494,38 +587,134 @@ class Process:
             self.repairs,
             self.retention,
         )
-        reading = self.artifacts.readers.reading
-        files = FileHandlers(self.store, self.buckets.up, self.key, self.streams.arrival, reading)
-        catalogue = tracker.state.manifest if tracker is not None else None
         handlers |= {
             **by_gossip.gossip_handlers(),
-            **HealthHandlers(registries, self._is_started, self.readings.refresh).handlers(),
+            **HealthHandlers(registries, self._why_not_ready, self.readings.refresh).handlers(),
             **NodeHandlers(node, gate).handlers(),
             **TransferHandlers(transfers, gate).handlers(),
-            **files.handlers(),
-            **ContentHandlers(self.store, fleet, catalogue).handlers(),
+            **self._content_handlers(fleet),
+            **self._state_handlers(gate, fleet),
             **pages,
         }
         if vault is not None:
-            tokens = TokenHandlers(gate, self.key, vault, self._anchors, self._eviction(vault))
-            handlers |= tokens.handlers()
+            handlers |= self._access_handlers(gate, vault)
         return application(gate, handlers, running, feed)
 
-    def _is_started(self) -> bool:
-        return self.node is not None
+    def _content_handlers(self, fleet: FleetView) -> Mapping[str, Handler]:
+        reading, uplink = self.artifacts.readers.reading, self.buckets.up
+        records = PackedAnswers(self._links.record_maker, uplink).records
+        files = FileHandlers(self.store, uplink, self.key, self.streams.arrival, reading, records)
+        catalogue = self.tracker.state.manifest if self.tracker is not None else None
+        return {**files.handlers(), **ContentHandlers(self.store, fleet, catalogue).handlers()}
+
+    def _gate_of_node(self, guard: Guard) -> Gate:
+        """It also takes the read tokens of the trackers."""
+        known = self._readers
+        readers = (lambda: known.tokens) if known is not None else None
+        gate = Gate(self.key, RequestMetrics(self.metrics.registry), guard, readers)
+        if self._turning is not None:
+            self._turning.on_key.append(lambda shared: gate.use_salt(shared.salt))
+        return gate
+
+    def _access_handlers(self, gate: Gate, vault: Vault) -> dict[str, Handler]:
+        """Tokens, evictions, and machines that join. Without an authority, tokens pin the
+        certificate that follows from the fleet key."""
+        keyring = self.protection.keyring
+        if not vault.pin and keyring is not None and keyring.takes_derived:
+            vault.pin = pin_of_derived(self.key)
+        joining = JoinHandlers(
+            gate,
+            self.key,
+            vault,
+            self._anchors,
+            self.issuer,
+            is_locked=self._is_locked,
+            is_elsewhere=self._is_elsewhere,
+        )
+        return {
+            **TokenHandlers(gate, vault, self._eviction(vault)).handlers(),
+            **joining.handlers(),
+        }
+
+    def _state_handlers(self, gate: Gate, fleet: FleetView) -> dict[str, Handler]:
+        """Have the gate follow the state of the fleet; the handlers that change it."""
+        protection = self.protection
+
+        def follow() -> None:
+            if protection.is_locked:
+                is_operated = self.tracker is not None and protection.keyring is not None
+                gate.lock(self.identity.node if is_operated else "")
+
+        follow()
+        protection.on_change += follow, self._name_events.trust_changed
+        gate.takes_tls = protection.keyring is not None
+        if not self._is_lasting:
+            return {}
+        self._locking = Locking(
+            self.identity.node,
+            protection,
+            self.driver,
+            self.names,
+            self.trusting,
+            self.saved_names,
+            lambda: (*fleet.nodes(), *fleet.away(returning=True)),
+            gate.callers,
+            gate.guard.vault,
+            self.issuer,
+        )
+        return StateHandlers(self._locking, gate).handlers()
+
+    def _why_not_ready(self) -> str:
+        if self.node is None:
+            return "starting"
+        return "refused by the fleet" if self.trackers.is_denied else ""
 
     def _anchors(self) -> tuple[str, ...]:
         return tuple(map(str, self.trusting.shared_anchors()))
 
+    def _is_locked(self) -> bool:
+        return self.protection.is_locked
+
+    def _is_elsewhere(self, node: str, source: str, reached: str) -> bool:
+        """Whether this tracker knows a node at another address."""
+        known = self.tracker.state.node(PeerId(node)) if self.tracker is not None else None
+        return known is not None and address_of(source, known.peer.host, reached) != known.peer.host
+
+    async def _keep_enrolled(self) -> None:
+        from strew.agent.trust.enrolment import Enrolling
+
+        await Enrolling(
+            self.settings,
+            self.key,
+            self.identity.node,
+            self.trackers,
+            self.clients,
+            self.issuer,
+            self._is_locked,
+            self._on_certificate,
+        ).keep()
+
+    def _on_certificate(self) -> None:
+        """The data folder has a new certificate."""
+        self.protection.reload()
+        self.tell(Nudge(TELL_WITHIN_S))
+
     def _eviction(self, vault: Vault) -> Evict:
         peer, is_tracker = self.identity.node, self.tracker is not None
-        if self.security is None:
-            return FleetKeyReplacement(
-                peer, self.settings, self.key, vault, self._forget, is_tracker=is_tracker
-            )
-        return CertificateEviction(
-            peer, self.security, self.driver, self.names, self.trusting, self.saved_names
+        by_key = FleetKeyReplacement(
+            peer, self.settings, self.key, vault, self._forget, is_tracker=is_tracker
         )
+        by_certificate = CertificateEviction(
+            peer,
+            self.issuer,
+            vault,
+            self.protection,
+            self.driver,
+            self.names,
+            self.trusting,
+            self.saved_names,
+        )
+        return lambda request: (by_certificate if self._is_locked() else by_key)(request)
 
     def _on_evicted(self, peer: PeerId, at_s: float) -> None:
         """Profile strict: the fleet has shut this machine out."""
@@ -533,6 +722,8 @@ class Process:
         if self.tracker is not None:
             self.tracker.left_elsewhere(peer)
         self._forget(peer)
+        if self._turning is not None:
+            self._turning.review()
 
     def _forget(self, machine: str) -> None:
         """A machine is not expected back."""
@@ -548,8 +739,7 @@ class Process:
         tracker = self.tracker
         self.clients.open()
         await self._links.priorities.load()
-        if self._readers is not None:
-            await self._readers.load(self.trackers.names)
+        await self._load_readers()
         host, port = self.settings.listen
         if tracker is None:
             clients = ClientConnections(CLIENTS_MAX, CLIENTS_PER_HOST_MAX)
@@ -599,9 +789,15 @@ class Process:
         self.driver.carry_out(node.join_fleet(self._loop.time()))
         keep = self.driver.keep
         if self.saved_names is not None:
-            await self.saved_names.load()
+            await self.saved_names.load(self.names)
+            if self._locking is not None and self.issuer is not None:
+                await self._locking.tell_of_lock()
+            self._start_turning()
             keep("names", self.saved_names.keep)
+            await self._start_volumes()
             keep("retention", self.retention.run)
+        if self._revocations is not None:
+            keep("revocations", partial(self._revocations.run, self.settings.join))
         if self.follower is not None:
             keep("follower", self.follower.run, is_vital=True)
         keep("rates", self._rates.run)
@@ -616,10 +812,41 @@ class Process:
             keep("telemetry", self._reporter.keep)
         if self.security is not None:
             keep("certificate", partial(self.security.keep, self.trackers.certificate))
+        is_lasting = self.saved_names is not None and self._confinement is None
+        if is_lasting and self.settings.tls_cert is None and (self.issuer or self.settings.join):
+            keep("enrolment", self._keep_enrolled)
+
+    async def _start_volumes(self) -> None:
+        """In a node, hold what pods have mounted, and answer their driver."""
+        if self.follower is not None:
+            volumes = Volumes(
+                self.driver,
+                self.store,
+                self.swarms,
+                self.artifacts,
+                Resolver(self.names, self.trackers, self.trusting),
+                self._gossip,
+                self.follower,
+            )
+            await volumes.load()
+            self.driver.keep("volumes", volumes.run)
+
+    async def _load_readers(self) -> None:
+        """The read tokens and the shared key of the last run."""
+        if self._readers is not None:
+            await self._readers.load(self.trackers.names)
+            if self._turning is not None and self._readers.shared is not None:
+                self._turning.take(self._readers.shared, at_once=True)
 
     def _admits(self, publication: Publication) -> bool:
+        if self.protection.is_false_lock(publication):
+            return False
         is_allowed = self._confinement is None or self._confinement.admits_name(publication)
-        return is_allowed and self._name_events.admits(publication)
+        is_trusted = is_allowed and (
+            self.protection.needs_no_trust(publication) or self._name_events.admits(publication)
+        )
+        self.protection.on_record(publication, is_trusted=is_trusted)
+        return is_trusted
 
     async def _listen(
         self, host: str, port: int, http: HttpFactory, clients: ClientConnections
@@ -721,6 +948,8 @@ async def open_process(
     pages: Mapping[str, Handler] = MappingProxyType({}),
     prefers_ipv4: bool = False,
     security: Security | None = None,
+    issuer: Issuer | None = None,
+    keyring: Keyring | None = None,
 ) -> AsyncIterator[Process]:
     """A started process, stopped when the context ends.
 
@@ -730,7 +959,8 @@ async def open_process(
     `guard` checks requests (`open_guard`); a tracker has its own. `trusting` has the trusted keys;
     by default those of the settings, without any record on disk. `on_transfer` is called for each
     new transfer. `pages` are handlers of the dashboard. For `prefers_ipv4` see `own_host`.
-    `security` is the certificate of the settings, if the caller has loaded it.
+    `security` is the certificate of the settings, if the caller has loaded it. `issuer` is the
+    authority of a tracker. A command brings its `keyring`.
     """
     raise_descriptor_limit()
     process = Process(
@@ -749,6 +979,8 @@ async def open_process(
         confinement=guard.confinement if guard is not None else None,
         prefers_ipv4=prefers_ipv4,
         security=security,
+        issuer=issuer,
+        keyring=keyring,
     )
     guard = guard or Guard(
         strict=asks_for_token(settings), signed_only=asks_for_signatures(settings)

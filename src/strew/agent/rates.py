@@ -1,6 +1,5 @@
 """Keeps the rate limits of a process at what its settings say for the present time."""
 
-import asyncio
 from typing import NamedTuple, Never
 
 from strew.agent.fleet.site_reporter import SiteReporter
@@ -10,6 +9,7 @@ from strew.net.port import Port
 from strew.settings.quantity import exact_rate
 from strew.settings.settings import Settings
 from strew.settings.timetable import rate_now
+from strew.tasks import next_beat
 
 LOOK_EVERY_S = 1.0
 """How often timetables are compared with the clock. A timer for the next entry would be wrong after
@@ -55,7 +55,7 @@ class RateKeeper:
     async def run(self) -> Never:
         """Follow the timetables, until cancelled."""
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
+            await next_beat(LOOK_EVERY_S)
             self._update()
 
     def _update(self) -> None:

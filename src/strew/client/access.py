@@ -10,11 +10,11 @@ from typing import Final, TypeVar
 from msgspec import structs
 
 from strew import clocks
-from strew.agent.trust.profile import security_for
 from strew.api.client.client import Clients, NodeClient
 from strew.api.client.connection import CONNECT_WITHIN_S, NoAnswerError
 from strew.api.formats.values import NodeSnapshot
 from strew.client.connection import connected, trackers_of
+from strew.client.keyring import tls_for
 from strew.client.machine.key_lookup import fleet_key
 from strew.client.machine.local_nodes import nodes_here
 from strew.content.reference import Address, Reference
@@ -121,7 +121,8 @@ class Access:
         settings = self.settings
         signed_only = settings.signed_requests or self.key is None
         token = settings.token if self.key is None else None
-        return Clients(self.key, security_for(settings), signed_only=signed_only, token=token or "")
+        tls = tls_for(settings, self.key, settings.token or "", *settings.at)
+        return Clients(self.key, tls, signed_only=signed_only, token=token or "")
 
     @asynccontextmanager
     async def clients(self) -> AsyncIterator[Clients]:

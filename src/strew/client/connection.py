@@ -16,9 +16,9 @@ import aiohttp
 import msgspec
 
 from strew import clocks
-from strew.agent.trust.profile import security_for
 from strew.api.client.client import NodeClient
 from strew.api.client.failover import FailoverClient, TrackerChoice
+from strew.client.keyring import tls_for
 from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.key_lookup import fleet_key
 from strew.client.output.text import short_id
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from strew.agent.process import Process
     from strew.agent.trust.trusting import Trusting
     from strew.api.client.connection import ClientTls
+    from strew.api.client.negotiating import Negotiator
     from strew.client.output.listener import Listener
 
 
@@ -65,7 +66,8 @@ async def connected(
     Of several the first that answers, and another one if it dies. Raises ConfigurationError if no
     fleet key is found, unless it is `by_token` alone."""
     addresses = trackers_of(settings, reference)
-    key, tls = None if by_token else fleet_key(settings, *addresses), _tls(settings)
+    key = None if by_token else fleet_key(settings, *addresses)
+    tls = _tls(settings, key, settings.token or "", *addresses)
     async with _session() as session:
         clients = [
             NodeClient(
@@ -92,9 +94,10 @@ async def at_one(found: Configuration) -> Configuration:
     settings = found.settings
     if len(settings.at) == 1:
         return found
+    tls = _tls(settings, None, "") if settings.tls_cert is not None else None
     async with _session() as session:
         trackers = TrackerChoice(
-            [NodeClient(session, address, None, tls=_tls(settings)) for address in settings.at]
+            [NodeClient(session, address, None, tls=tls) for address in settings.at]
         )
         await trackers.choose()
     first = (trackers.present.address,)
@@ -108,13 +111,14 @@ async def connected_to(
     """A client for the process at `address`. `large` keeps the default segment size, to test
     whether full-size packets pass. Raises ConfigurationError if the profile's certificates are
     missing."""
+    security = tls_for(settings, key, token or settings.token or "", address, are_trackers=False)
     async with _session(large=large) as session:
         yield NodeClient(
             session,
             address,
             key,
             token,
-            tls=_tls(settings),
+            tls=security.for_named if security is not None else None,
             signed_only=settings.signed_requests,
         )
 
@@ -124,15 +128,16 @@ async def connected_by_token(
     settings: Settings, address: Address, token: str = ""
 ) -> AsyncIterator[NodeClient]:
     """A client for the process at `address` that authenticates with a token, or joins with one."""
+    witness = _known_key(settings, address) if token else None
     async with _session() as session:
         yield NodeClient(
             session,
             address,
             None,
             token,
-            tls=_tls(settings),
+            tls=_tls(settings, witness, token, address),
             signed_only=settings.signed_requests,
-            witness=_known_key(settings, address) if token else None,
+            witness=witness,
         )
 
 
@@ -149,8 +154,10 @@ def _session(*, large: bool = False) -> aiohttp.ClientSession:
     return aiohttp.ClientSession(connector=connector)
 
 
-def _tls(settings: Settings) -> ClientTls | None:
-    security = security_for(settings)
+def _tls(
+    settings: Settings, key: FleetKey | None, token: str, *addresses: Address
+) -> ClientTls | Negotiator | None:
+    security = tls_for(settings, key, token, *addresses)
     return security.for_named if security is not None else None
 
 

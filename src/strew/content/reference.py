@@ -37,10 +37,23 @@ LOCALHOST = "127.0.0.1"
 EVICTED_NAME = "strew.evicted"
 """Records of this name evict a machine; see strew.security.certificates.eviction."""
 
+FLEET_NAME = "strew.fleet"
+"""Records of this name encrypt or lock a fleet; see strew.agent.trust.protection."""
+
 FORGOTTEN_NAME = "strew.forgotten"
 """Records of this name say that a machine is retired; see strew.protocol.forgotten."""
 
-_RESERVED = {ARTIFACT_ID_PREFIX[:-1]: "artifact ids", EVICTED_NAME: "evictions"}
+REVOKED_NAME = "strew.revoked"
+"""Records of this name end a token; see strew.protocol.revocations."""
+
+RECORD_NAMES = {
+    EVICTED_NAME: "evictions",
+    REVOKED_NAME: "revoked tokens",
+    FLEET_NAME: "the state of the fleet",
+}
+"""Names whose withdrawn records take access away, and what each is reserved for."""
+
+_RESERVED = {ARTIFACT_ID_PREFIX[:-1]: "artifact ids", **RECORD_NAMES}
 """Names that nobody can publish or withdraw, and what they are reserved for."""
 
 NAME_MAX_CHARS = 128

@@ -198,6 +198,10 @@ class Host:
         self.now = process.now
         self.image_pulls = process.metrics.image_pulls
 
+    def is_strict(self) -> bool:
+        """Whether the fleet is locked, which it may become at any time."""
+        return self._process.protection.is_locked
+
     # --- artifacts -------------------------------------------------------------------------------
 
     async def hold(self, artifact: ArtifactId) -> Hold:

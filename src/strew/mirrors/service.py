@@ -61,11 +61,15 @@ class Mirrors:
     def __init__(self, settings: Settings, *, is_tracker: bool = False) -> None:
         self._settings = settings
         now = asyncio.get_running_loop().time
-        kind = {"is_tracker": is_tracker, "is_strict": settings.profile == "strict"}
-        self._leases = Leases(now, self._member, **kind)
-        self._released = ReleasedLeases(now, self._leases, **kind)
+        self._leases = Leases(now, self._member, is_tracker=is_tracker, is_strict=self._is_strict)
+        self._released = ReleasedLeases(
+            now, self._leases, is_tracker=is_tracker, is_strict=self._is_strict
+        )
         self._allowed = [ipaddress.ip_network(text) for text in settings.mirror_allow]
         self._running: _Running | None = None
+
+    def _is_strict(self) -> bool:
+        return self._running is None or self._running.host.is_strict()
 
     def handlers(self) -> dict[str, Handler]:
         """By op of strew.security.access.routes."""
@@ -185,10 +189,8 @@ class _Running:
 
     def __init__(self, host: Host, settings: Settings, leases: Leases) -> None:
         self.host = host
-        # in profile strict no other node has a say in which digests a model has
-        read_page = None if settings.profile == "strict" else self._page
         self.sources = Sources(
-            settings, host.count_source_bytes, read_page, partial(find_file, host)
+            settings, host.count_source_bytes, self._page, partial(find_file, host)
         )
         self.hub = Hub(self.sources.repositories, self.send)
         self.reports = Reports(host, leases)
@@ -196,7 +198,7 @@ class _Running:
         self.contents = Contents(host, self.reports, self.migration.take)
         self.resumes = Resumes(settings.data_folder)
         self._sender = Sender(self.resumes)
-        self.images = Images(settings, self.contents, host.count_source_bytes)
+        self.images = Images(settings, self.contents, host.count_source_bytes, host.is_strict)
         asks_login = settings.oci_private == "challenge"
         evidence = Evidence(self.images.registries, host.image_pulls, asks_login=asks_login)
         self.registry = RegistryHandlers(
@@ -234,7 +236,10 @@ class _Running:
                 raise refusal_of(error) from None
 
     async def _page(self, location: Location) -> Page:
-        """An answer of the hub's API, read once for the fleet."""
+        """An answer of the hub's API, read once for the fleet. In profile strict no other node has
+        a say in which digests a model has."""
+        if self.host.is_strict():
+            return await self.sources.repositories.own_page(location)
         with self.contents.open(AtLocation(location)) as content:
             body = await read_all(content, PAGE_BYTES_MAX)
             return Page(body, (await content.described()).headers.get(hdrs.LINK, ""))

@@ -1,5 +1,8 @@
 """The data connection of a link: sends and receives chunks.
 
+If it has TLS, that ends with the handshake, and sealed slices follow (strew.net.sealed_slices) or
+plain ones, as both Hellos allow. With a released version the slices stay in TLS.
+
 It begins on the main loop, and may move to a thread between two incoming chunks. The socket then
 gets a new transport there. A TLS session continues with the same keys, and a chunk that is being
 sent continues where it was.
@@ -17,12 +20,13 @@ from strew.logs import Logger
 from strew.net.limits import Buckets
 from strew.net.payload_loops import DataLoop, PayloadLoops, ThreadLoop
 from strew.net.receiving import ChunkReceiver, SliceBuffer
+from strew.net.sealed_slices import SliceOpener, SliceSealer
 from strew.net.secured import BUFFERED_BYTES_MAX, SecuredTransport
 from strew.net.secured_sending import SecuredChunkSender
 from strew.net.sending import ChunkSender, RateLimits
 from strew.net.turns import Outgoing
 from strew.net.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
-from strew.protocol.codec import ChunkHeader
+from strew.protocol.codec import PAYLOAD_PLAIN, PAYLOAD_SEALED, ChunkHeader
 from strew.protocol.messages import PeerFault
 from strew.tasks import Tasks
 
@@ -60,6 +64,8 @@ class DataConnection:
         self._receiver: ChunkReceiver | None = None
         self._sender: ChunkSender | None = None
         self._window: Window | None = None
+        self._after_tls: bytes | None = None
+        """Until `start`, if TLS has ended with the handshake: what was received after it."""
         self._may_move = True
         """It tries to move once."""
         self._moved_to_receive = False
@@ -70,23 +76,28 @@ class DataConnection:
     def open(self, transport: asyncio.Transport, rtt_s: float) -> socket.socket:
         """Take over a transport whose reading is paused. Returns a socket that stays the same on
         any loop. Raises OSError."""
-        self._transport = transport
-        loop, buckets, sent, lost = (
-            asyncio.get_running_loop(),
-            self._buckets,
-            self._sent,
-            self._lost,
-        )
+        cipher: SecuredTransport | SliceSealer | None = None
+        opener = None
         if isinstance(transport, SecuredTransport):
-            self._sender = SecuredChunkSender(loop, transport, buckets, sent, lost)
+            cipher, terms = transport, transport.payload
+            if terms is not None and terms.form >= PAYLOAD_SEALED:
+                self._after_tls, transport, cipher = transport.leave(), transport.raw, None
+                if terms.form != PAYLOAD_PLAIN:
+                    cipher = SliceSealer(terms.secrets.sending)
+                    opener = SliceOpener(terms.secrets.receiving)
+        self._transport = transport
+        loop, buckets = asyncio.get_running_loop(), self._buckets
+        sock, sent, lost = transport.get_extra_info("socket"), self._sent, self._lost
+        if cipher is not None:
+            self._sender = SecuredChunkSender(loop, sock, buckets, sent, lost, cipher)
         else:
-            self._sender = ChunkSender(
-                loop, transport.get_extra_info("socket"), buckets, sent, lost
-            )
+            self._sender = ChunkSender(loop, sock, buckets, sent, lost)
         buffered_bytes = BUFFERED_BYTES_MAX if isinstance(transport, SecuredTransport) else 0
         self._window = Window(self._sender.socket, buckets, self._loops, buffered_bytes)
         self._window.fix_buffer(rtt_s)
-        self._receiver = ChunkReceiver(self.data_loop.pool, buckets.down, self, self._window)
+        self._receiver = ChunkReceiver(
+            self.data_loop.pool, buckets.down, self, self._window, opener
+        )
         self._receiver.before_chunk = lambda header: self._consider_move(header, receives=True)
         transport.set_protocol(self._receiver)
         self._receiver.connection_made(transport)
@@ -95,6 +106,11 @@ class DataConnection:
 
     def start(self, rest: bytes) -> None:
         """Process `rest`, which was received with the handshake."""
+        if self._after_tls is not None:
+            if rest:
+                self._owner.lose("data in TLS after the handshake", PeerFault.BREACH)
+                return
+            rest, self._after_tls = self._after_tls, None
         if rest and self._receiver is not None:
             self._receiver.feed(rest)
 

@@ -151,7 +151,7 @@ class DatagramPort:
         self._kind_of = {message: kind for kind in kinds for message in kind.messages}
         self._received = received
         self._clock = clock
-        self._seal = Seal(key)
+        self.seal = Seal(key)
         self._sources = UnprovenHosts()
         self._socket: socket.socket | None = None
         self._is_mapped = False
@@ -194,7 +194,7 @@ class DatagramPort:
         kind = self._kind_of[type(message)]
         data = kind.encode(message)
         if kind.label != Label.PLAIN:
-            data = self._seal.seal(kind.label, data)
+            data = self.seal.seal(kind.label, data)
         assert len(data) <= DATAGRAM_BYTES_MAX, f"{len(data)} bytes of {type(message).__name__}"
         address = (V4_MAPPED + host if self._is_mapped and ":" not in host else host, port)
         source = self._reached_at.get((host, port), [])
@@ -244,14 +244,14 @@ class DatagramPort:
 
     def _decode(self, data: bytes, host: str, now: float) -> Datagram | DatagramFault:
         """Apply the limits, decrypt and decode."""
-        if not self._seal.knows(data) and self._sources.is_blocked(host, now):
+        if not self.seal.knows(data) and self._sources.is_blocked(host, now):
             return DatagramFault.FLOOD
         kind = self._kinds.get(data[0]) if data else None
         message: bytes | DatagramFault
         if kind is None:
             message = DatagramFault.LABEL if data else DatagramFault.LENGTH
         elif kind.label != Label.PLAIN:
-            message = self._seal.open(data, now)
+            message = self.seal.open(data, now)
         else:
             message = data if self._sources.charge(host, now) else DatagramFault.FLOOD
         if isinstance(message, DatagramFault):

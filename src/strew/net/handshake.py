@@ -45,8 +45,9 @@ class Handshake:
         """A dialler sends `own`. A listener gives `answer`, which makes its Hello from the
         dialler's; of `own` it uses only the node id."""
         self._key = key
+        self.own = own
+        """The Hello of this side; a listener's is final once `peer` is set."""
         self._own_hello = encode_hello(own)
-        self._own_node = own.node
         self._channel = own.channel
         self._answer = answer
         self._dialled = answer is None
@@ -89,7 +90,8 @@ class Handshake:
             self._check(self.peer)
             if self._answer is None:
                 return b""
-            self._own_hello = encode_hello(self._answer(self.peer))
+            self.own = self._answer(self.peer)
+            self._own_hello = encode_hello(self.own)
             proof = self._key.proof(_LISTENER, self._peer_hello, self._own_hello)
             return frame(TYPE_HELLO, self._own_hello) + frame(TYPE_PROOF, proof)
         if kind == TYPE_PROOF and self.peer is not None:
@@ -116,7 +118,7 @@ class Handshake:
                 f"peer uses version {peer.version} of the peer protocol, this node version "
                 f"{PROTOCOL_VERSION}"
             )
-        if peer.node == self._own_node:
+        if peer.node == self.own.node:
             raise ProtocolError("this is the node's own address")
         if self._dialled and peer.channel != self._channel:
             raise ProtocolError("peer answered with the wrong channel")

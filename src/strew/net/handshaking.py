@@ -9,6 +9,8 @@ from typing import Any
 from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError
 from strew.net.handshake import Handshake
 from strew.net.paths import min_rtt_s
+from strew.net.sealed_slices import Secrets
+from strew.net.secured import PayloadTerms, SecuredTransport
 from strew.protocol.codec import Hello
 from strew.security.certificates.identity import require_certified
 
@@ -71,6 +73,12 @@ class HandshakeProtocol(asyncio.Protocol):
             self._failed = None
             self._stop_timer()
             self._transport.pause_reading()
+            if isinstance(self._transport, SecuredTransport):
+                own, peer = self._handshake.own, self._handshake.peer
+                self._transport.payload = PayloadTerms(
+                    min(own.payload, peer.payload),
+                    Secrets.of(own.nonce, peer.nonce, dialled=self._dialled),
+                )
             self._established(
                 self._handshake.peer, self._transport, self._handshake.rest, self._dialled
             )
@@ -105,6 +113,11 @@ class HandshakeProtocol(asyncio.Protocol):
         if self._transport is None:
             return ""
         return str((self._transport.get_extra_info("peername") or ("",))[0])
+
+    @property
+    def is_secured(self) -> bool:
+        """Whether the connection has TLS."""
+        return isinstance(self._transport, SecuredTransport)
 
     def _fail(self, error: StrewError) -> None:
         failed, self._failed = self._failed, None

@@ -158,6 +158,9 @@ class PeerLink:
         self.dialled = dialled
         self.since_s = asyncio.get_running_loop().time()
         self.owner = owner
+        self.encryption = hello.encryption
+        self.is_secured = self.is_certified = False
+        """Whether it has TLS, and whether the peer showed a certificate of its own."""
         self.closed = False
         self.is_filling = False
         self.rtt_s = 0.0

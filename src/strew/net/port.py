@@ -5,8 +5,16 @@ Two nodes are connected by a *link*, which is a control connection and a data co
 when the handshakes of both have succeeded. If two nodes dial each other at once, the link that the
 node with the lower id dialled is kept.
 
-With `PortSecurity` (profile strict) all connections use TLS, and the first byte inside TLS decides.
-The node id that a peer claims must then match its certificate.
+A connection may begin with TLS; then the first byte inside TLS decides. The node id that a peer
+claims must match its certificate, if it shows one. With `PortSecurity` (hand-made certificates)
+all connections use TLS. With a `Keyring`, the state of the fleet decides which links are admitted:
+
+    clear       plain ones too, unless the peer must encrypt
+    encrypted   plain ones only with a peer that cannot encrypt
+    locked      only those with a certificate of the authority
+
+What a peer can and must is in its Hello, which the proof of the fleet key covers. So somebody on
+the way can prevent a link, but cannot make it plain.
 """
 
 from __future__ import annotations
@@ -20,8 +28,12 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
 
+import msgspec
+
+from strew.content.reference import Address
 from strew.errors import StrewError, UnavailableError
 from strew.fleet_key import FleetKey
+from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.net.accepting import Acceptor
 from strew.net.clients import ClientConnections
@@ -42,9 +54,19 @@ from strew.net.payload_loops import PayloadLoops, Threads
 from strew.net.peer import ControlEncoder, LinkOwner, PeerLink
 from strew.net.secured import FIRST_BYTE, SecuredTransport
 from strew.net.web import WebConnection
-from strew.protocol.codec import PREFACE, Hello
+from strew.protocol.codec import (
+    CAN_ENCRYPT,
+    MUST_ENCRYPT,
+    PAYLOAD_PLAIN,
+    PAYLOAD_SEALED,
+    PREFACE,
+    Hello,
+)
 from strew.protocol.messages import PROTOCOL_VERSION, PeerId
-from strew.tasks import Tasks
+from strew.security.certificates.identity import CERTIFIED, certified_zone
+from strew.security.certificates.keyring import Keyring
+from strew.security.certificates.refusals import is_of_unknown_authority, not_certified
+from strew.tasks import Tasks, until_beat_s
 
 DIAL_S = 5.0
 """Timeout for a dial, with both handshakes. The kernel's timeout for lost SYNs is over a minute."""
@@ -59,6 +81,9 @@ Lower: dials that cross or follow each other quickly are refused; higher: one me
 of the port's connections."""
 
 BACKLOG = 512
+
+PLAIN_PEERS_MAX = 4096
+"""Addresses remembered as having no TLS. Lower: more dials try TLS in vain first."""
 
 PATH_CHECK_S = 1.0
 """Interval between checks whether the links lose large packets."""
@@ -75,6 +100,7 @@ class Identity:
     node: PeerId
     zone: str = ""
     epoch: str = field(default_factory=lambda: secrets.token_hex(8))
+    takes_plain_payload: bool = False
 
 
 class PortSecurity(Protocol):
@@ -91,6 +117,22 @@ class PortSecurity(Protocol):
     @property
     def plain_answer(self) -> bytes:
         """The response to plain HTTP."""
+
+
+class _NotAdmittedError(UnavailableError):
+    """The handshakes have succeeded, but such a link is not allowed."""
+
+
+class _NoTlsError(StrewError):
+    """A dial has reached a process, and its TLS handshake has failed."""
+
+    def __init__(self, error: StrewError, *, is_locked: bool) -> None:
+        super().__init__(error.message)
+        self.error, self.is_locked = error, is_locked
+
+
+class _ClosedError(UnavailableError):
+    """A plain connection has ended during the handshake, as it does at a locked port."""
 
 
 class Sniffer(asyncio.Protocol):
@@ -118,27 +160,33 @@ class Sniffer(asyncio.Protocol):
         assert self._transport is not None
         if self._timer is not None:
             self._timer.cancel()
-        if self._port.security is not None and not self._inside_tls:
-            self._start_tls(data, self._port.security)
+        is_peer = data[:1] == PREFACE[:1]
+        if not self._inside_tls and self._takes_first(data, is_peer=is_peer):
             return
-        protocol = self._port.protocol_for(data[:1] == PREFACE[:1])
+        protocol = self._port.protocol_for(is_peer)
         self._transport.set_protocol(protocol)
         protocol.connection_made(self._transport)
         protocol.data_received(data)
 
-    def _start_tls(self, data: bytes, security: PortSecurity) -> None:
-        """Without TLS the connection is closed. Plain HTTP gets a response that says why."""
+    def _takes_first(self, data: bytes, *, is_peer: bool) -> bool:
+        """Start TLS, or close a plain connection that is not allowed. False if it goes on plain."""
         assert self._transport is not None
-        if data[0] == FIRST_BYTE:
+        security, keyring = self._port.security, self._port.keyring
+        source = security or keyring
+        if data[0] == FIRST_BYTE and source is not None and source.server is not None:
             inside = Sniffer(self._port, inside_tls=True)
-            secured = SecuredTransport(security.server, inside, server_side=True)
+            secured = SecuredTransport(source.server, inside, server_side=True)
             self._transport.set_protocol(secured)
             secured.connection_made(self._transport)
             secured.feed(data)
-            return
-        if data[0] != PREFACE[0]:
-            self._transport.write(security.plain_answer)
+            return True
+        if security is not None:
+            if not is_peer:
+                self._transport.write(security.plain_answer)
+        elif not (keyring is not None and keyring.is_locked and (is_peer or data[0] == FIRST_BYTE)):
+            return False
         self._transport.close()
+        return True
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._timer is not None:
@@ -154,11 +202,13 @@ class Port:
         key: FleetKey,
         owner: LinkOwner,
         buckets: Buckets,
-        security: PortSecurity | None = None,
+        security: PortSecurity | Keyring | None = None,
         threads: Threads | None = None,
     ) -> None:
         """`threads` are for data connections."""
-        self.security = security
+        self.keyring = security if isinstance(security, Keyring) else None
+        self.security = None if isinstance(security, Keyring) else security
+        self._plain_peers: BoundedMap[tuple[str, int], None] = BoundedMap(PLAIN_PEERS_MAX)
         self._identity = identity
         self._key = key
         self._owner = owner
@@ -225,7 +275,10 @@ class Port:
         handshake = Handshake(self._key, self._hello("", "control", b""), self._answer)
 
         def failed(error: StrewError) -> None:
-            if handshake.peer is not None and self.on_failed_handshake is not None:
+            peer = handshake.peer
+            if peer is None or self.on_failed_handshake is None:
+                return
+            if protocol.is_secured or not self._needs_tls(peer.encryption):  # else it dials again
                 self.on_failed_handshake(protocol.host, error)
 
         protocol = HandshakeProtocol(handshake, False, self._established, failed, self._own_dial)
@@ -251,7 +304,37 @@ class Port:
             nonce,
             signed_http=True,
             takes_runs=True,
+            encryption=self._encryption,
+            payload=PAYLOAD_PLAIN if me.takes_plain_payload else PAYLOAD_SEALED,
         )
+
+    @property
+    def _encryption(self) -> int:
+        if self.keyring is None:
+            return 0
+        return CAN_ENCRYPT if self.keyring.state == "clear" else MUST_ENCRYPT
+
+    def _needs_tls(self, theirs: int) -> bool:
+        """Whether a link to a peer whose Hello has this `encryption` must not be plain."""
+        ours = self._encryption
+        return min(ours, theirs) >= CAN_ENCRYPT and max(ours, theirs) >= MUST_ENCRYPT
+
+    def _admits(self, encryption: int, *, is_secured: bool, is_certified: bool) -> bool:
+        if self.keyring is not None and self.keyring.is_locked:
+            return is_certified
+        return is_secured or not self._needs_tls(encryption)
+
+    def _admits_link(self, link: PeerLink) -> bool:
+        return self._admits(
+            link.encryption, is_secured=link.is_secured, is_certified=link.is_certified
+        )
+
+    def replace_links(self) -> None:
+        """The state of the fleet has changed: replace the links that it does not admit."""
+        for link in [link for link in self.links.values() if not self._admits_link(link)]:
+            link.lose("replaced by a link with better protection")
+            if link.port:
+                self._tasks.start(self._redial(link.host, link.port))
 
     def _answer(self, theirs: Hello) -> Hello:
         return self._hello(theirs.session, theirs.channel, secrets.token_bytes(32))
@@ -264,6 +347,31 @@ class Port:
         UnavailableError: no answer in time, or no connection. DeniedError: another fleet key.
         ProtocolError: not a strew node, or another protocol version.
         """
+        keyring = self.keyring
+        if keyring is None:
+            return await self._dial(host, port, is_tls=self.security is not None)
+        if keyring.state == "clear" or (
+            keyring.takes_derived and (host, port) in self._plain_peers
+        ):
+            with contextlib.suppress(_NotAdmittedError, _ClosedError):
+                return await self._dial(host, port, is_tls=False)
+            self._plain_peers.pop((host, port), None)
+        try:
+            return await self._dial(host, port, is_tls=True)
+        except _NoTlsError as failure:
+            error, is_locked = failure.error, failure.is_locked
+        if is_locked and keyring.files is None:
+            if await keyring.certify(Address(host, port)):
+                return await self.dial(host, port)
+            raise not_certified(f"{host}:{port}")
+        if keyring.takes_derived and not is_locked:
+            with contextlib.suppress(_NotAdmittedError, _ClosedError):
+                link = await self._dial(host, port, is_tls=False)
+                self._plain_peers[host, port] = None
+                return link
+        raise error
+
+    async def _dial(self, host: str, port: int, *, is_tls: bool) -> PeerLink:
         session = secrets.token_hex(8)
         loop = asyncio.get_running_loop()
         future: asyncio.Future[PeerLink] = loop.create_future()
@@ -277,7 +385,7 @@ class Port:
 
         async with Tasks() as tasks:
             for channel in ("control", "data"):
-                tasks.start(self._dial_one(host, port, session, channel, future, reached))
+                tasks.start(self._dial_one(host, port, session, channel, future, reached, is_tls))
             try:
                 async with timeout:
                     return await future
@@ -302,6 +410,7 @@ class Port:
         channel: str,
         future: asyncio.Future[PeerLink],
         reached: Callable[[float], None],
+        is_tls: bool,
     ) -> None:
         """Open one connection of a link. If that fails, `future` gets the error. `reached` gets the
         round trip as soon as TCP has connected."""
@@ -311,17 +420,22 @@ class Port:
             if not future.done():
                 future.set_exception(error)
 
+        def refused(error: StrewError) -> None:
+            if self.keyring is not None and secured is not None and not secured.is_open:
+                error = _NoTlsError(error, is_locked=is_of_unknown_authority(secured.failure))
+            elif self.keyring is not None and not is_tls and isinstance(error, UnavailableError):
+                error = _ClosedError(error.message)
+            failed(error)
+
         protocol: asyncio.BaseProtocol
-        protocol = HandshakeProtocol(Handshake(self._key, hello), True, self._established, failed)
+        protocol = HandshakeProtocol(Handshake(self._key, hello), True, self._established, refused)
         loop = asyncio.get_running_loop()
         is_data = channel == "data"
         socket_for = partial(self._paths.socket_for, now=loop.time()) if is_data else small_socket
         try:
             secured = None
-            if self.security is not None:
-                protocol = secured = SecuredTransport(
-                    self.security.met, protocol, server_side=False
-                )
+            if is_tls:
+                protocol = secured = self._secured(protocol)
             sock = await connected(host, port, socket_for)
             reached(min_rtt_s(sock))
             transport, _ = await loop.create_connection(lambda: protocol, sock=sock)
@@ -333,6 +447,16 @@ class Port:
             failed(UnavailableError(f"{host}:{port}: {reason}"))
             if not isinstance(error, OSError):
                 raise
+
+    def _secured(self, protocol: asyncio.BaseProtocol) -> SecuredTransport:
+        if self.security is not None:
+            return SecuredTransport(self.security.met, protocol, server_side=False)
+        keyring = self.keyring
+        assert keyring is not None
+        name, shared = keyring.server_name, keyring.derived
+        return SecuredTransport(
+            keyring.client, protocol, server_side=False, server_name=name, shared=shared
+        )
 
     def _own_dial(self, host: str, theirs: Hello) -> asyncio.Future[PeerLink] | None:
         """This node's dial to a peer that connects at the same time, if this node's link is the one
@@ -346,7 +470,7 @@ class Port:
         """Replace links that lose large packets by links with small segments, and measure round
         trips."""
         loop = asyncio.get_running_loop()
-        self._path_timer = loop.call_later(PATH_CHECK_S, self._check_paths)
+        self._path_timer = loop.call_later(until_beat_s(PATH_CHECK_S), self._check_paths)
         for link in list(self.links.values()):
             link.measure_round_trip()
         for link in [link for link in self.links.values() if link.loses_large()]:
@@ -389,6 +513,13 @@ class Port:
         self, hello: Hello, transport: asyncio.Transport, rest: bytes, dialled: bool
     ) -> None:
         """A connection has finished its handshake. The second one of a dial completes the link."""
+        is_secured, is_certified = _protection_of(transport)
+        if not self._admits(hello.encryption, is_secured=is_secured, is_certified=is_certified):
+            transport.close()
+            dial = self._dials.get(hello.session) if dialled else None
+            if dial is not None and not dial.done():
+                dial.set_exception(_NotAdmittedError("the link has too little protection"))
+            return
         key = (hello.node, hello.session)
         other = self._half_open.pop(key, None)
         if other is None:
@@ -399,13 +530,20 @@ class Port:
             self._half_open[key] = (hello, transport, rest)
             asyncio.get_running_loop().call_later(HANDSHAKE_S, self._expire, key, transport)
             return
-        if other[0].channel == hello.channel or other[0].epoch != hello.epoch:
+        is_alike = _protection_of(other[1]) == (is_secured, is_certified)
+        if other[0].channel == hello.channel or other[0].epoch != hello.epoch or not is_alike:
             transport.abort()
             other[1].abort()
+            dial = self._dials.get(hello.session) if dialled else None
+            if dial is not None and not dial.done():
+                dial.set_exception(UnavailableError("the connections of the link do not match"))
             return
         ends = {other[0].channel: (other[1], other[2]), hello.channel: (transport, rest)}
         host, port, *_ = transport.get_extra_info("peername")
+        if (zone := certified_zone(transport)) is not None:
+            hello = msgspec.structs.replace(hello, zone=zone)
         link = PeerLink(hello, host, dialled, self._owner, self._encoder, self._link_closed)
+        link.is_secured, link.is_certified = is_secured, is_certified
         link.tunnel_rtt_s = self.tunnels.get((host, port))
         future = self._dials.get(hello.session) if dialled else None
         if not self._replaces(link):
@@ -479,6 +617,12 @@ def _close_if_failed(transport: asyncio.Transport, dial: asyncio.Future[PeerLink
     it: the peer must get the alert."""
     if (dial.cancelled() or dial.exception() is not None) and not transport.is_closing():
         transport.abort()
+
+
+def _protection_of(transport: asyncio.Transport) -> tuple[bool, bool]:
+    """Whether a connection has TLS, and whether the peer has shown a certificate of its own."""
+    is_certified = transport.get_extra_info(CERTIFIED) is not None
+    return isinstance(transport, SecuredTransport), is_certified
 
 
 def _raw(transport: asyncio.Transport) -> asyncio.Transport:

@@ -7,9 +7,10 @@ import mmap
 from collections.abc import Callable
 from typing import Protocol
 
-from strew.errors import ProtocolError
+from strew.errors import ProtocolError, UnavailableError
 from strew.net.limits import ByteRate
 from strew.net.progress import StallCheck
+from strew.net.sealed_slices import TAG_BYTES, SliceOpener
 from strew.net.window import Window
 from strew.protocol.codec import (
     CHUNK_HEADER_BYTES,
@@ -21,7 +22,7 @@ from strew.protocol.codec import (
     unpack_chunk_header,
 )
 from strew.protocol.messages import PeerFault
-from strew.swarm.runs import SLOW_RUN_S
+from strew.swarm.push.runs import SLOW_RUN_S
 
 BUFFERS_MAX = 40
 """Slices in memory at once, at most 60 MiB: one for each of 24 neighbours, and some being written.
@@ -35,19 +36,24 @@ KEPT_MAX = 16
 class SliceBuffer:
     """A buffer of the pool. Whoever gets one must `release` it.
 
-    It has room for a slice and the next header, which usually arrive in one read. Its memory is an
-    anonymous mmap(2), whose pages are allocated when they are written. A bytearray would be zeroed
-    first, which takes 0.3 to 0.5 ms for each new link.
+    It has room for a slice and the next header with their tags, which usually arrive in one read.
+    Its memory is an anonymous mmap(2), whose pages are allocated when they are written. A bytearray
+    would be zeroed first, which takes 0.3 to 0.5 ms for each new link.
     """
 
     __slots__ = ("_pool", "view")
 
     def __init__(self, pool: BufferPool) -> None:
-        self.view = memoryview(mmap.mmap(-1, SLICE_BYTES_MAX + CHUNK_HEADER_BYTES))
+        self.view = _slice_memory()
         self._pool = pool
 
     def release(self) -> None:
         self._pool.put_back(self)
+
+
+def _slice_memory() -> memoryview:
+    size_bytes = SLICE_BYTES_MAX + CHUNK_HEADER_BYTES + 2 * TAG_BYTES
+    return memoryview(mmap.mmap(-1, size_bytes, mmap.MAP_PRIVATE))
 
 
 class BufferPool:
@@ -62,6 +68,7 @@ class BufferPool:
         self.limit = limit
         self._kept_max = -(-KEPT_MAX * limit // BUFFERS_MAX)
         self._free: list[SliceBuffer] = []
+        self._spare: memoryview | None = None
         self._made = 0
         self._waiting: list[Callable[[], None]] = []
 
@@ -93,8 +100,15 @@ class BufferPool:
         if self._waiting:
             self._waiting.pop(0)()
 
+    def exchange(self, buffer: SliceBuffer) -> memoryview:
+        """Give a buffer other memory to decrypt into. The old one is returned, and is valid until
+        the next call."""
+        buffer.view, self._spare = self._spare or _slice_memory(), buffer.view
+        return self._spare
+
     def free_unused(self) -> None:
         """Give the memory of all unused buffers back."""
+        self._spare = None
         self._made -= len(self._free)
         self._free.clear()
 
@@ -128,20 +142,31 @@ class ChunkReceiver(asyncio.BufferedProtocol):
     """The reading side of a data connection."""
 
     def __init__(
-        self, pool: BufferPool, bucket: ByteRate, sink: ChunkSink, window: Window | None = None
+        self,
+        pool: BufferPool,
+        bucket: ByteRate,
+        sink: ChunkSink,
+        window: Window | None = None,
+        opener: SliceOpener | None = None,
     ) -> None:
+        self._opener = opener
+        self._tag_bytes = TAG_BYTES if opener is not None else 0
+        """What follows each header and each slice."""
+        self._head_bytes = CHUNK_HEADER_BYTES + self._tag_bytes
         self._window = window
         self._loop = asyncio.get_running_loop()
         self._pool = pool
         self._bucket = bucket
         self._sink = sink
         self._transport: asyncio.Transport | None = None
-        self._head = bytearray(CHUNK_HEADER_BYTES)
+        self._head = bytearray(self._head_bytes)
         self._head_view = memoryview(self._head)
         self._discarded: memoryview | None = None
         """Receives the payload of unwanted chunks."""
         self._header: ChunkHeader | None = None
         """The slice being received."""
+        self._postponed: ChunkHeader | None = None
+        """The slice that begins with `resume`."""
         self._unfinished: dict[int, tuple[ChunkHeader, bool]] = {}
         """By swarm: the last slice of a chunk that has more slices, and whether it is wanted."""
         self._wanted = False
@@ -211,28 +236,28 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         if header is None:
             return self._head_view[self._filled :]
         if self._buffer is not None:
-            end = header.slice_bytes + CHUNK_HEADER_BYTES
+            end = header.slice_bytes + self._tag_bytes + self._head_bytes
             if self._bucket.limited:
                 end = min(end, self._filled + self._bucket.quantum_bytes)
             return self._buffer.view[self._filled : end]
         if self._discarded is None:
             self._discarded = memoryview(bytearray(64 << 10))
-        return self._discarded[: header.slice_bytes - self._filled]
+        return self._discarded[: header.slice_bytes + self._tag_bytes - self._filled]
 
     def buffer_updated(self, nbytes: int) -> None:
         self._filled += nbytes
         self.received_bytes += nbytes
         header = self._header
         if header is None:
-            if self._filled == CHUNK_HEADER_BYTES:
+            if self._filled == self._head_bytes:
                 self._filled = 0
                 self._header_complete()
                 self._expect_rest()
             return
         self._bucket.take(nbytes)
-        if self._filled >= header.slice_bytes:
+        if self._filled >= header.slice_bytes + self._tag_bytes:
             self._slice_complete(header)
-        elif header.further:
+        elif header.further and self._filled < header.slice_bytes:
             self._split_if_slow(header)
         self._expect_rest()
         if self._bucket.limited:
@@ -244,25 +269,37 @@ class ChunkReceiver(asyncio.BufferedProtocol):
     def _expect_rest(self) -> None:
         if self._window is not None and not self._ended:
             header = self._header
-            self._window.expect(header.slice_bytes - self._filled if header is not None else 0)
+            end = header.slice_bytes + self._tag_bytes if header is not None else 0
+            self._window.expect(end - self._filled)
 
     def _slice_complete(self, header: ChunkHeader) -> None:
         """The buffer may also contain the next header, or the beginning of it."""
-        beyond = self._filled - header.slice_bytes
+        end = header.slice_bytes + self._tag_bytes
+        beyond = self._filled - end
         self._header = None
         self._filled = beyond
         buffer, self._buffer = self._buffer, None
         if buffer is not None:
             if beyond:
-                self._head[:beyond] = buffer.view[header.slice_bytes : header.slice_bytes + beyond]
+                self._head[:beyond] = buffer.view[end : end + beyond]
+            if self._opener is not None:
+                sealed = self._pool.exchange(buffer)
+                self._opener.open_part(sealed[: header.slice_bytes], buffer.view)
+                try:
+                    self._opener.end_slice(bytes(sealed[header.slice_bytes : end]))
+                except UnavailableError as error:
+                    buffer.release()
+                    self._end(error.message)
+                    return
             self._sink.on_slice(header, buffer)
-        if beyond == CHUNK_HEADER_BYTES and not self._ended:
+        if beyond == self._head_bytes and not self._ended:
             self._filled = 0
             self._header_complete()
 
     def _split_if_slow(self, header: ChunkHeader) -> None:
         """Give the sink what has come of a slice of a run, if the download limit makes that slow.
-        Megabytes of runs may have been in the kernel's buffers when the limit fell."""
+        Megabytes of runs may have been in the kernel's buffers when the limit fell. The tag of a
+        sealed slice is still to come, but no chunk is stored without its digest."""
         rate, buffer, filled = self._bucket.rate_bytes_per_s, self._buffer, self._filled
         if rate is None or buffer is None or filled < rate * SLOW_RUN_S:
             return
@@ -271,15 +308,27 @@ class ChunkReceiver(asyncio.BufferedProtocol):
             offset, rest_bytes = header.offset + filled, header.slice_bytes - filled
             self._header = header._replace(offset=offset, slice_bytes=rest_bytes)
             self._buffer, self._filled = next_buffer, 0
+            if self._opener is not None:
+                sealed = self._pool.exchange(buffer)
+                self._opener.open_part(sealed[:filled], buffer.view)
             self._sink.on_slice(header._replace(slice_bytes=filled), buffer)
+
+    def _read_header(self) -> ChunkHeader:
+        """Raises ProtocolError and UnavailableError."""
+        if self._opener is None:
+            return unpack_chunk_header(self._head)
+        header = unpack_chunk_header(self._opener.open_header(bytes(self._head)))
+        if header.slice_bytes:
+            self._opener.begin_slice(header.slice_bytes)
+        return header
 
     def _header_complete(self) -> None:
         try:
-            header = unpack_chunk_header(self._head)
+            header, self._postponed = self._postponed or self._read_header(), None
             if self.before_chunk is not None and not self._unfinished:
                 self.before_chunk(header)
             if self._paused:
-                self._filled = CHUNK_HEADER_BYTES
+                self._postponed = header
                 return
             before, self._wanted = self._unfinished.pop(header.swarm, (None, False))
             has_more = _check_order(before, header)
@@ -292,6 +341,9 @@ class ChunkReceiver(asyncio.BufferedProtocol):
                 self._unfinished[header.swarm] = header, self._wanted
         except ProtocolError as error:
             self._end(error.message, PeerFault.BREACH)
+            return
+        except UnavailableError as error:
+            self._end(error.message)
             return
         if header.kind == TYPE_BREAK:
             self._sink.chunk_broken(header)
@@ -328,8 +380,7 @@ class ChunkReceiver(asyncio.BufferedProtocol):
                 return  # still no buffer
             self._paused = False
             self._transport.resume_reading()
-            if self._header is None and self._filled == CHUNK_HEADER_BYTES:
-                self._filled = 0
+            if self._postponed is not None:
                 self._header_complete()
             self.feed(self._early)
 

@@ -9,6 +9,9 @@ the same key from the fleet key and the sender id in the datagram. Two processes
 id with a probability of 2^-32 after 2^48 starts, which is the limit for repeated nonces in SP
 800-38D, section 8.3.
 
+In a locked fleet another key takes the place of the fleet key, and turns at each eviction
+(strew.agent.trust.turning). For some seconds, datagrams are then tried with several keys.
+
 The header is authenticated as associated data, so a gossip message cannot be replayed as one of the
 distributed hash table.
 
@@ -114,14 +117,19 @@ class ReplayWindow:
         self._highest = counter
 
 
+def _key_of(shared: FleetKey, sender: bytes) -> bytes:
+    return shared.proof(b"datagram", sender)
+
+
 class SealedSender:
     """A process of the fleet, known by its datagrams. The cipher is made for each datagram, which
     takes a microsecond; keeping it would take 2.5 kB."""
 
-    __slots__ = ("key", "rate_limit", "window")
+    __slots__ = ("key", "rate_limit", "shared", "window")
 
-    def __init__(self, key: bytes, now: float) -> None:
-        self.key = key
+    def __init__(self, shared: FleetKey, name: bytes, now: float) -> None:
+        self.shared = shared
+        self.key = _key_of(shared, name)
         self.window = ReplayWindow()
         self.rate_limit = TokenBucket.full(SENDER_PER_S, SENDER_PER_S, now)
 
@@ -133,14 +141,25 @@ class Seal:
     """
 
     def __init__(self, key: FleetKey) -> None:
-        self._fleet_key = key
+        self._accepted = [key]
+        """The keys of the fleet, newest first."""
         self._own = secrets.token_bytes(SENDER_BYTES)
-        self._cipher = AESGCM(self._key_of(self._own))
+        self._cipher = AESGCM(_key_of(key, self._own))
         self._counter = 0
         self._senders: BoundedMap[bytes, SealedSender] = BoundedMap(SENDERS_MAX)
 
-    def _key_of(self, sender: bytes) -> bytes:
-        return self._fleet_key.proof(b"datagram", sender)
+    def accept(self, key: FleetKey) -> None:
+        """Also open datagrams that have this new key."""
+        self._accepted = [key, *(other for other in self._accepted if other != key)]
+
+    def send_with(self, key: FleetKey) -> None:
+        """Encrypt with another key. The counter goes on, so no nonce repeats if a key returns."""
+        self._cipher = AESGCM(_key_of(key, self._own))
+
+    def drop_before(self, key: FleetKey) -> None:
+        """No longer accept the keys that came before this one."""
+        if key in self._accepted:
+            del self._accepted[self._accepted.index(key) + 1 :]
 
     def seal(self, label: int, message: bytes) -> bytes:
         """Encrypt a message of at most `MESSAGE_BYTES_MAX`."""
@@ -162,17 +181,23 @@ class Seal:
         _, name, counter = _HEADER.unpack(header)
         if name == self._own:
             return DatagramFault.REPLAY
-        sender = self._senders.get(name)
-        if sender is None:
-            sender = SealedSender(self._key_of(name), now)
-        if not sender.window.is_new(counter):
-            return DatagramFault.REPLAY
-        try:
-            message = AESGCM(sender.key).decrypt(
-                _NONCE.pack(counter), datagram[_HEADER.size :], header
-            )
-        except InvalidTag:
-            return DatagramFault.TAG
+        known, fault = self._senders.get(name), DatagramFault.TAG
+        for shared in self._accepted:
+            # counters that came with an old key do not count: an evicted machine could forge them
+            is_same = known is not None and known.shared is shared
+            sender = known if known is not None and is_same else SealedSender(shared, name, now)
+            if not sender.window.is_new(counter):
+                fault = DatagramFault.REPLAY
+                continue
+            try:
+                message = AESGCM(sender.key).decrypt(
+                    _NONCE.pack(counter), datagram[_HEADER.size :], header
+                )
+                break
+            except InvalidTag:
+                continue
+        else:
+            return fault
         sender.window.add(counter)
         self._senders[name] = sender
         if sender.rate_limit.wait_s(now):

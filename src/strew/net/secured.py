@@ -16,9 +16,10 @@ import contextlib
 import ssl
 import threading
 from collections.abc import Callable
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from strew.errors import DeniedError, StrewError, UnavailableError
+from strew.net.sealed_slices import Secrets
 from strew.security.certificates.identity import CERTIFIED, Certified
 from strew.security.certificates.refusals import refusal
 
@@ -53,28 +54,48 @@ class _Network(threading.local):
 _network = _Network()
 
 
+class PayloadTerms(NamedTuple):
+    """What the two Hellos of a connection have agreed; `form` is a value of `Hello.payload`."""
+
+    form: int
+    secrets: Secrets
+
+
 class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
     """The protocol of the TCP connection, and the transport of the protocol above.
 
     The protocol above gets `connection_made` after the handshake. If that fails, it gets only
-    `connection_lost`, with a StrewError.
+    `connection_lost`, with a StrewError. A peer has no identity if it shows no certificate, or the
+    `shared` one (DER) that all members have.
     """
 
     def __init__(
-        self, context: ssl.SSLContext, protocol: asyncio.BaseProtocol, *, server_side: bool
+        self,
+        context: ssl.SSLContext,
+        protocol: asyncio.BaseProtocol,
+        *,
+        server_side: bool,
+        server_name: str | None = None,
+        shared: bytes = b"",
     ) -> None:
         super().__init__()
         self._loop = asyncio.get_running_loop()
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side=server_side)
+        self._ssl = context.wrap_bio(self._incoming, self._outgoing, server_side, server_name)
+        self._shared = shared
+        self.payload: PayloadTerms | None = None
+        """Set by the handshake of the peer protocol."""
         self._context = context
         self._protocol = protocol
         self._raw: asyncio.Transport | None = None
         self._put: Callable[[bytes], object] | None = None
         """Sends encrypted data; see `divert`."""
         self._certified: Certified | None = None
-        """The peer's identity; set when the handshake is complete."""
+        self.is_open = False
+        """Whether the handshake is complete."""
+        self.failure: ssl.SSLError | None = None
+        """Why the handshake failed, as TLS says it."""
         self._timer: asyncio.TimerHandle | None = None
         self._refused: StrewError | None = None
         """Why TLS failed."""
@@ -89,7 +110,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._raw = transport
-        if self._certified is not None:  # it moved to another event loop, and is still diverted
+        if self.is_open:  # it moved to another event loop, and is still diverted
             self._loop = asyncio.get_running_loop()
             self._protocol.connection_made(self)
             return
@@ -107,7 +128,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
     def feed(self, data: bytes | memoryview) -> None:
         """Process data from the network."""
         self._incoming.write(data)
-        if self._certified is None:
+        if not self.is_open:
             self._continue_handshake()
         else:
             self._pump()
@@ -130,7 +151,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         if self._lost:
             return
         self._lost = True
-        if self._certified is None and self._refused is None:
+        if not self.is_open and self._refused is None:
             self._refused = UnavailableError("peer closed the connection during its handshake")
         self._protocol.connection_lost(self._refused or exc)
 
@@ -140,20 +161,28 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         assert self._raw is not None
         return self._raw
 
+    def leave(self) -> bytes:
+        """End TLS silently, while reading is paused, so that `raw` can go on without it. Returns
+        what has been received after the last record that was read."""
+        assert self._paused
+        self._closing = self._lost = True
+        return self._incoming.read()
+
     # --- the handshake ---------------------------------------------------------------------------
 
     def _continue_handshake(self) -> None:
-        # here, so that a process without TLS does not load the code for certificates
-        from strew.security.certificates.parsing import certified_by_der
-
         try:
             self._ssl.do_handshake()
             certificate = self._ssl.getpeercert(binary_form=True)
-            self._certified = certified_by_der(certificate or b"")
+            if certificate and certificate != self._shared:
+                from strew.security.certificates.parsing import certified_by_der  # slow to load
+
+                self._certified = certified_by_der(certificate)
         except ssl.SSLWantReadError:
             self._flush()
             return
         except ssl.SSLError as error:
+            self.failure = error
             self._refuse(refusal(error, "peer") or UnavailableError(f"TLS failed: {error}"))
             return
         except DeniedError as error:
@@ -161,6 +190,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
             return
         if self._timer is not None:
             self._timer.cancel()
+        self.is_open = True
         self._flush()
         self._protocol.connection_made(self)
         self._pump()

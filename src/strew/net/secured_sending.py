@@ -1,46 +1,62 @@
-"""Sends chunks on a TLS connection: payload is read, encrypted and sent in large pieces.
+"""Sends chunks on an encrypted connection: payload is read, encrypted and sent in large pieces.
 
 sendfile(2) cannot encrypt without kTLS, which many kernels lack and which Python supports from 3.12
 on. asyncio's fallback reads and writes 16 KiB at a time, which reaches only 0.1 GB/s. So payload is
-encrypted in pieces of 256 KiB, 16 records at a time, and this module writes the result to the
-socket itself: the sender must know exactly how much is unsent.
+encrypted in pieces of 256 KiB, and this module writes the result to the socket itself: the sender
+must know exactly how much is unsent.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import mmap
 import os
+import socket
+import threading
 from collections import deque
 from collections.abc import Callable
 
 from strew.net.limits import Buckets
+from strew.net.sealed_slices import SliceSealer
 from strew.net.secured import SecuredTransport
 from strew.net.sending import ChunkSender
-from strew.protocol.codec import CHUNK_HEADER_BYTES, ChunkHeader
+from strew.protocol.codec import ChunkHeader
 
 WRITE_BYTES = 256 << 10
 """Payload encrypted at once. Lower: more calls per byte; higher: longer iterations of the event
-loop, and more memory for each sending connection."""
+loop, and more memory for each connection whose socket is full."""
+
+
+class _Buffers(threading.local):
+    """All connections of a thread share these, with room for headers and tags."""
+
+    def __init__(self) -> None:
+        self.plain = memoryview(mmap.mmap(-1, WRITE_BYTES + mmap.PAGESIZE, mmap.MAP_PRIVATE))
+        self.sealed = memoryview(mmap.mmap(-1, WRITE_BYTES + mmap.PAGESIZE, mmap.MAP_PRIVATE))
+
+
+_buffers = _Buffers()
 
 
 class SecuredChunkSender(ChunkSender):
-    """A ChunkSender for a link with TLS."""
+    """A ChunkSender that encrypts with a connection's TLS, or with the sealer that follows it."""
 
     def __init__(
         self,
         loop: asyncio.AbstractEventLoop,
-        transport: SecuredTransport,
+        sock: socket.socket,
         buckets: Buckets,
         sent: Callable[[ChunkHeader, bool], None],
         lost: Callable[[str], None],
+        cipher: SecuredTransport | SliceSealer,
     ) -> None:
-        super().__init__(loop, transport.get_extra_info("socket"), buckets, sent, lost)
-        self._transport = transport
+        super().__init__(loop, sock, buckets, sent, lost)
+        self._cipher = cipher
         self._encrypted: deque[memoryview] = deque()
         """Encrypted data that the socket has not taken yet."""
-        self._plain = bytearray()
-        transport.divert(lambda data: self._encrypted.append(memoryview(data)))
+        if isinstance(cipher, SecuredTransport):
+            cipher.divert(lambda data: self._encrypted.append(memoryview(data)))
 
     def _has_left(self) -> bool:
         self._flush()
@@ -56,9 +72,7 @@ class SecuredChunkSender(ChunkSender):
 
     def _move(self, header: ChunkHeader, fd: int, offset: int, wanted: int) -> int:
         self._flush()
-        if not self._plain:
-            self._plain = bytearray(CHUNK_HEADER_BYTES + WRITE_BYTES)
-        view = memoryview(self._plain)
+        view = _buffers.plain
         head_bytes = len(self._pending)
         view[:head_bytes] = self._pending
         end = head_bytes + min(wanted, WRITE_BYTES)
@@ -69,17 +83,30 @@ class SecuredChunkSender(ChunkSender):
         data = view[: head_bytes + count]
         self._pending = b""
         if data:
-            self._transport.write(data)
+            self._write(data)
         else:
             self._break_off(header)
-        with contextlib.suppress(BlockingIOError):  # the next call meets it again
-            self._flush()
         return count
 
     def _send_bytes(self, data: bytes) -> int:
         self._flush()
-        self._transport.write(data[:WRITE_BYTES])
+        self._write(memoryview(data)[:WRITE_BYTES])
         return min(len(data), WRITE_BYTES)
+
+    def _write(self, data: memoryview) -> None:
+        """Encrypt and send. What the socket does not take is kept for the next `_flush`."""
+        if isinstance(self._cipher, SecuredTransport):
+            self._cipher.write(data)
+            with contextlib.suppress(BlockingIOError):
+                self._flush()
+            return
+        sealed_bytes = self._cipher.seal(data, _buffers.sealed)
+        rest = _buffers.sealed[:sealed_bytes]
+        with contextlib.suppress(BlockingIOError):
+            sent_bytes = self.socket.send(rest)
+            rest = rest[sent_bytes:]
+        if rest:
+            self._encrypted.append(memoryview(bytes(rest)))
 
     def _flush(self) -> None:
         """Write encrypted data to the socket. Raises BlockingIOError if it does not take all."""

@@ -17,7 +17,7 @@ from typing import NamedTuple, Protocol
 
 from strew.limits.bounded import BoundedMap
 from strew.protocol.codec import SLICE_BYTES_MAX, ChunkHeader
-from strew.swarm.runs import SLOW_RUN_S
+from strew.swarm.push.runs import SLOW_RUN_S
 
 HEAD_START_BYTES = 4 << 20
 """A swarm that was idle may send this much before the others go on, so a small artifact passes in

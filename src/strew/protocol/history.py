@@ -59,6 +59,8 @@ TEXT_PATTERN: Final = rf"^h([0-3])[.]((?:[A-Za-z0-9_-]{{24}}){{0,{ACTIVATIONS_MA
 
 _TEXT: Final = re.compile(TEXT_PATTERN)
 
+_TAG: Final = re.compile(rf":{re.escape(HISTORY)}([.][0-9])?\Z")
+
 _ShortId = Annotated[str, msgspec.Meta(pattern=r"^blake3:[0-9a-f]{24}(?:[0-9a-f]{40})?\Z")]
 
 
@@ -237,8 +239,9 @@ def parse_history(text: str) -> History | None:
 
 
 def is_history(reference: str) -> bool:
-    """Whether this name holds the history of its NAME."""
-    return reference.endswith(f":{HISTORY}")
+    """Whether this name holds the history of its NAME, or a page of it
+    (strew.protocol.history_changes)."""
+    return _TAG.search(reference) is not None
 
 
 def history_of(records: Iterable[Publication], stored: Iterable[str] = ()) -> History:

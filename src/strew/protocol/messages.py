@@ -15,6 +15,7 @@ Sizes are in bytes, times in seconds of a monotonic clock.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from enum import IntEnum, StrEnum
 from typing import Annotated, NewType
@@ -341,14 +342,15 @@ class ChunkRotten(Event, frozen=True, gc=False):
 
 class ChunkSent(Event, frozen=True, gc=False):
     """Nearly all of a `SendChunk` has left this machine: the next one may start. For `saved_bytes`
-    see `ChunkStored`. `run_rate` is the link's rate in bytes/s if runs may be sent on it, else
-    0."""
+    see `ChunkStored`. `run_rate` is the link's rate in bytes/s if runs may be sent on it, else 0.
+    That takes many chunks to follow a fall, so `sending_rate` says how fast data has just left."""
 
     peer: PeerId
     swarm: int
     index: int
     saved_bytes: int = 0
     run_rate: float = 0.0
+    sending_rate: float = math.inf
 
 
 class ChunkNotSent(Event, frozen=True, gc=False):

@@ -43,9 +43,15 @@ class Unpacks(Wire, frozen=True, array_like=True, gc=False):
     """The sender takes the chunks of this swarm as records, and patches against `bases`, but
     the `refused` chunks only as they are. It precedes a Join, and replaces the last one.
 
-    `rate` is the sender's limit for downloads in bytes/s, or 0.
+    For `rate` see `rate_to_tell`.
     """
 
     bases: Annotated[tuple[OfferedBase, ...], msgspec.Meta(max_length=4 * BASES_MAX)] = ()
     refused: Annotated[frozenset[Number], msgspec.Meta(max_length=REFUSED_MAX)] = frozenset()
     rate: Number = 0
+
+
+def rate_to_tell(mode: PackMode, rate: float | None) -> int:
+    """The rate at which a machine says that it receives, in bytes/s; 0 if it knows no limit. One
+    that always wants records says 1, for which every sender packs."""
+    return 1 if mode == "always" else int(rate or 0)

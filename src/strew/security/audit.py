@@ -45,6 +45,7 @@ Event = Literal[
     "member",
     "certificate",
     "evicted",
+    "state",
     "token-made",
     "token-revoked",
     "refused",

@@ -85,6 +85,13 @@ class Credentials:
             return Shown(granted, signed, secret)
         return Fault.STALE if freshness is Freshness.STALE else Fault.REPEATED
 
+    def names_token(self, method: str, target: str, headers: Mapping[str, str]) -> bool:
+        """Whether a request claims a token, and not the fleet key. Nothing is checked."""
+        if SIGNATURE not in headers:
+            return is_token(bearer_of(headers.get(AUTHORIZATION, "")))
+        signed = read(method, target, headers)
+        return signed is not None and signed.key_id not in self._roles
+
     def bearer(self, token: str) -> Grant | Fault:
         """Check a bearer token."""
         role = self._key.role_of(token)

@@ -17,6 +17,7 @@ import msgspec
 
 from strew import clocks
 from strew.errors import ConfigurationError, DiskError, StrewError
+from strew.protocol.revocations import Spent
 from strew.security.access.tokens import (
     ID_BYTES,
     SECRET_BYTES,
@@ -27,6 +28,7 @@ from strew.security.access.tokens import (
     Tokens,
     id_of,
     is_token,
+    pin_of,
 )
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
@@ -66,6 +68,8 @@ class Vault:
         self._clock = clock
         self._lock = threading.Lock()
         self._tokens = Tokens(_load(self._path))
+        self.pin = b""
+        """What new tokens have of the authority of this process, if it has one."""
 
     def records(self) -> list[Record]:
         """All records, oldest first."""
@@ -91,15 +95,25 @@ class Vault:
         self,
         role: TokenRole,
         *,
+        name: str = "",
         scope: str = "",
         life_s: float | None = None,
         made_by: str = "",
+        uses: int = 1,
     ) -> tuple[Record, str]:
         """Create a token; see Tokens.make."""
         random_bytes = secrets.token_bytes(ID_BYTES + SECRET_BYTES)
         with self._changing():
             return self._tokens.make(
-                role, self._clock(), random_bytes, scope=scope, life_s=life_s, made_by=made_by
+                role,
+                self._clock(),
+                random_bytes,
+                name=name,
+                scope=scope,
+                life_s=life_s,
+                made_by=made_by,
+                uses=uses,
+                pin=self.pin,
             )
 
     def revoke(self, token_id: str) -> Record:
@@ -117,7 +131,7 @@ class Vault:
             return [self._tokens.revoke(revoked, now) for revoked in ids]
 
     def use(self, token_id: str, source: str) -> bool:
-        """Use up a join token; False if it is not valid."""
+        """Count one use of a join token; False if it is not valid."""
         with self._changing():
             record = self._tokens.record(token_id)
             now = self._clock()
@@ -126,14 +140,19 @@ class Vault:
             self._tokens.use(token_id, now, source)
             return True
 
+    def spend(self, token_id: str, spent: Spent, at_s: float) -> list[Record]:
+        """Take over what the fleet knows of a token; see Tokens.spend."""
+        with self._changing():
+            return self._tokens.spend(token_id, spent, at_s, self._clock())
+
     def own_admin_token(self) -> None:
         """Create the owner's admin token, unless `admin.token` has a valid one. An invalid or lost
-        one is revoked."""
+        one is revoked. So is one with the pin of another authority."""
         path = self._folder / ADMIN_FILE
         token = read_token(path)
         if token is not None:
             grant = self.check(token)
-            if isinstance(grant, Grant):
+            if isinstance(grant, Grant) and pin_of(token) in (b"", self.pin):
                 return
             if self.record(id_of(token)) is not None:
                 self.revoke(id_of(token))

@@ -21,9 +21,17 @@ from typing import Any, Literal
 import msgspec
 
 from strew.errors import ConfigurationError, StrewError, UsageError, quoted
+from strew.security.certificates.own import has_enrolled
 from strew.settings.hub import ENDPOINT, hub_in
 from strew.settings.keys import ANY_KEYS, KEYS, RATE_BOTH, SETTINGS
-from strew.settings.secret import read_database, read_fleet_key, read_secret, read_small, read_token
+from strew.settings.secret import (
+    is_missing_file,
+    read_database,
+    read_fleet_key,
+    read_secret,
+    read_small,
+    read_token,
+)
 from strew.settings.setting import Setting, parse_listen, variable_for
 from strew.settings.settings import NODE_PORT, TRACKER_PORT, Settings
 from strew.store.system.textfile import decode_text, expanded
@@ -50,6 +58,9 @@ _SECRETS = {"fleet-key": read_fleet_key, "state": read_database}
 
 _PRINTED = re.compile("[\u00a0\u2018\u2019\u201c\u201d\u201e]")
 """Spaces and quotes inserted by word processors and web pages."""
+
+AUTHORITY_FILE = "authority.key"
+"""In the data folder of `strew serve`: the key and the certificate of its authority."""
 
 FLEET_KEY_FILE = "fleet.key"
 CREDENTIALS = "CREDENTIALS_DIRECTORY"
@@ -91,6 +102,8 @@ class Configuration:
     """What the file contained when it was read. It may have secrets."""
     overridden: tuple[str, ...] = ()
     """The keys for which the file has another value than a flag or a variable, which wins."""
+    deleted_token: str = ""
+    """The file in join-token, if it is gone and no longer needed."""
 
 
 class _Given(msgspec.Struct, frozen=True):
@@ -123,6 +136,7 @@ def load(
         *of_file,
         _from_defaults(environ, role),
     ]
+    deleted = _drop_deleted_token(layers, role)
     for layer in layers:
         for key, given in layer.items():
             # report invalid values even if they are overridden
@@ -146,7 +160,22 @@ def load(
             if in_file is not chosen and _parse(setting, in_file, role) != values[name]:
                 overridden.append(setting.key)
     is_file_named = bool(config_path or environ.get("STREW_CONFIG"))
-    return Configuration(Settings(**values), origins, file, is_file_named, text, tuple(overridden))
+    return Configuration(
+        Settings(**values), origins, file, is_file_named, text, tuple(overridden), deleted
+    )
+
+
+def _drop_deleted_token(layers: Sequence[dict[str, _Given]], role: Role) -> str:
+    """Take out a join token whose file is gone, if the machine has joined. Returns that file."""
+    given, data = _choose(KEYS["join-token"], layers), _choose(KEYS["data"], layers)
+    if given is None or data is None or not is_missing_file(given.texts[0]):
+        return ""
+    folder = _parse(KEYS["data"], data, role)
+    if role != "client" and not (has_enrolled(folder) or os.path.exists(folder / FLEET_KEY_FILE)):
+        return ""
+    for layer in layers:
+        layer.pop("join-token", None)
+    return given.texts[0]
 
 
 def config_folder(environ: Mapping[str, str]) -> Path | None:

@@ -56,6 +56,22 @@ def read_token(text: str) -> str:
     return parse_token(content)
 
 
+def is_missing_file(text: str) -> bool:
+    """Whether a text is clearly the name of a file, and that does not exist."""
+    named = text.strip("\r\n")
+    try:
+        os.lstat(expanded(named))
+    except FileNotFoundError:
+        return _is_file_name(named)
+    except (UsageError, OSError, ValueError):
+        pass
+    return False
+
+
+def _is_file_name(text: str) -> bool:
+    return _FILE_NAME.fullmatch(text) is not None and not _RANDOM.search(text)
+
+
 def read_database(text: str) -> str:
     """The URL of a database, given directly or as a file. Raises UsageError or
     ConfigurationError."""
@@ -103,8 +119,7 @@ def _content(text: str, label: str, unknown: Callable[[], UsageError]) -> tuple[
         exists = os.path.lexists(path)
     except (UsageError, OSError, ValueError):
         exists = False
-    is_name = _FILE_NAME.fullmatch(named) is not None and not _RANDOM.search(named)
-    if not exists and not is_name:
+    if not exists and not _is_file_name(named):
         raise unknown()
     return read_secret(expanded(named), label), path
 

@@ -253,8 +253,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "profile",
             parse_profile,
-            "with shared-key (also called lab), the fleet key gives access and TCP is not "
-            "encrypted; strict uses TLS, with a certificate for each machine",
+            "with shared-key (also called lab), the fleet key gives access; strict requires a "
+            "certificate for each machine",
             default=SHARED_KEY,
             unit=f"{SHARED_KEY}|strict",
             raising="strict: TLS 1.3 with client certificates on every TCP connection, only "
@@ -286,6 +286,19 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             raising="nobody can use a token copied from the network; shuts out strew 0.1.0, and "
             "programs that send such tokens",
             lowering="strew 0.1.0 and curl can publish and take part; others can copy their tokens",
+        ),
+    ]
+    plain_payload: Annotated[
+        bool,
+        Setting(
+            "plain-payload",
+            parse_yes_or_no,
+            "on a trusted network, exchange chunks unencrypted with peers that have this setting "
+            "too",
+            default="no",
+            unit="yes|no",
+            raising="saves processor time; whoever reads the network reads the files",
+            lowering="chunks are encrypted like everything else",
         ),
     ]
     trust: Annotated[
@@ -465,8 +478,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         Setting(
             "store-limit",
             parse_size_or_none,
-            "disk space for cached artifacts; beyond it, the oldest that are no longer published "
-            "are deleted",
+            "disk space for cached artifacts; beyond it, the oldest are deleted that are not "
+            "followed, mounted or published here",
             default=UNLIMITED,
             unit="bytes",
             lowest=MIB,

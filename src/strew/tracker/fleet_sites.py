@@ -63,6 +63,11 @@ class FleetSites:
         member = self._announced.get(peer) or self._members.get(peer)
         return self.map.round_trips_s(peer, member.links) if member is not None else {}
 
+    def rate_of(self, peer: PeerId) -> float:
+        """The setting `site-rate` of a machine; 0 without."""
+        member = self._announced.get(peer) or self._members.get(peer)
+        return member.links.rate_bytes_per_s if member is not None and member.links else 0.0
+
     def is_due(self, now: float) -> bool:
         """Whether `update` should be called."""
         apart_s = APART_S_PER_MACHINE * (len(self._announced) + len(self._members))

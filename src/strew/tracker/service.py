@@ -33,7 +33,7 @@ from strew.api.server.gate import Gate, Guard, Handler, RequestMetrics
 from strew.api.server.turns import Turns, rare_full_collections
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import Manifest
-from strew.content.reference import Address
+from strew.content.reference import REVOKED_NAME, Address
 from strew.discovery.announce.address import address_of, within_nat
 from strew.discovery.announce.naming import (
     PublishAsked,
@@ -41,7 +41,7 @@ from strew.discovery.announce.naming import (
     WithdrawAsked,
     renewals,
 )
-from strew.discovery.announce.patterns import follower_of
+from strew.discovery.announce.patterns import follower_of, name_of
 from strew.discovery.announce.protocol import PEERS_MAX, Announce, Handout, Peer, spread_of
 from strew.discovery.announce.records import (
     ArtifactFacts,
@@ -72,13 +72,12 @@ from strew.errors import (
 )
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
-from strew.protocol.history import is_history
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature, is_withdrawn, stand_in_for
-from strew.security.access.node_tokens import Readers, readers_of, salt_of
+from strew.security.access.node_tokens import Readers, SharedKey, readers_of, salt_of
 from strew.security.access.tokens import Record
 from strew.security.trust.signing import UNSIGNED, Signatory
-from strew.tasks import Work, in_detached_thread, in_thread, running
+from strew.tasks import Work, in_detached_thread, in_thread, next_beat, running
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.telemetry.steps import Steps
 from strew.tracker.boards.liveness import has_ended, probe
@@ -214,6 +213,7 @@ class Tracker:
         self.gate.tokens_changed = self.tokens_changed
         self._salt = salt_of(key)
         self._readers = Readers()
+        self._shared: SharedKey | None = None
         self._readers_from: tuple[str, list[Record]] | None = None
         """The issuer and the records from which `_readers` was made."""
         self.tokens_changed()
@@ -254,10 +254,11 @@ class Tracker:
             self._cut_off = CutOff(
                 clients, lambda: sync.away_s, lambda: sync.known_others, clocks.monotonic_s
             )
+        history = HistoryHandlers(self.fleet, self, self.gate, clients)
         return {
             **FleetHandlers(self.fleet, self.observer.swarm, clients=clients).handlers(),
-            **NameHandlers(self, self.gate).handlers(),
-            **HistoryHandlers(self.fleet, self, self.gate, clients).handlers(),
+            **NameHandlers(self, self.gate, history).handlers(),
+            **history.handlers(),
             **ProgressHandlers(self.observer, self.feed, has_publications=True).handlers(),
             **AnnounceHandlers(self, self.gate).handlers(),
         }
@@ -321,7 +322,7 @@ class Tracker:
 
     async def _watch_leases(self) -> None:
         while True:
-            await asyncio.sleep(LEASES_EVERY_S)
+            await next_beat(LEASES_EVERY_S)
             self._end_leases_by_gossip()
             while self._decide(LeasesDue()).writes:  # some at a time
                 await asyncio.sleep(0)
@@ -451,13 +452,18 @@ class Tracker:
             raise DatabaseAwayError("the database of the trackers does not answer")
         return self._readers
 
+    def share(self, shared: SharedKey) -> None:
+        """Give nodes a new shared key, with their read tokens."""
+        self._shared, self._readers_from = shared, None
+        self.tokens_changed()
+
     def tokens_changed(self) -> None:
         """Tell nodes if their list of read tokens has changed."""
         vault, issuer = self.gate.guard.vault, self.feed.group or self.fleet.own or ""
         if vault is None or self._readers_from == (issuer, records := vault.records()):
             return
         self._readers_from = issuer, records
-        self._readers = readers_of(records, issuer, self._salt, vault.now())
+        self._readers = readers_of(records, issuer, self._salt, vault.now(), self._shared)
         if self._readers.version != self.feed.readers:
             self.feed.readers = self._readers.version
             change = ReadersChanged(self._readers.version, spread_of(self.state.node_count()))
@@ -526,6 +532,8 @@ class Tracker:
         above = self.fleet.newest_by_gossip()
 
         def decide() -> Decision:
+            if record is None or not is_withdrawn(record):
+                self.fleet.check_pointer(reference, artifact)
             if record is not None:
                 return self._decided(RecordGiven(record, above))
             if request.draft or not request.upload_s:
@@ -612,7 +620,9 @@ class Tracker:
         for record in self._new_by_gossip():
             known = self.state.publication(record.reference)
             is_known = known is not None and known.version >= record.version
-            if is_known or (known is None if is_withdrawn(record) else not self.takes_over):
+            is_needless = known is None if is_withdrawn(record) else not self.takes_over
+            # with the signature of this tracker, the record of any member would end a token
+            if is_known or is_needless or name_of(record.reference) == REVOKED_NAME:
                 del self._to_take[record.reference]
                 continue
             try:
@@ -681,8 +691,8 @@ class Tracker:
             await self._enrol(artifact, others)
             while self.feed.is_sending:
                 await asyncio.sleep(0)
-        if is_history(publication.reference):
-            _log.debug("history saved", reference=publication.reference)
+        if is_withdrawn(publication) and publication.name:  # a history, or the end of a token
+            _log.debug("record saved", reference=publication.reference)
             return
         _log.info(
             "withdrawn" if is_withdrawn(publication) else "published",

@@ -14,11 +14,12 @@ from typing import Final, NamedTuple, Protocol
 from strew.discovery.announce.naming import REFERENCES_MAX
 from strew.discovery.announce.records import PutPublication
 from strew.errors import ConfigurationError, NotFoundError, UsageError, quoted
+from strew.protocol.history import is_history
 from strew.security.audit import AUDIT_FILE
 from strew.security.key_files import PUBLISHER_FILE
 from strew.security.trust_file import TRUST_FILE
 from strew.security.vault import TOKENS_FILE
-from strew.settings.config import FLEET_KEY_FILE
+from strew.settings.config import AUTHORITY_FILE, FLEET_KEY_FILE
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
 from strew.store.system.textfile import decode_text
@@ -29,7 +30,8 @@ from strew.tracker.state.state import StateStore
 
 STATE_FILE: Final = "tracker.sqlite"
 
-FILES: Final = (FLEET_KEY_FILE, PUBLISHER_FILE, TRUST_FILE, TOKENS_FILE)
+KEY_FILES: Final = (FLEET_KEY_FILE, PUBLISHER_FILE, AUTHORITY_FILE)
+FILES: Final = (*KEY_FILES, TRUST_FILE, TOKENS_FILE)
 """Small files of a data folder that another tracker needs."""
 
 
@@ -76,7 +78,8 @@ def copy_state(source: StateLocation, target: StateLocation) -> Copied:
     names = source.state.publications_since(0, REFERENCES_MAX)
     if names:
         target.state.apply([PutPublication(name) for name in names])
-    return Copied(len(names), len(artifacts), recordings, len(lines))
+    count = sum(not is_history(name.reference) for name in names)
+    return Copied(count, len(artifacts), recordings, len(lines))
 
 
 @contextmanager
@@ -125,7 +128,7 @@ class FolderPlace:
         """Raises ConfigurationError if a key is there that differs."""
         for name, content in files.items():
             present = self.file(name)
-            if name in (FLEET_KEY_FILE, PUBLISHER_FILE) and present not in (None, content):
+            if name in KEY_FILES and present not in (None, content):
                 raise ConfigurationError(
                     f"{self._folder / name} is another key", hint="copy to a new folder"
                 )

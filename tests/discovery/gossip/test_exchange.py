@@ -176,7 +176,7 @@ def test_silence_starts_one_exchange() -> None:
 def test_a_member_that_returns_during_an_exchange_is_the_next_partner() -> None:
     play = Play([SEED], member(2))
     assert play.step() == SEED
-    play.schedule.member_returned(member(2, 1001), play.now)
+    play.schedule.returned((member(2).host, member(2).port), play.now)
     play.schedule.done(play.now)
     assert play.step() == (host(2), PORT)
 

@@ -119,7 +119,9 @@ def test_an_eviction_is_not_deleted_for_other_names() -> None:
     names = Names()
     for number in range(100):
         names.apply(named_rumour(f"strew.evicted:{number:032x}", 1 + number))
+    names.apply(named_rumour(f"strew.revoked:{0:016x}", 1))
     for number in range(NAMES_MAX):
         names.apply(named_rumour(f"app:{number}", 1000 + number))
     assert len(names.by_reference) == NAMES_MAX
     assert sum(reference.startswith("strew.evicted:") for reference in names.by_reference) == 100
+    assert f"strew.revoked:{0:016x}" in names.by_reference

@@ -3,12 +3,14 @@
 
 import time
 
+from strew.errors import DeniedError
 from tests.fleets.checkers.installed import NAMES, Installed
 from tests.fleets.checkers.names import possible
 from tests.fleets.checkers.reports import DESTROYING
 from tests.fleets.contents import Content
 from tests.fleets.fleet import Fleet
 from tests.fleets.operations import Operations
+from tests.fleets.plans import GUEST
 from tests.virtual.processes import Process
 
 CONVERGES_S = 400.0
@@ -107,6 +109,27 @@ class Ending:
             command = self._operations.push(version="app:last", content=content, **given)
         if command.code != 0:
             fleet.violated("converge", f"the fleet takes no further version: {command}")
+
+    def refuse_evicted(self) -> None:
+        """An evicted machine gets nothing, and cannot come back with what it has. A fault may have
+        kept the eviction from all nodes until the tracker lost it."""
+        fleet, records = self._fleet, self._fleet.records
+        for eviction in records.of("evict"):
+            is_lost = records.has_happened(("restore",), fleet.shape.origins) and not (
+                records.is_calm(eviction.began_s, eviction.ended_s + 1.0)
+            )
+            if eviction.code != 0 or is_lost:
+                continue
+            while not records.is_calm(fleet.now, fleet.now):
+                time.sleep(5.0)
+            for host in fleet.servers:
+                given, env = {"at": [host.name]}, {"STREW_DATA": str(fleet.hosts[GUEST].data)}
+                if fleet.command("as_evicted", given, ["ls"], machine=GUEST, env=env).code == 0:
+                    fleet.violated("evicted", f"{host.name} answers an evicted machine")
+            node = fleet.start_guest()
+            time.sleep(5.0)
+            if node.is_alive or node.returncode != DeniedError.exit_code:
+                fleet.violated("evicted", "an evicted machine is not refused at its start")
 
     def find_users_files(self) -> None:
         fleet = self._fleet

@@ -100,9 +100,11 @@ class Level:
         }
 
     def check(self) -> None:
-        """Compare the last day with the fourth."""
+        """Compare the last two days with the fourth. One alone may have been measured while a TLS
+        connection was open, which has a buffer of 256 KiB."""
         for (machine, what), last in self._days[-1].items():
-            if last > self._days[3][machine, what] + self._slack[what]:
+            least = min(last, self._days[-2][machine, what])
+            if least > self._days[3][machine, what] + self._slack[what]:
                 text = f"the {what} of {machine} grew: {[day[machine, what] for day in self._days]}"
                 if (machine, what) in self._parts[-1]:
                     grown = self._parts[-1][machine, what] - self._parts[3][machine, what]

@@ -4,14 +4,14 @@ from tests.fleets.checkers.installed import Installed
 from tests.fleets.checkers.names import CHANGING, SPREADS_S, possible
 from tests.fleets.contents import Content, digest_of
 from tests.fleets.fleet import Fleet
-from tests.fleets.records import Command
+from tests.fleets.records import RECOVERS_S, Command
 from tests.fleets.source import Source
 
 FRESH_S = 60.0
 """A mirror checks its source again after this time (docs/reference/mirrors.md)."""
 
 USAGE, NOT_FOUND, PARTIAL, CONFIGURATION = 2, 3, 8, 9
-DESTROYING = ("rot", "lose_data", "edit", "delete")
+DESTROYING = ("rot", "lose_data", "restore", "edit", "delete")
 
 
 class Reports:
@@ -26,6 +26,17 @@ class Reports:
                     judge(command)
                 elif not self._has_reason(command):
                     self._fleet.violated("no-cause", f"{command} has failed without a reason")
+
+    def _use_revoked(self, command: Command) -> None:
+        """A restored tracker must reach a node that has heard of the revocation (trackers.md)."""
+        since_s = command.arguments["revoked_s"]
+        if not any(
+            fault.kind != "restore"
+            and fault.began_s <= command.ended_s
+            and since_s <= fault.ended_s + RECOVERS_S
+            for fault in self._records.disturbances
+        ):
+            self._untrue(command, "its token was revoked")
 
     def _untrue(self, command: Command, text: str) -> None:
         self._fleet.violated("false-success", f"{command}, but {text}")
@@ -44,6 +55,8 @@ class Reports:
     def _has_reason(self, command: Command) -> bool:
         """A fault, a signal, a failing hook, another command, or a version that is not there."""
         records, shape = self._records, self._fleet.shape
+        if command.kind == "use_revoked":
+            return True
         if command.may_be_cut or not records.is_calm(command.began_s, command.ended_s):
             return True
         if command.kind != "push" and records.has_happened(DESTROYING, shape.origins):
@@ -58,7 +71,9 @@ class Reports:
             return True
         match command.kind:
             case "push" if command.code == NOT_FOUND:
-                return command.arguments["source"] == "id" or bool(self._rivals(command, "remove"))
+                keeps_one = any(shape.settings.get(o, {}).get("keep") == 1 for o in shape.origins)
+                removing = ("remove", "push") if keeps_one else ("remove",)  # the later push stays
+                return command.arguments["source"] == "id" or bool(self._rivals(command, *removing))
             case "push":
                 is_bad = command.arguments["content"].is_bad
                 return command.code == PARTIAL and (is_bad or is_raced)

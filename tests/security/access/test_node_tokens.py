@@ -128,6 +128,8 @@ def test_it_allows_only_downloads_and_discloses_no_other_name(tmp_path: Path) ->
         fleet.publish(file, "app:1", tracker)
         token = new_token(fleet, tracker)
         until(lambda: node.names("app:1") and works(node, token), "the name and the token")
+        envelope = f"/api/v1/artifacts/{both}/envelope"  # a node asks for it after a random delay
+        until(lambda: asyncio.run(get(node.port, envelope, token))[0] == 200, "the signatures")
         for row in ROUTES:
             if row.method != "GET" or row.admits in (Pass.OPEN, Pass.MIRROR):
                 continue

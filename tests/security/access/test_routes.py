@@ -378,7 +378,7 @@ def test_the_table_names_a_rule_for_every_route() -> None:
     assert all(row.admits for row in ROUTES), "a row that admits no role would have no use"
     assert len({(row.method, row.path) for row in ROUTES}) == len(ROUTES)
     assert {row.op for row in ROUTES if row.admits is Pass.OPEN} == {
-        *("healthz", "readyz", "join-challenge", "page", "asset", "session"),
+        *("healthz", "readyz", "join-challenge", "page", "asset", "session", "authority"),
     }
     for row in ROUTES:
         assert row.signed is (row.admits in (NODE, PUBLISH, ADMIN))

@@ -55,7 +55,7 @@ class Streams:
         transfer = content if isinstance(content, Transfer) else running.get(content)
         artifact = content.artifact if isinstance(content, Transfer) else content
         with contextlib.ExitStack() as holds:
-            position = self._begin_at(holds, artifact, offset_bytes)
+            position, first_bytes = self._begin_at(holds, artifact, offset_bytes), offset_bytes
             await in_thread(self._store.cache.touch, artifact)
             while offset_bytes < end_bytes:
                 changes = 0
@@ -67,7 +67,8 @@ class Streams:
                         position = self._begin_at(holds, transfer.latest.artifact, offset_bytes)
                 data = b""
                 if not self._is_awaited(transfer, offset_bytes):
-                    data = await self._read(artifact, offset_bytes, end_bytes - offset_bytes)
+                    continues = offset_bytes > first_bytes
+                    data = await self._read(artifact, offset_bytes, end_bytes, continues)
                 offset_bytes += len(data)
                 position.offset_bytes = offset_bytes
                 if data:
@@ -105,11 +106,15 @@ class Streams:
         chunks = latest.manifest.chunks_of(offset_bytes, 1)
         return any(self._swarms.lacks(latest.artifact, index) for index in chunks)
 
-    async def _read(self, artifact: ArtifactId, offset_bytes: int, length_bytes: int) -> bytes:
+    async def _read(
+        self, artifact: ArtifactId, offset_bytes: int, end_bytes: int, continues: bool
+    ) -> bytes:
         """A cached artifact that is damaged is deleted, so that its source is read again."""
-        length_bytes = min(length_bytes, PIECE_BYTES)
+        length_bytes = min(end_bytes - offset_bytes, PIECE_BYTES)
         try:
-            return await in_thread(self._store.read_range, artifact, offset_bytes, length_bytes)
+            return await in_thread(
+                self._store.read_range, artifact, offset_bytes, length_bytes, continues
+            )
         except NotFoundError:
             seen_s = self._driver.now()
             stored = await in_thread(self._store.find, artifact)

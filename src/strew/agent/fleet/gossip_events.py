@@ -6,7 +6,6 @@ knows is compared with the last events.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
@@ -21,7 +20,7 @@ from strew.content.digest import ArtifactId
 from strew.errors import StrewError
 from strew.logs import Logger
 from strew.protocol.publication import is_withdrawn
-from strew.tasks import Work, running
+from strew.tasks import Work, next_beat, running
 from strew.tracker.boards.observer import LocalTelemetry, Observer
 from strew.tracker.state.clock import SteadyClock, follow_system
 from strew.tracker.view.fleet import FleetView
@@ -68,7 +67,7 @@ class GossipEvents:
 
     async def _keep_sending(self) -> None:
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
+            await next_beat(LOOK_EVERY_S)
             try:
                 self._send_names()
                 await self._send_swarms()

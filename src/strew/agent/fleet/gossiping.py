@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import ipaddress
 import itertools
+import random
 import re
 import socket
 from collections.abc import Callable, Sequence
@@ -27,6 +28,7 @@ from strew.discovery.gossip.exchange import (
     ExchangeFailed,
     ExchangeRequested,
 )
+from strew.discovery.gossip.gossip import SeedReturned
 from strew.errors import ProtocolError, StrewError, UnavailableError
 from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
@@ -65,6 +67,9 @@ node finds a seed later whose name is new or has a new address."""
 
 ANSWER_WITHIN_S = 5.0
 """Timeout of the node for answering an exchange; it answers at once unless it is leaving."""
+
+TELLING_NODES = 8
+"""About so many nodes tell a tracker that is back what it has missed."""
 
 DECODED_AT_ONCE_BYTES = 64 << 10
 """Exchange messages up to this size are decoded on the event loop, in 5 ms."""
@@ -149,6 +154,14 @@ class Gossiping:
             if (found := await self.addresses()) != tuple(known):
                 known = found
                 self._driver.tell(SeedsResolved(found))
+
+    def seed_returned(self, seed: Address) -> None:
+        """A tracker of a locked fleet is back. If it was restored from a backup, it lacks the newer
+        evictions and cannot read datagrams, so a few nodes begin an exchange with it."""
+        node, host = self._driver.node, self._hosts.get(seed)
+        living = node.gossip.living if node is not None and node.gossip is not None else 0
+        if host is not None and random.random() * living < TELLING_NODES:
+            self._driver.tell(SeedReturned(host, seed.port))
 
     async def watch_address(self, listen: Address, port: Port) -> None:
         """Tell the node and its port when the address of this machine changes; runs until

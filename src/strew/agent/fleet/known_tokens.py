@@ -1,7 +1,8 @@
 """The read tokens of trackers at a node (strew.security.access.node_tokens).
 
 A tracker names the version of its list in its event stream and in each response to an announce.
-The node asks for the list only if it has another version, and saves it for its next start.
+The node asks for the list only if it has another version, and saves it for its next start. In a
+locked fleet the list also brings the shared key (strew.agent.trust.turning).
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -19,7 +21,7 @@ from strew.discovery.announce.announcer import SPREAD_MAX_S
 from strew.errors import NotFoundError, StrewError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
-from strew.security.access.node_tokens import Readers, salt_of
+from strew.security.access.node_tokens import Readers, SharedKey, salt_of
 from strew.security.access.tokens import Tokens
 from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
@@ -34,6 +36,7 @@ class Saved(msgspec.Struct, frozen=True):
 
     salt: str
     lists: dict[str, Readers]
+    shared: SharedKey | None = None
 
 
 class KnownTokens:
@@ -52,11 +55,15 @@ class KnownTokens:
         """The versions that each tracker has named since it was last asked with success."""
         self._asking: set[NodeClient] = set()
         self.tokens = Tokens()
+        self.shared: SharedKey | None = None
+        self.on_shared: Callable[[SharedKey], None] = lambda shared: None
+        """Called when a tracker has given a newer key."""
 
     async def load(self, trackers: tuple[str, ...]) -> None:
         """Read the saved lists, except those of another fleet key or of other trackers."""
         saved = await in_thread(self._file.load)
         if saved is not None and saved.salt == self._salt:
+            self.shared = saved.shared
             self._use({name: saved.lists[name] for name in trackers if name in saved.lists})
 
     def heard(self, tracker: NodeClient, version: str, spread_s: float = 0.0) -> None:
@@ -96,13 +103,18 @@ class KnownTokens:
                 del lists[other]
                 self._versions.pop(other, None)
         self._versions[name] = readers.version
+        if readers.shared is not None and readers.shared.follows(self.shared):
+            self.shared = readers.shared
+            self.on_shared(readers.shared)
         self._use(lists | {name: readers})
         async with self._saving:
-            await in_thread(self._save, Saved(self._salt, self._lists))
+            await in_thread(self._save, Saved(self._salt, self._lists, self.shared))
 
     def _use(self, lists: dict[str, Readers]) -> None:
-        self._lists = lists
-        records = (record for readers in lists.values() for record in readers.tokens)
+        """Lists that were derived with an older key do not count: an evicted machine has them."""
+        self._lists, secret = lists, self.shared and self.shared.secret
+        current = (r for r in lists.values() if (r.shared and r.shared.secret) == secret)
+        records = (record for readers in current for record in readers.tokens)
         self.tokens = Tokens(record for record in records if record.role == "read" and record.scope)
 
     def _save(self, saved: Saved) -> None:

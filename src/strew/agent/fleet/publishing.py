@@ -69,12 +69,14 @@ class GossipPublisher:
         if record is not None and is_withdrawn(record):
             withdrawn = self._spread_record(record, None)
             return await self._save_withdrawal(withdrawn, on_change)
+        self._fleet.check_pointer(reference, ArtifactId(request.artifact))
         manifest = self._complete_manifest(ArtifactId(request.artifact))
         if request.draft:
             return self._draft(reference, manifest, clocks.unix_s())
         signatures = request.manifest_signatures
         # first: if the push fails, no machine must have heard of the name
         await in_thread(self._trusting.witness, manifest.id, manifest.raw, signatures)
+        self._fleet.check_pointer(reference, manifest.id)  # it may have been removed meanwhile
         if record is not None:
             published = self._spread_record(record, manifest)
         else:

@@ -1,23 +1,25 @@
 """Saves the names that gossip knows to a file, and loads them when the process starts.
 
 Without a tracker names exist in the members' memory only, and would be lost if all members
-restarted at once. A name that is published here is saved before the publisher gets its answer.
+restarted at once. A name that is published here is saved before the publisher gets its answer. A
+tracker saves it in its own state, so that state is loaded too.
 """
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from pathlib import Path
 
 from strew.agent.driver import Driver
+from strew.agent.fleet.known_names import KnownNames
 from strew.agent.trust.trusting import Trusting
 from strew.api.server.turns import LoopTurns
 from strew.discovery.gossip.names import NAMES_MAX
 from strew.discovery.gossip.protocol import Named
 from strew.node import Remembered
+from strew.protocol.name_index import rank
 from strew.store.system.saved import SavedFile
-from strew.tasks import in_thread
+from strew.tasks import in_thread, next_beat
 
 NAMES_FILE = "names.json"
 
@@ -38,20 +40,26 @@ class SavedNames:
         """Whether the node knows all names of the file. Before that, it would lose some."""
         self._saving = threading.Lock()
 
-    async def load(self) -> None:
-        """Tell the node the saved names."""
+    async def load(self, names: KnownNames) -> None:
+        """Tell the node the saved names, and those of `names` that the file lacks. Other trackers
+        learn of a name only by gossip."""
         self._saved = (await in_thread(self._file.load) or [])[:NAMES_MAX]
         pace = LoopTurns()
         for named in self._saved:
             publication = self._trusting.adopt(named.publication)
             self._driver.tell(Remembered(publication, named.holders))
             await pace.step()
+        for record in names.index().records()[-NAMES_MAX:]:
+            known = names.by_gossip().get(record.reference)
+            if known is None or rank(known) < rank(record):
+                self._driver.tell(Remembered(record, ()))
+            await pace.step()
         self._is_loaded = True
 
     async def keep(self) -> None:
         """Save new names every SAVE_EVERY_S, until cancelled."""
         while True:
-            await asyncio.sleep(SAVE_EVERY_S)
+            await next_beat(SAVE_EVERY_S)
             await in_thread(self.save)
 
     def save(self) -> None:

@@ -3,7 +3,6 @@ bytes of each artifact that came from other sites."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from typing import Final, Never
 
@@ -15,6 +14,7 @@ from strew.discovery.announce.announcer import FIRST_INTERVAL_S, Nudge
 from strew.discovery.announce.protocol import Announce, Holding
 from strew.net.peer import PeerLink
 from strew.protocol.messages import PeerId
+from strew.tasks import next_beat
 from strew.telemetry.site_map import LinkedPeer, SiteLinks, links_to_report
 
 LOOKS_PER_INTERVAL: Final = 15
@@ -42,7 +42,7 @@ class SiteReporter:
         """The interval of announces that a tracker set last."""
 
     def set_site_rate(self, site_rate: int | None) -> None:
-        """The setting has another value now; the next announce has it."""
+        """The setting has another value now."""
         self._site_rate = float(site_rate or 0)
 
     def site_links(self) -> SiteLinks:
@@ -75,19 +75,20 @@ class SiteReporter:
         """Announce early when the last report would give a wrong map; runs until cancelled."""
         while True:
             pause_s = max(FIRST_INTERVAL_S, self.interval_s) / LOOKS_PER_INTERVAL
-            await asyncio.sleep(pause_s)
+            await next_beat(pause_s)
             if self.has_news():
                 self._driver.tell(Nudge(pause_s))
 
     def has_news(self) -> bool:
         """Whether the last report is wrong or lacks something essential. It never is in a fleet
         with one site."""
-        before, now, node = self._announced, self.site_links(), self._driver.node
-        if node is None or not (before.far or now.far):
+        before, node = self._announced, self._driver.node
+        if node is None or not (before.far or node.sites.peers(far=True)):
             return False
-        is_far = node.sites.is_far
+        now, is_far = self.site_links(), node.sites.is_far
         return (
             len(now.far) > len(before.far)
+            or now.rate_bytes_per_s != before.rate_bytes_per_s
             or (bool(now.near) and now.near[0] not in before.near)
             or any(map(is_far, before.near))
             or any(peer in self._links and not is_far(peer) for peer, _ in before.far)

@@ -10,6 +10,7 @@ from functools import partial
 
 import msgspec
 
+from strew import clocks
 from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
@@ -27,7 +28,7 @@ from strew.api.server.events import READERS, Opened, ReadersChanged
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
 from strew.discovery.announce.patterns import follows
-from strew.discovery.announce.protocol import decoded
+from strew.discovery.announce.protocol import LIVES_THERE, decoded
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
 from strew.errors import (
     DeniedError,
@@ -45,6 +46,8 @@ from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_active_name, is_pointer
+from strew.security.certificates.own import has_enrolled
+from strew.security.certificates.refusals import NEEDS_TOKEN
 from strew.settings.settings import Settings
 from strew.store.system.posix import write_whole
 from strew.tasks import in_thread
@@ -152,14 +155,18 @@ class Trackers:
         """The ids of the open streams, by tracker."""
         self.streams_opened = 0
         """Counts up when a tracker is reached, also again after its restart."""
+        self.on_stream: Callable[[Address], None] = lambda tracker: None
+        """Called then, with the address of that tracker."""
         self._groups: dict[str, str] = {}
         """The group that each tracker named last (strew.api.server.events.Opened), if its stream
         opens."""
         self._denied_by: set[str] = set()
         self._admitted = False
+        self.is_denied = False
+        """Whether a tracker has denied an announce, and none has accepted one since."""
         self.answering: str | None = None
         """The tracker that answered the last announce; None before any has."""
-        self.refused: asyncio.Future[DeniedError] = asyncio.get_running_loop().create_future()
+        self.refused: asyncio.Future[StrewError] = asyncio.get_running_loop().create_future()
         """Set when all trackers refuse the fleet key, and none ever let this machine in: waiting
         does not mend that."""
         self._denial_logged_s = -DENIAL_LOG_INTERVAL_S
@@ -179,6 +186,11 @@ class Trackers:
     def names(self) -> tuple[str, ...]:
         """The trackers to announce to, as HOST:PORT."""
         return tuple(str(address) for address in self.addresses) if self._announces else ()
+
+    @property
+    def is_listening(self) -> bool:
+        """Whether the event stream of a tracker is open."""
+        return bool(self._stream_ids)
 
     def client(self, name: str) -> NodeClient:
         """The client of one tracker."""
@@ -242,7 +254,7 @@ class Trackers:
             if not self._admitted:
                 self._admitted = True
                 self._driver.spawn(self._remember_joined())
-            self.answering = action.tracker
+            self.answering, self.is_denied = action.tracker, False
             self._choose_streams()
             self._on_date(handout.date_s)
             self._heard_of_readers(action.tracker, handout.readers)
@@ -252,7 +264,9 @@ class Trackers:
     async def _on_denied(self, tracker: str, error: DeniedError) -> None:
         """Go on announcing: an old lease expires, a fleet may get its key back. A key that all
         trackers refuse at the first join is a mistake, which ends the process."""
-        self._warn_of_denial(tracker, error)
+        self.is_denied = True
+        cause = await in_thread(self._wrong_clock) if error.hint == NEEDS_TOKEN else None
+        self._warn_of_denial(tracker, cause or error)
         if self._admitted or self.refused.done():
             return
         try:
@@ -265,15 +279,33 @@ class Trackers:
             return  # the key is right, and only this machine is denied
         joined = await in_thread(self._joined_before)
         if self._denied_by.issuperset(self.names) and not (joined or self.refused.done()):
-            self.refused.set_result(error)
+            self.refused.set_result(cause or error)
 
-    def _warn_of_denial(self, tracker: str, error: DeniedError) -> None:
+    def _wrong_clock(self) -> StrewError | None:
+        """The error of a node whose certificate is not valid by its clock. It may pass, as the
+        clock is often set shortly after a machine has started."""
+        if not (self._keeps_state and has_enrolled(self._settings.data_folder)):
+            return None
+        from strew.security.certificates.holding import Holding  # slow to load
+
+        holding = Holding(self._settings.data_folder)
+        if (own := holding.certificate) is None or holding.is_valid():
+            return None
+        return UnavailableError(
+            f"the clock of this machine says {clocks.utc_now():%F %R} UTC, but its certificate is "
+            f"valid from {own.not_valid_before_utc:%F %R} to {own.not_valid_after_utc:%F %R}",
+            hint="set the clocks of this machine and the tracker, for example with NTP; then "
+            "restart this node",
+        )
+
+    def _warn_of_denial(self, tracker: str, error: StrewError) -> None:
         """Log a denial with its remedy, unless one was logged recently."""
         now = self._driver.now()
         if now - self._denial_logged_s < DENIAL_LOG_INTERVAL_S:
             return
         self._denial_logged_s = now
-        remedy = error.hint if self._settings.profile == "strict" else _NEW_KEY
+        may_be_key = isinstance(error, DeniedError) and not error.message.endswith(LIVES_THERE)
+        remedy = _NEW_KEY if may_be_key and self._settings.profile != "strict" else error.hint
         _log.warning(
             "access denied, trying again", tracker=tracker, reason=error.message, remedy=remedy
         )
@@ -335,6 +367,7 @@ class Trackers:
         opened = decoded(event.data, _opened_decoder, f"first event of tracker {name}")
         self._stream_ids[name] = opened.stream
         self.streams_opened += 1
+        self.on_stream(self.client(name).address)
         self._groups[name] = opened.group
         self._heard_of_readers(name, opened.readers)
         self._choose_streams()

@@ -132,6 +132,9 @@ class Follower:
         """Artifacts that are not here because none of their names is trusted."""
         self._reported: dict[ArtifactId, tuple[str, str]] = {}
         """State and reason, as reported to the fleet, of artifacts that are not downloaded."""
+        self._to_place: set[ArtifactId] = set()
+        """Artifacts in the store that are reported as being fetched, because a followed name has
+        come for them."""
         self._damaged: set[ArtifactId] = set()
         """Artifacts in the folder that lost chunks by a disk fault."""
         self._has_earlier = False
@@ -170,6 +173,7 @@ class Follower:
         self._hints[record.artifact] = obtain
         if self._is_only_stored(record.artifact):  # else it would seem to be in place
             self._driver.tell(StateChanged(record.artifact, "fetching"))
+            self._to_place.add(record.artifact)
         self.names_changed()
 
     def refused(self, publication: Publication) -> None:
@@ -305,11 +309,14 @@ class Follower:
     async def _read_names(self) -> None:
         """Find out what belongs in the folder now, and cancel downloads of anything else."""
         names = self._names.index()
+        revision = names.revision
         await self._versions.update(names)
         self._hooks.report_deleted(self._versions.deleted())
         moved = await self._wanted.update(names, self._versions.surplus())
         self._open |= moved
         self._cancel_replaced()
+        if self._names.index().revision == revision:  # else the next check knows better
+            self._report_passed_over()
         self._report_refused(names)
 
     async def _look(self, lost: Collection[ArtifactId], seen_s: float) -> list[Publication]:
@@ -472,6 +479,7 @@ class Follower:
             self._failures[artifact] = self._failures.get(artifact, 0) + 1
         self._since_s.pop(artifact, None)
         self._reported.pop(artifact, None)
+        self._to_place.discard(artifact)
         self._damaged.discard(artifact)
         hint = self._hints.get(artifact)
         _log.info("fetching", reference=publication.reference, artifact=artifact)
@@ -519,8 +527,18 @@ class Follower:
         """Whether this node has all of an artifact because it was pushed or fetched to its store,
         and not by a followed name. What was in the folder before such a push is still there."""
         transfer = self._artifacts.transfers.get(artifact)
-        is_done = transfer is not None and transfer.outcome == "done" and not transfer.reference
-        return is_done and artifact in self._swarms and not self._placed((artifact,))
+        # transfers are forgotten after a while, and by a restart
+        is_done = transfer is None or (transfer.outcome == "done" and not transfer.reference)
+        return is_done and self._swarms.is_announced(artifact) and not self._placed((artifact,))
+
+    def _report_passed_over(self) -> None:
+        """Report stored artifacts as complete again if their name came, but they do not belong in
+        the folder."""
+        for artifact in sorted(self._to_place):
+            if artifact not in self._wanted:
+                self._to_place.remove(artifact)
+                if self._is_only_stored(artifact):
+                    self._driver.tell(StateChanged(artifact, "seeding"))
 
     def _report(self, publication: Publication, state: str, reason: str) -> None:
         """Report to the fleet and the log, once."""

@@ -405,6 +405,7 @@ class Hooks:
             "STREW_ARTIFACT": installed.artifact,
             "STREW_PREVIOUS": before.artifact if before is not None else "",
         }
+        environ.pop("STREW_JOIN_TOKEN", None)  # it may let further machines in
         fields = {"reference": str(installed.name), "command": hook}
         _log.info("command started", **fields)
         lines: list[str] = []

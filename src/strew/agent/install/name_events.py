@@ -4,7 +4,7 @@ names."""
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from strew import clocks
 from strew.agent.artifacts.cached import CachedSwarms
@@ -13,6 +13,7 @@ from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.install.following import Follower
 from strew.agent.install.images import Prefetches
+from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.errors import DiskError
 from strew.logs import Logger
@@ -20,15 +21,11 @@ from strew.node import Obtain, TrustChanged, Withdrawn
 from strew.protocol.messages import Declined, Invited, Voided
 from strew.protocol.publication import Publication
 
-if TYPE_CHECKING:
-    from strew.agent.trust.securing import Security
-
 _log = Logger(__name__)
 
 
 class NameEvents:
-    """Routes these events. `follower` is None in a process that installs no names, and `security`
-    is None in profile lab."""
+    """Routes these events. `follower` is None in a process that installs no names."""
 
     def __init__(
         self,
@@ -39,7 +36,7 @@ class NameEvents:
         cached: CachedSwarms,
         follower: Follower | None,
         prefetches: Prefetches,
-        security: Security | None,
+        protection: Protection,
     ) -> None:
         self._driver = driver
         self._trusting = trusting
@@ -48,7 +45,7 @@ class NameEvents:
         self._follower = follower
         self._names = names
         self._prefetches = prefetches
-        self._security = security
+        self._protection = protection
 
     def handlers(self) -> dict[type, Callable[[Any], None]]:
         """What carries out each type of action."""
@@ -78,8 +75,7 @@ class NameEvents:
             self._follower.early.on_voided(action.artifact)
 
     def _withdrawn(self, action: Withdrawn) -> None:
-        if self._security is not None:
-            self._security.on_withdrawal(action.publication)
+        self._protection.on_withdrawal(action.publication)
         self._driver.spawn(self._forget(action.publication))
 
     async def _forget(self, publication: Publication) -> None:

@@ -121,13 +121,17 @@ class NodeRequests:
         current = f"{name_of(reference)}:{CURRENT}"
         may_activate = self._gossip.joined_index().get(current) is not None
         manifest_format: int = NEWEST_FORMAT
-        distrusting = 0
+        namesakes = self._namesakes(reference)
+        follows_namesake = follower_of(namesakes)
+        distrusting = replacing = 0
         pace = LoopTurns()
         for node in self._nodes():
             await pace.step()
             if is_follower(node.follows):
                 manifest_format = min(manifest_format, node.manifest_format)
-                may_activate |= node.deployment is None or node.deployment.layout == "releases"
+                has_releases = node.deployment is not None and node.deployment.layout == "releases"
+                may_activate |= node.deployment is None or has_releases
+                replacing += not has_releases and follows_namesake(node.follows)
                 if node.machine is not None and node.machine.trusts:
                     distrusting += not any(key in node.machine.trusts for key in keys)
         return CheckReport(
@@ -135,7 +139,21 @@ class NodeRequests:
             manifest_format=manifest_format,
             may_activate=may_activate,
             distrusting=distrusting,
+            namesake=namesakes[-1] if namesakes else "",
+            replacing=replacing,
         )
+
+    def _namesakes(self, reference: str) -> list[str]:
+        """The versions of other names with the file name of a published one, but other files."""
+        names = self._gossip.joined_index()
+        own = names.get(reference)
+        if own is None or not own.name:
+            return []
+        return [
+            other.reference
+            for other in names.of_file(own.name)
+            if name_of(other.reference) != name_of(reference) and other.artifact != own.artifact
+        ]
 
     def signing_keys(self) -> tuple[str | None, tuple[str, ...]]:
         trust = self._trusting.trust

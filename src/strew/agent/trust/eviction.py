@@ -1,12 +1,14 @@
 """Evicts a machine from the fleet.
 
 In profile strict a signed record revokes the certificate of the machine on all members
-(strew.security.certificates.eviction), and an issuer in this process no longer renews it.
+(strew.security.certificates.eviction), and an issuer in this process no longer renews it. The
+token that the machine joined with is revoked, and so is that of a user, with which it could come
+back. The shared key turns (strew.agent.trust.turning).
 
 In profile lab every machine with the fleet key is a member, under any id and address, so that a
-single one cannot be excluded. This process restarts with a new key instead, and each remaining
-machine has to be let in again by a join token. All other tokens are revoked too: without TLS the
-evicted machine may have seen them.
+single one cannot be excluded. This process restarts with a new key and authority instead, and each
+remaining machine has to be let in again by a join token. All other tokens are revoked too: without
+TLS the evicted machine may have seen them.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ import asyncio
 import datetime
 import secrets
 from collections.abc import Callable
+from itertools import filterfalse
 from typing import TYPE_CHECKING
 
 from strew import clocks
@@ -22,6 +25,7 @@ from strew.agent.driver import Driver
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.supervision import restart
+from strew.agent.trust.protection import Protection
 from strew.agent.trust.trusting import Trusting
 from strew.api.formats.values import EvictionReport, EvictionRequest
 from strew.discovery.announce.naming import next_version
@@ -31,15 +35,16 @@ from strew.logs import Logger
 from strew.node import PublishedHere
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import NOTHING, TAKEN_BACK_S, Publication
+from strew.security.certificates.holders import HOLDERS_FILE
 from strew.security.certificates.identity import EVICTED_BACK_S, reference_for
 from strew.security.vault import Vault
-from strew.settings.config import FLEET_KEY_FILE
+from strew.settings.config import AUTHORITY_FILE, FLEET_KEY_FILE
 from strew.settings.settings import Settings
 from strew.store.system.posix import disk_error, write_whole
 from strew.tasks import in_thread
 
 if TYPE_CHECKING:
-    from strew.agent.trust.securing import Security
+    from strew.security.certificates.issuing import Issuer
 
 ANSWER_WITHIN_S = 0.5
 """Delay of the restart, to send the answer first."""
@@ -54,24 +59,29 @@ class CertificateEviction:
     def __init__(
         self,
         peer: PeerId,
-        security: Security,
+        issuer: Issuer | None,
+        vault: Vault,
+        protection: Protection,
         driver: Driver,
         names: KnownNames,
         trusting: Trusting,
         saved_names: SavedNames | None,
     ) -> None:
         self._peer = peer
-        self._security = security
+        self._issuer = issuer
+        self._vault = vault
+        self._protection = protection
         self._driver = driver
         self._names = names
         self._trusting = trusting
         self._saved_names = saved_names
 
     async def __call__(self, request: EvictionRequest) -> EvictionReport:
-        now_s = clocks.unix_s() - EVICTED_BACK_S
+        newest_s = (self._protection.evictions.newest_ms + 2) / 1000  # each turns the key
+        now_s = max(clocks.unix_s() - EVICTED_BACK_S, newest_s)
         if not request.peer:
             raise UsageError("no peer to evict")
-        if self._security.certified.digits == request.peer:
+        if self._peer.startswith(request.peer):
             raise UsageError("a process cannot evict itself", hint="use --at with another one")
         record = Publication(
             reference=reference_for(request.peer),
@@ -89,14 +99,37 @@ class CertificateEviction:
                 "this process does not trust its own signature",
                 hint="run this at 'strew serve', whose key the fleet trusts",
             )
-        authority = self._security.authority
-        if authority is not None:
+        issuer, revoked = self._issuer, await in_thread(self._revoke_tokens, request.peer)
+        if issuer is not None:
             evicted_at = datetime.datetime.fromtimestamp(now_s, datetime.UTC)
-            await in_thread(authority.evict, request.peer, evicted_at, request.name)
+            await in_thread(issuer.authority.evict, request.peer, evicted_at, request.name)
         self._driver.tell(PublishedHere(signed))
         if self._saved_names is not None:
             await in_thread(self._saved_names.save)
-        return EvictionReport(profile="strict", node=self._peer, renews=authority is not None)
+        beside = await in_thread(issuer.holders.beside, request.peer) if issuer is not None else []
+        return EvictionReport(
+            profile="strict",
+            node=self._peer,
+            renews=issuer is not None,
+            revoked=revoked,
+            turns=self._protection.keyring is not None,
+            neighbours=tuple(map(PeerId, filterfalse(self._protection.evictions.has, beside))),
+        )
+
+    def _revoke_tokens(self, peer: str) -> tuple[str, ...]:
+        """Revoke the token with this id, or the join tokens of this node that have uses left.
+        Returns the ids of all that ended."""
+        vault = self._vault
+        holder = self._issuer.holders.get(peer) if self._issuer is not None else None
+        revoked: list[str] = []
+        for token_id in (holder.token, holder.has) if holder is not None else (peer,):
+            record = vault.record(token_id)
+            if record is None:
+                continue
+            is_join = record.role == "join" and record.state(vault.now()) == "live"
+            if is_join or (token_id == peer and record.role != "join"):
+                revoked += (ended.id for ended in vault.revoke_all(token_id))
+        return tuple(revoked)
 
 
 class FleetKeyReplacement:
@@ -153,6 +186,9 @@ class FleetKeyReplacement:
             write_whole(path, f"{new.text}\n".encode())
         except OSError as error:
             raise disk_error(error, "write", path) from None
+        if self._settings.tls_issuer is None:  # the evicted machine has a certificate of it
+            for name in (AUTHORITY_FILE, HOLDERS_FILE):
+                path.with_name(name).unlink(missing_ok=True)
         vault = self._vault
         live = [record for record in vault.records() if record.state(vault.now()) == "live"]
         for record in live:

@@ -1,12 +1,12 @@
 """What the setting `profile` asks of a process at its start. The code for certificates takes long
-to import, so a process without TLS never loads it."""
+to import, so it is loaded only if the settings name one."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from strew import clocks
-from strew.errors import UnavailableError
+from strew.errors import ConfigurationError, UnavailableError
 from strew.settings.settings import Settings
 
 if TYPE_CHECKING:
@@ -14,14 +14,23 @@ if TYPE_CHECKING:
 
 
 def security_for(settings: Settings) -> Security | None:
-    """The certificate that the settings name, or None in a profile without TLS. Raises
+    """The hand-made certificate that the settings name, if they do. Raises
     ConfigurationError if a setting is missing, or is set but not used."""
-    files = (settings.tls_ca, settings.tls_cert, settings.tls_key, settings.tls_issuer)
-    if settings.profile != "strict" and not any(files):
+    files = (settings.tls_ca, settings.tls_cert, settings.tls_key)
+    if not any(files):
         return None
     from strew.agent.trust.securing import Security
 
     return Security.from_settings(settings)
+
+
+def lacks_certificate(setting: str = "tls-ca") -> ConfigurationError:
+    """The error of a process in profile strict that has no certificate of either kind."""
+    return ConfigurationError(
+        f"profile strict needs --{setting}",
+        hint="'strew key ca' and 'strew key issue' make the three files; instead of them a node "
+        "can use a join token, and a command --token",
+    )
 
 
 def require_valid_today(settings: Settings) -> None:

@@ -1,4 +1,4 @@
-"""The TLS certificate of an agent in profile strict, and its renewal.
+"""The hand-made TLS certificate of a process, and its renewal.
 
 The three files are checked every second: when one has changed, all are loaded again and used for
 new connections; open ones are not affected. After two thirds of its lifetime the node renews the
@@ -18,6 +18,7 @@ import msgspec
 from cryptography import x509
 
 from strew import clocks
+from strew.agent.trust.profile import lacks_certificate
 from strew.api.formats.problem import CONTENT_TYPE, Problem
 from strew.api.formats.values import RenewedCertificate
 from strew.errors import (
@@ -27,16 +28,14 @@ from strew.errors import (
     StrewError,
 )
 from strew.logs import Logger
-from strew.protocol.messages import PeerId
-from strew.protocol.publication import Publication
 from strew.security.certificates.authority import Authority, request_of
 from strew.security.certificates.credentials import TlsCredentials, TlsFiles, load
 from strew.security.certificates.eviction import Evictions
 from strew.security.certificates.files import write_public
-from strew.security.certificates.identity import EVICTED_BACK_S, Certified
+from strew.security.certificates.identity import Certified
 from strew.security.certificates.parsing import certified_by
 from strew.settings.settings import Settings
-from strew.tasks import in_thread
+from strew.tasks import in_thread, next_beat
 
 LOOK_EVERY_S = 1.0
 """How often the files are checked, by three `stat` calls. Higher: a replaced certificate is used
@@ -76,11 +75,9 @@ class Security:
         """Raises ConfigurationError if the files are not valid."""
         self.files = files
         self.authority = authority
-        self._evictions = Evictions()
-        self.on_evicted: Callable[[PeerId, float], None] = lambda peer, at_s: None
-        """Called with each peer that is evicted, and the unix time at which it was."""
+        self.evictions = Evictions()
         self._stamp = files.stamp()
-        self._credentials = load(files, clocks.utc_now(), self._evictions)
+        self._credentials = load(files, clocks.utc_now(), self.evictions)
         self.plain_answer = _plain_answer()
         self.for_named = Tls(self, True)
         self.for_met = Tls(self, False)
@@ -101,18 +98,15 @@ class Security:
         }
         if settings.profile != "strict":
             given = [key for key, path in named.items() if path is not None]
-            if given or settings.tls_issuer is not None:
+            if given:
                 raise ConfigurationError(
-                    f"{(given or ['tls-issuer'])[0]} is set, but profile shared-key uses no TLS",
+                    f"{given[0]} is set, but only profile strict takes hand-made certificates",
                     hint="use --profile strict, or remove the setting",
                 )
             return None
         for key, path in named.items():
             if path is None:
-                raise ConfigurationError(
-                    f"profile strict needs --{key}",
-                    hint="'strew key ca' and 'strew key issue' make the three files",
-                )
+                raise lacks_certificate(key)
         assert settings.tls_ca and settings.tls_cert and settings.tls_key
         files = TlsFiles(settings.tls_ca, settings.tls_cert, settings.tls_key)
         issuer = settings.tls_issuer
@@ -137,8 +131,12 @@ class Security:
 
     @property
     def server(self) -> ssl.SSLContext:
-        """The context for incoming connections."""
-        return self._credentials.server
+        """The context for incoming connections. An issuer also admits those without a certificate,
+        so that machines can enrol."""
+        context = self._credentials.server
+        if self.authority is not None:
+            context.verify_mode = ssl.CERT_OPTIONAL
+        return context
 
     @property
     def named(self) -> ssl.SSLContext:
@@ -149,15 +147,6 @@ class Security:
     def met(self) -> ssl.SSLContext:
         """The context for addresses learned from other machines."""
         return self._credentials.met
-
-    # --- evicting --------------------------------------------------------------------------------
-
-    def on_withdrawal(self, record: Publication) -> None:
-        """Handle a trusted record that withdraws a name: some of these evict a peer."""
-        if self._evictions.add_record(record):
-            peer = PeerId(record.reference.partition(":")[2])
-            _log.warning("evicted", peer=peer)
-            self.on_evicted(peer, record.published_s + EVICTED_BACK_S)
 
     # --- issuing ---------------------------------------------------------------------------------
 
@@ -180,7 +169,7 @@ class Security:
         """Load changed files and renew the certificate in time, until cancelled."""
         next_try_s = -math.inf  # by the monotonic clock
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
+            await next_beat(LOOK_EVERY_S)
             self._reload_if_changed()
             now_s = clocks.utc_now().timestamp()
             if not self._is_due(now_s) or clocks.monotonic_s() < next_try_s:
@@ -257,7 +246,7 @@ class Security:
     def _checked(self, files: TlsFiles) -> TlsCredentials:
         """Load files that may replace those in use. Raises ConfigurationError if they are not
         valid."""
-        new = load(files, clocks.utc_now(), self._evictions)
+        new = load(files, clocks.utc_now(), self.evictions)
         if new.certified != self._credentials.certified:
             raise ConfigurationError(
                 f"certificate {str(files.certificate)!r} is for another peer",

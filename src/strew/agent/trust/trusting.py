@@ -6,7 +6,6 @@ that gossip repeats it.
 
 from __future__ import annotations
 
-import asyncio
 import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -22,12 +21,12 @@ from strew.logs import Logger
 from strew.protocol.publication import Publication, Signature, is_withdrawn
 from strew.security.key_files import publisher_key, read_signing_key
 from strew.security.signed_records import SignedRecords
-from strew.security.trust.keys import SigningKey, member_key
+from strew.security.trust.keys import PublicKey, SigningKey, member_key
 from strew.security.trust.policy import Anchor, Floor, Refusal, Trust
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.security.trust_file import Policy, TrustFile
 from strew.settings.settings import Settings
-from strew.tasks import in_thread
+from strew.tasks import in_thread, next_beat
 
 LOOK_EVERY_S = 1.0
 """How often the trust file is checked; a change takes effect within 2 s. Lower: a stolen key is
@@ -188,12 +187,22 @@ class Trusting:
         self._apply(self._policy)
         return True
 
+    def distrust_members(self, instead: PublicKey | None = None) -> None:
+        """The fleet is locked. A process that has trusted all members trusts the key `instead`, and
+        saves that in its trust file. Raises StrewError if it cannot be saved."""
+        has_none = not self.trust.anchors and instead not in self.trust.own
+        self.trust.distrust_members()
+        if instead is not None and has_none:
+            self._apply(self._policy.trusting(Anchor(instead)))
+            if self._file is not None:
+                self._file.change(lambda policy: policy.trusting(Anchor(instead)))
+
     async def watch(self, changed: Callable[[], None]) -> None:
         """Load the trust file whenever it changes, until cancelled. A missing or invalid file
         changes nothing."""
         logged = ""
         while self._file is not None:
-            await asyncio.sleep(LOOK_EVERY_S)
+            await next_beat(LOOK_EVERY_S)
             stamp = self._file.stamp()
             if stamp == self._stamp:
                 continue

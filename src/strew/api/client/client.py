@@ -7,11 +7,11 @@ Errors are those of strew.api.client.connection.
 from __future__ import annotations
 
 import secrets
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from itertools import accumulate
 from typing import TYPE_CHECKING, Protocol
-from urllib.parse import quote, unquote
+from urllib.parse import quote, unquote, urlencode
 
 import aiohttp
 import msgspec
@@ -27,7 +27,9 @@ from strew.api.client.connection import (
     FeedEvent,
     Referral,
     _events_in,
+    timeout_of,
 )
+from strew.api.client.negotiating import Negotiator
 from strew.api.client.proving import Servers
 from strew.api.formats import places
 from strew.api.formats.mirror_values import (
@@ -38,8 +40,12 @@ from strew.api.formats.mirror_values import (
 )
 from strew.api.formats.releases import ReleaseReport
 from strew.api.formats.values import (
+    ACCESS,
     ALONE,
     AWAY,
+    BASE,
+    BASE_TOKEN,
+    CHANGES,
     CHUNK,
     DEPLOYMENTS,
     DIRECT,
@@ -47,6 +53,8 @@ from strew.api.formats.values import (
     FURTHER,
     HEARTBEAT_S,
     HELD,
+    LENGTHS,
+    PACK,
     PEM,
     PLACE,
     PORT,
@@ -67,10 +75,13 @@ from strew.api.formats.values import (
     ProbeReport,
     ProbeRequest,
     PublishRequest,
+    StateReport,
+    StateRequest,
     SwarmReport,
     TokenReport,
     TokenRequest,
     TransferReport,
+    Unpacking,
     VerificationReport,
 )
 from strew.content.digest import ArtifactId, artifact_id_of
@@ -90,13 +101,18 @@ from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
 from strew.errors import IntegrityError, NotFoundError, ProtocolError, UnavailableError
 from strew.fleet_key import FleetKey, Role, bearer_of
 from strew.net.paths import small_socket
+from strew.protocol.history_changes import NameChange
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature
 from strew.security.access.joining import (
     NONCE_BYTES,
     ChallengeAnswer,
     ChallengeRequest,
+    EnrolAnswer,
+    EnrolRequest,
     JoinAnswer,
+    RenewAnswer,
+    RenewRequest,
     Welcome,
     prove,
     unseal,
@@ -256,6 +272,11 @@ class NodeClient(Connection):
         query = f"?{HELD}=1" if held else ""
         return await self._get_json(f"/api/v1/histories/{name}{query}", HistoryReport)
 
+    async def changes(self, name: str) -> tuple[NameChange, ...]:
+        """Who has changed a NAME, the oldest change first. Raises as `history`."""
+        path = f"/api/v1/histories/{name}?{CHANGES}=1"
+        return (await self._get_json(path, HistoryReport)).changes
+
     async def save_history(self, name: str, request: HistoryRequest) -> Publication:
         """Raises UnavailableError if the history or, for a record that was signed here, any name
         has changed since it was read; DeniedError as `hand_in`."""
@@ -394,18 +415,28 @@ class NodeClient(Connection):
     # --- files -----------------------------------------------------------------------------------
 
     async def chunks(
-        self, manifest: Manifest, indexes: Sequence[int], read_token: str
+        self,
+        manifest: Manifest,
+        indexes: Sequence[int],
+        read_token: str,
+        unpacking: Unpacking | None = None,
     ) -> dict[int, bytes]:
-        """The first of these chunks and perhaps further ones, not verified. UnavailableError while
-        the node lacks the first; NotFoundError also from a version that only serves files."""
+        """The first of these chunks and perhaps further ones, not verified. With `unpacking`, one
+        that is too short is a record. UnavailableError while the node lacks the first;
+        NotFoundError also from a version that only serves files."""
         first, *further = indexes
-        path = f"{_file_path(manifest.id, '', read_token)}&{CHUNK}={first}"
-        path += "".join(f"&{FURTHER}={index}" for index in further)
-        body = await self._content(path, {}, sum(map(manifest.length, indexes)))
-        ends = accumulate(map(manifest.length, indexes))
+        query: list[tuple[str, object]] = [(CHUNK, first), *((FURTHER, index) for index in further)]
+        if unpacking is not None:
+            fields = zip((PACK, BASE, BASE_TOKEN), unpacking, strict=True)
+            query += [(name, value) for name, value in fields if value != ""]
+        path = f"{_file_path(manifest.id, '', read_token)}&{urlencode(query, safe=':')}"
+        lengths = [manifest.length(index) for index in indexes]
+        body, headers = await self._content(path, {}, sum(lengths))
+        if unpacking is not None and LENGTHS in headers:
+            lengths = self._decode(f"[{headers[LENGTHS]}]".encode(), list[int])
         return {
-            index: body[end - manifest.length(index) : end]
-            for index, end in zip(indexes, ends, strict=True)
+            index: body[end - length : end]
+            for index, length, end in zip(indexes, lengths, accumulate(lengths), strict=False)
             if end <= len(body) or index == first
         }
 
@@ -414,18 +445,17 @@ class NodeClient(Connection):
         path = _file_path(manifest.id, manifest.entries[span.entry_index].path, read_token)
         last = span.offset_bytes + span.length_bytes - 1
         headers = {str(hdrs.RANGE): f"bytes={span.offset_bytes}-{last}"}
-        return await self._content(path, headers, span.length_bytes)
+        return (await self._content(path, headers, span.length_bytes))[0]
 
-    async def _content(self, path: str, headers: dict[str, str], size_bytes: int) -> bytes:
-        return await self._exchange(
-            "GET",
-            path,
-            headers,
-            limit_bytes=size_bytes,
-            content_type="application/octet-stream",
-            within_s=CHUNK_WITHIN_S,
-            silence_s=CHUNK_SILENCE_S,
-        )
+    async def _content(
+        self, path: str, headers: dict[str, str], size_bytes: int
+    ) -> tuple[bytes, Mapping[str, str]]:
+        """The body and the headers of an answer."""
+        timeout = timeout_of(CHUNK_WITHIN_S, CHUNK_SILENCE_S)
+        async with self._answer(
+            "GET", path, headers, None, timeout, "application/octet-stream"
+        ) as answer:
+            return await self._body(answer, size_bytes), answer.headers
 
     async def place(self, artifact: ArtifactId, path: str, read_token: str) -> tuple[str, str]:
         """Where a node of this machine says that it has a file, and its proof; see PLACE.
@@ -449,6 +479,10 @@ class NodeClient(Connection):
     async def gossip_names(self) -> list[Publication]:
         """Names by gossip."""
         return await self._get_json("/api/v1/gossip/names", list[Publication])
+
+    async def access_records(self) -> list[Publication]:
+        """The records that take access away. A released version answers as to `gossip_names`."""
+        return await self._get_json(f"/api/v1/gossip/names?{ACCESS}=1", list[Publication])
 
     async def conflicts(self) -> list[Publication]:
         """Publications that lost against another one of the same name, as far as gossip knows."""
@@ -587,11 +621,16 @@ class NodeClient(Connection):
         return await self._get_json("/api/v1/tokens", list[TokenReport])
 
     async def make(
-        self, role: TokenRole, scope: str = "", seconds: float | None = None
+        self,
+        role: TokenRole,
+        scope: str = "",
+        seconds: float | None = None,
+        uses: int = 1,
+        name: str = "",
     ) -> TokenReport:
         """Have a token made; its text is in the answer, and nowhere else. Raises UsageError."""
         headers = {hdrs.CONTENT_TYPE: "application/json", **self._node}
-        body = msgspec.json.encode(TokenRequest(role, scope, seconds))
+        body = msgspec.json.encode(TokenRequest(role, scope, seconds, uses, name))
         timeout = aiohttp.ClientTimeout(total=ANSWER_WITHIN_S)
         async with self._answer(
             "POST", "/api/v1/tokens", headers, body, timeout, "application/json"
@@ -610,6 +649,30 @@ class NodeClient(Connection):
         body = await self._exchange("DELETE", f"/api/v1/tokens/{token_id}{query}", self._node)
         return self._decode(body, TokenReport)
 
+    async def state(self) -> StateReport:
+        """Whether the fleet is clear, encrypted or locked. NotFoundError from a released
+        version."""
+        return await self._get_json("/api/v1/state", StateReport)
+
+    async def change_state(self, request: StateRequest) -> StateReport:
+        """Move the fleet to a later state. Raises UsageError."""
+        data = msgspec.json.encode(request)
+        try:
+            body = await self._exchange(
+                "PUT", "/api/v1/state", self._node, data=data, limit_bytes=LISTING_BYTES_MAX
+            )
+        except NotFoundError:
+            raise NotFoundError(
+                f"{self.address} runs a version of strew that can neither encrypt nor lock",
+                hint="upgrade it first",
+            ) from None
+        return self._decode(body, StateReport)
+
+    async def user_certificate(self, request: bytes) -> bytes:
+        """The certificate for this client's token, for a request in PEM."""
+        path = "/api/v1/user-certificates"
+        return await self._exchange("POST", path, self._node, data=request, content_type=PEM)
+
     async def evict(self, request: EvictionRequest) -> EvictionReport:
         """Put a machine out of the fleet. Raises UsageError or ConfigurationError."""
         return self._decode(await self._post_json("/api/v1/evictions", request), EvictionReport)
@@ -618,13 +681,23 @@ class NodeClient(Connection):
         """Get the fleet key for a join token. Raises DeniedError if the token is refused, or if the
         other end does not know it."""
         request = ChallengeRequest(id_of(token), secrets.token_bytes(NONCE_BYTES))
-        challenge = self._decode(
-            await self._post_json("/api/v1/join/challenge", request), ChallengeAnswer
-        )
         verifier = verifier_of(token)
-        said = prove(verifier, request, challenge.challenge)
+        said = prove(verifier, request, await self.challenge(request))
         answer = self._decode(await self._post_json("/api/v1/join", said), JoinAnswer)
         return unseal(verifier, said, answer.sealed)
+
+    async def challenge(self, request: ChallengeRequest) -> bytes:
+        """The first step of joining and of enrolling."""
+        body = await self._post_json("/api/v1/join/challenge", request)
+        return self._decode(body, ChallengeAnswer).challenge
+
+    async def enrol(self, request: EnrolRequest) -> EnrolAnswer:
+        """See strew.api.client.enrolling."""
+        return self._decode(await self._post_json("/api/v1/enrolments", request), EnrolAnswer)
+
+    async def renew(self, request: RenewRequest) -> RenewAnswer:
+        """See strew.api.client.enrolling."""
+        return self._decode(await self._post_json("/api/v1/renewals", request), RenewAnswer)
 
 
 def _file_path(artifact: ArtifactId, path: str, read_token: str) -> str:
@@ -632,12 +705,12 @@ def _file_path(artifact: ArtifactId, path: str, read_token: str) -> str:
 
 
 class FleetTls(Protocol):
-    """How a process of profile strict connects: to configured addresses, and to others."""
+    """How a process connects: to configured addresses, and to others."""
 
     @property
-    def for_named(self) -> ClientTls: ...
+    def for_named(self) -> ClientTls | Negotiator: ...
     @property
-    def for_met(self) -> ClientTls: ...
+    def for_met(self) -> ClientTls | Negotiator: ...
 
 
 class Clients:

@@ -9,7 +9,7 @@ import os
 import re
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Protocol, TypeVar
 
 import aiohttp
@@ -18,15 +18,16 @@ from aiohttp import hdrs
 from aiohttp.http_exceptions import HttpProcessingError
 
 from strew.api.client.arriving import Arriving
+from strew.api.client.negotiating import Channel, Negotiator, is_cut_off, is_of_handshake
 from strew.api.client.proving import Prover, Servers, bearer
 from strew.api.formats.problem import error_of_answer
-from strew.api.formats.values import DATABASE
+from strew.api.formats.values import DATABASE, FLEET_STATE, NEEDS_CERTIFICATE
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
-from strew.errors import ProtocolError, StrewError, UnavailableError
-from strew.fleet_key import FleetKey
+from strew.errors import DeniedError, ProtocolError, StrewError, UnavailableError
+from strew.fleet_key import FleetKey, bearer_of
 from strew.protocol.addresses import is_dialable
-from strew.security.certificates.refusals import refusal
+from strew.security.certificates.refusals import refusal, without_pin
 
 CONNECT_WITHIN_S = 5.0
 """Time for a connection. Lower: a lost SYN (repeated after 1 and 3 s) is fatal."""
@@ -41,6 +42,11 @@ EVENT_BYTES_MAX = 64 << 10
 """Largest event; ours have under 2 kB, those of boards 48 kB (strew.telemetry.changes)."""
 
 REFERRED = 307
+
+READING = (hdrs.METH_GET, hdrs.METH_HEAD)
+
+CHANNELS_MAX = 4
+"""Tries of one request: it may need TLS, then a token, and then a certificate."""
 
 
 _LOCATION = re.compile(r"//(?:\[([0-9a-fA-F:.]{2,45})\]|([0-9.]{7,15})):([0-9]{1,5})/", re.ASCII)
@@ -84,7 +90,7 @@ class FeedEvent(msgspec.Struct, frozen=True):
 
 
 class ClientTls(Protocol):
-    """How a client of profile strict connects; the context may be another one each time."""
+    """How a client with a hand-made certificate connects. The context may change."""
 
     @property
     def context(self) -> ssl.SSLContext: ...
@@ -106,7 +112,7 @@ class Connection:
         key: FleetKey | None,
         token: str = "",
         *,
-        tls: ClientTls | None = None,
+        tls: ClientTls | Negotiator | None = None,
         signed_only: bool = False,
         witness: FleetKey | None = None,
         servers: Servers | None = None,
@@ -115,15 +121,16 @@ class Connection:
             session,
             address,
             key or witness,
-            is_tls=tls is not None,
+            is_tls=tls is not None and not isinstance(tls, Negotiator),
             signed_only=signed_only,
             servers=servers,
         )
         self._key = key
         self._tls = tls
-        self._base = f"{'http' if tls is None else 'https'}://{address}"
+        self._session = session
         self._node = bearer(key.node_token() if key is not None else token)
         self._publisher = bearer(token or (key.publish_token() if key is not None else ""))
+        self._token = bearer(token)
         self._address = address
 
     @property
@@ -169,14 +176,9 @@ class Connection:
         silence_s: float | None = None,
         arriving: Arriving | None = None,
     ) -> bytes:
-        """One exchange; the answer's body, which `arriving` gets as it comes. It fails after
-        `silence_s` in which nothing came, a connection or a byte: for requests with a short body
-        only, as nothing comes while one is sent."""
-        timeout = aiohttp.ClientTimeout(
-            total=within_s,
-            sock_connect=min(silence_s or CONNECT_WITHIN_S, CONNECT_WITHIN_S),
-            sock_read=silence_s,
-        )
+        """One exchange; the answer's body, which `arriving` gets as it comes. For the times see
+        `timeout_of`."""
+        timeout = timeout_of(within_s, silence_s)
         async with self._answer(method, path, headers, data, timeout, content_type) as answer:
             return await self._body(answer, limit_bytes, arriving)
 
@@ -201,17 +203,13 @@ class Connection:
         """The good answer to a request; errors of the exchange in strew's words, also those that
         come up while the body of this context reads it."""
         try:
-            async with self._prover.request(
-                method,
-                self._base + path,
-                headers,
-                data,
-                timeout=timeout,
-                allow_redirects=False,
-                ssl=True if self._tls is None else self._tls.context,
-            ) as answer:
+            async with AsyncExitStack() as stack:
+                answer = await self._negotiated(stack, method, path, headers, data, timeout)
                 await self._check(answer, content_type)
                 yield answer
+        except DeniedError as error:
+            token = bearer_of(self._token.get(hdrs.AUTHORIZATION, ""))
+            raise without_pin(error, token, f"tracker {self.address}") from None
         except TimeoutError:
             raise NoAnswerError(
                 f"tracker {self.address} did not answer in time", hint="try again"
@@ -235,6 +233,57 @@ class Connection:
             raise ProtocolError(
                 f"{self.address} does not answer like a tracker: {type(error).__name__}"
             ) from None
+
+    async def _negotiated(
+        self,
+        stack: AsyncExitStack,
+        method: str,
+        path: str,
+        headers: dict[str, str],
+        data: bytes | None,
+        timeout: aiohttp.ClientTimeout,
+    ) -> aiohttp.ClientResponse:
+        """The answer to a request, which lasts as long as `stack`. It is sent again only if the
+        other end has not carried it out, and wants another channel."""
+        tls, address = self._tls, self._address
+
+        async def sent(channel: Channel) -> aiohttp.ClientResponse:
+            url = f"{'http' if channel.context is None else 'https'}://{address}{path}"
+            more = {"ssl": channel.context or True, "server_hostname": channel.server_name}
+            return await stack.enter_async_context(
+                self._prover.request(
+                    method, url, headers, data, timeout=timeout, allow_redirects=False, **more
+                )
+            )
+
+        if not isinstance(tls, Negotiator):
+            return await sent(Channel(tls.context if tls is not None else None))
+        for _ in range(CHANNELS_MAX - 1):
+            channel = await tls.channel(self._session, address)
+            try:
+                answer = await sent(channel)
+            except aiohttp.ClientConnectionError as error:
+                if channel.context is None:
+                    tls.forget(address)
+                elif isinstance(error, aiohttp.ClientConnectorError) and is_of_handshake(error):
+                    await tls.adapt(self._session, address, error)
+                    continue
+                elif is_cut_off(error):
+                    await tls.keyring.recheck(address)
+                raise
+            if FLEET_STATE in answer.headers:
+                tls.forget(address)
+            if answer.headers.get(FLEET_STATE) != NEEDS_CERTIFICATE:
+                return answer
+            has_certificate = tls.keyring.files is not None
+            if method in READING and not (
+                has_certificate or self._token.items() <= headers.items()
+            ):
+                headers = headers | self._token  # in place of what follows from the fleet key
+            elif not await tls.keyring.certify(address):
+                return answer
+            await stack.aclose()
+        return await sent(await tls.channel(self._session, address))
 
     async def _check(self, answer: aiohttp.ClientResponse, content_type: str) -> None:
         """Let a good answer of the right kind pass; raise what any other means."""
@@ -285,3 +334,13 @@ async def _events_in(stream: aiohttp.StreamReader) -> AsyncGenerator[FeedEvent, 
         if "data" in fields:
             yield FeedEvent(fields.get("id", ""), fields.get("event", ""), fields["data"].encode())
         fields, size_bytes = {}, 0
+
+
+def timeout_of(within_s: float, silence_s: float | None) -> aiohttp.ClientTimeout:
+    """An exchange also fails after `silence_s` in which nothing came, a connection or a byte. That
+    is for requests with a short body only, as nothing comes while one is sent."""
+    return aiohttp.ClientTimeout(
+        total=within_s,
+        sock_connect=min(silence_s or CONNECT_WITHIN_S, CONNECT_WITHIN_S),
+        sock_read=silence_s,
+    )

@@ -1,7 +1,8 @@
 """How a client proves who it is: the one place that puts credentials on requests.
 
-Over TLS a request shows its bearer token. Over plain HTTP others may read along, so there it shows
-at most the fleet's token to read; every other request is signed (strew.security.access.signing).
+With hand-made certificates a request shows its bearer token. Otherwise the other end may be any
+member, or the connection plain, so it shows at most the fleet's token to read; every other request
+is signed (strew.security.access.signing).
 
 A client that has only a token signs its reading requests over TLS too, so that a node does not
 learn the token. If the other end names a salt, it signs with the derived verifier that nodes know
@@ -10,7 +11,8 @@ learn the token. If the other end names a salt, it signs with the derived verifi
 strew 0.1.0 takes no signatures, and is shown the bearer token as before. But anybody who answers in
 a server's place could claim to be so old. So the other end is asked to introduce itself over the
 peer protocol, which nobody without the fleet key can do. A client that has only a token cannot
-check that answer; with `signed_only` it shows no token then.
+check that answer; with `signed_only` it shows no token then. A token with a pin is never shown in
+place of a signature, as no such process has made it.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ from strew.security.access.signing import (
     RequestKey,
     sign,
 )
-from strew.security.access.tokens import is_token
+from strew.security.access.tokens import is_token, pin_of
 
 OLDER_S = 600.0
 """So long a process is taken for one of release 0.1.0 after it proved to be. One that is updated
@@ -114,14 +116,20 @@ class Prover:
         is_reader = method == hdrs.METH_GET and is_token(token)
         is_signed = bool(token) and (not self._is_tls or (is_reader and self._key is None))
         for may_repeat in (True, False):
-            nonce = await self._nonce(more) if is_signed else OLDER
-            shown = headers
+            nonce = await self._nonce(url, more) if is_signed else OLDER
+            if is_signed and nonce == OLDER and pin_of(token):
+                raise DeniedError(
+                    f"tracker {self._address} takes no signed requests, so it has not made this "
+                    "token",
+                    hint="check the address; a proxy must pass on the header Replay-Nonce",
+                )
+            shown, salt = headers, self._servers.salt(self._address)
             if nonce != OLDER:
                 if self._key is not None and role is not None:
                     signer = RequestKey.from_fleet_key(self._key, role)
                 else:
                     signer = RequestKey.from_token(token)
-                    if is_reader and (salt := self._servers.salt(self._address)):
+                    if is_reader and salt:
                         signer = RequestKey(signer.id, derive(signer.secret, salt))
                 target, random_bytes = URL(url).raw_path_qs, secrets.token_bytes(RANDOM_BYTES)
                 shown = {k: v for k, v in headers.items() if k != hdrs.AUTHORIZATION}
@@ -130,8 +138,9 @@ class Prover:
                 offered = answer.headers.get(REPLAY_NONCE)
                 if offered is not None or answer.status == 401:
                     self._servers.note(self._address, offered, answer.headers.get(TOKEN_SALT, ""))
-                if answer.status == 401 and nonce != OLDER and offered != nonce and may_repeat:
-                    continue  # the process was started again since it gave the nonce
+                is_changed = (offered, self._servers.salt(self._address)) != (nonce, salt)
+                if answer.status == 401 and nonce != OLDER and is_changed and may_repeat:
+                    continue  # the process was started again, or its fleet has a new shared key
                 yield answer
                 return
 
@@ -153,12 +162,12 @@ class Prover:
                     return
                 nameless.add(self._address)
 
-    async def _nonce(self, more: dict[str, Any]) -> str:
+    async def _nonce(self, url: str, more: dict[str, Any]) -> str:
         """What to sign with; OLDER if the other end takes no signatures."""
         known = self._servers.nonce(self._address)
         if known is not None:
             return known
-        url = f"{'https' if self._is_tls else 'http'}://{self._address}/healthz"
+        url = f"{url.partition(':')[0]}://{self._address}/healthz"
         async with self._sent(hdrs.METH_GET, url, {}, None, more) as answer:
             nonce, salt = answer.headers.get(REPLAY_NONCE), answer.headers.get(TOKEN_SALT, "")
             if nonce is None and answer.status != 200:

@@ -130,7 +130,7 @@ def _wave(
             failed.append(ReleaseMachine(id=node.id, address=address, why=release.line))
     return ReleaseWave(
         reference=record.reference,
-        wave=_called(record.reference),
+        wave=wave_called(record.reference),
         artifact=record.artifact,
         version=tag,
         published_s=record.published_s,
@@ -140,8 +140,8 @@ def _wave(
     )
 
 
-def _called(reference: str) -> str:
-    """A wave as `strew activate --waves` takes it."""
+def wave_called(reference: str) -> str:
+    """The wave of a pointer or its tag, as `strew activate --waves` takes it."""
     label = reference.rpartition(":")[2].removeprefix(CURRENT).removeprefix(".")
     return f"{100 * (int(label) + 1) / NUMBERS:g}%" if label.isdecimal() else label or "100%"
 

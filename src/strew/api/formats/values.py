@@ -12,6 +12,7 @@ from strew.content.digest import ArtifactId
 from strew.content.listing import Kind
 from strew.discovery.announce.protocol import MachineFacts
 from strew.protocol.history import TEXT_PATTERN, History
+from strew.protocol.history_changes import NameChange
 from strew.protocol.packing import PackMode
 from strew.protocol.publication import (
     PATTERN_CHARS_MAX,
@@ -29,13 +30,19 @@ from strew.protocol.publication import (
     Signatures,
 )
 from strew.protocol.releases import Deployment
-from strew.security.access.tokens import TokenRole
+from strew.security.access.tokens import TokenName, TokenRole
 from strew.telemetry.protocol import SwarmTelemetry
 from strew.telemetry.site_map import SiteLinks
 from strew.telemetry.traffic import Traffic
 from strew.telemetry.view import Cause, MachineBan, MachineEvent, MachineNeighbour, MachineSwarm
 
 # --- query parameters ----------------------------------------------------------------------------
+
+ACCESS: Final = "access"
+"""GET the names by gossip: instead of them, the records that take access away."""
+
+CHANGES: Final = "changes"
+"""GET a history: the caller needs only who changed what, so no machine is asked for results."""
 
 HELD: Final = "held"
 """GET a manifest or envelope: only if this process itself has it."""
@@ -56,6 +63,13 @@ RECORDING: Final = "recording"
 DEPLOYMENTS: Final = "deployments"
 """GET the nodes: with what is installed on each, if that has to be asked for."""
 
+FLEET_STATE: Final = "Strew-Fleet"
+"""A header of the answers to plain HTTP from a process that has TLS too, with TAKES_TLS. With
+NEEDS_CERTIFICATE it marks a refusal because the fleet is locked; nothing was carried out."""
+
+TAKES_TLS: Final = "tls"
+NEEDS_CERTIFICATE: Final = "locked"
+
 DATABASE: Final = "database"
 """GET /readyz of a tracker: status 503 if its database does not answer, even if no other tracker
 has it either."""
@@ -75,6 +89,23 @@ FURTHER: Final = "and"
 first one that is not here. Released versions send none of them."""
 
 FURTHER_MAX: Final = 16
+
+PACK, BASE, BASE_TOKEN = "pack", "base", "base_token"
+"""With CHUNK: the fields of `Unpacking`. Released versions ignore them."""
+
+LENGTHS: Final = "Strew-Lengths"
+"""The header of an answer with records: the length of each of its parts. A part that is shorter
+than its chunk is a record."""
+
+
+class Unpacking(NamedTuple):
+    """A reader takes chunks as records. For `rate` see strew.protocol.packing.rate_to_tell. A patch
+    reveals bytes of its base, so it needs the token that opens the files of that."""
+
+    rate: int
+    base: str = ""
+    base_token: str = ""
+
 
 PLACE: Final = "place"
 """HEAD of a file, from the same machine: say where it is on the disk (strew.api.formats.places).
@@ -122,6 +153,11 @@ class ArtifactReport(msgspec.Struct, frozen=True, kw_only=True):
     references: tuple[str, ...]
     held: bool = True
     files_token: str = ""
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether it has no name, and no machine has it."""
+        return not (self.held or self.references)
 
 
 class ContentsEntry(msgspec.Struct, frozen=True):
@@ -191,6 +227,8 @@ class HistoryReport(msgspec.Struct, frozen=True, kw_only=True):
     """The artifact to which `strew rollback` leads; empty if there is none."""
     record: Publication | None
     """The signed record in which the history was saved last."""
+    changes: tuple[NameChange, ...] = ()
+    """Who has changed what, the oldest first."""
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -249,6 +287,10 @@ class CheckReport(msgspec.Struct, frozen=True, kw_only=True):
     Saves asking for the list of all nodes."""
     distrusting: int = 0
     """How many of these nodes are known to trust none of the keys that will sign it."""
+    namesake: str = ""
+    """Once it is published: the latest version of another name that has the same file name."""
+    replacing: int = 0
+    """How many of these nodes follow such a version too, and have one place for both."""
 
 
 class PublicationEvent(msgspec.Struct, frozen=True):
@@ -293,6 +335,8 @@ class NodeReport(msgspec.Struct, frozen=True, kw_only=True):
     """The name of its site; empty if that is unknown, or the fleet is one site."""
     round_trips_s: dict[str, float] = {}
     """From it to some of the other sites."""
+    site_rate_bytes_per_s: float = 0.0
+    """Its own setting `site-rate`, if its `site` is known; 0 without."""
 
 
 class SwarmNode(Traffic, frozen=True, kw_only=True):
@@ -521,12 +565,15 @@ class ProbeReport(msgspec.Struct, frozen=True, kw_only=True):
 # --- tokens and evictions ------------------------------------------------------------------------
 
 
-class TokenRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Body of POST /api/v1/tokens. `seconds` is the lifetime, None for the default of the role."""
+class TokenRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """Body of POST /api/v1/tokens. `seconds` is the lifetime, None for the default of the role.
+    `uses` is the number of machines that a join token lets in."""
 
     role: TokenRole
     scope: Annotated[str, msgspec.Meta(max_length=PATTERN_CHARS_MAX)] = ""
     seconds: Annotated[float, msgspec.Meta(gt=0)] | None = None
+    uses: int = 1
+    name: TokenName = ""
 
 
 class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -542,10 +589,40 @@ class TokenReport(msgspec.Struct, frozen=True, kw_only=True):
     expires_s: float | None = None
     ended_s: float | None = None
     used_from: str = ""
+    name: str = ""
+    uses: int = 1
+    joined: int = 0
+    """How many of its `uses` a join token has had."""
     token: str = ""
     sealed: bytes = b""
     also: tuple[str, ...] = ()
     """Ids of the tokens that were made with it and revoked with it, in the answer to that."""
+
+
+class StateRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Body of PUT /api/v1/state. A lock that would shut something out needs `force`."""
+
+    state: Literal["encrypted", "locked"]
+    force: bool = False
+    dry_run: bool = False
+
+
+class ShutOut(msgspec.Struct, frozen=True):
+    """Something that does not work in a locked fleet. `reason` continues its `name`."""
+
+    kind: Literal["machine", "client", "version", "token"]
+    name: str
+    host: str
+    reason: str
+
+
+class StateReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of the fleet at this process. `shut_out` answers a request to lock. `in_clear` are
+    the clients that have sent it plain requests in the last hour, each as `PROGRAM at HOST`."""
+
+    state: Literal["clear", "encrypted", "locked"]
+    shut_out: tuple[ShutOut, ...] = ()
+    in_clear: tuple[str, ...] = ()
 
 
 class EvictionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -562,7 +639,9 @@ class EvictionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class EvictionReport(msgspec.Struct, frozen=True, kw_only=True):
     """What `node`, the process that got the request, did. `renews`: whether it issues certificates,
     and none to that peer any more. `fleet_key`: in profile lab the fingerprint of the new key,
-    `key_file` its file; `tokens` is how many were revoked."""
+    `key_file` its file; `tokens` is how many were revoked. In profile strict `revoked` are the ids
+    of the tokens that ended with the peer, and `turns` says that the datagram key is replaced.
+    `neighbours` have enrolled from the same address, and are not evicted."""
 
     profile: Literal["lab", "strict"]
     node: PeerText
@@ -570,3 +649,6 @@ class EvictionReport(msgspec.Struct, frozen=True, kw_only=True):
     fleet_key: str = ""
     key_file: str = ""
     tokens: int = 0
+    revoked: tuple[str, ...] = ()
+    turns: bool = False
+    neighbours: tuple[PeerText, ...] = ()

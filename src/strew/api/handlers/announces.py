@@ -18,7 +18,7 @@ from strew.discovery.announce.protocol import (
     encode,
 )
 from strew.security.access.node_tokens import Readers
-from strew.security.certificates.identity import require_certified
+from strew.security.certificates.identity import certified_zone, require_certified
 from strew.telemetry.protocol import (
     TELEMETRY_BYTES_MAX,
     Telemetry,
@@ -55,6 +55,8 @@ class AnnounceHandlers:
     async def _announce(self, request: web.Request) -> web.Response:
         announce = decode_announce(await body_of(request, CONTROL_BODY_BYTES_MAX))
         require_certified(request.transport, announce.node)
+        if (zone := certified_zone(request.transport)) is not None:
+            announce = msgspec.structs.replace(announce, zone=zone)
         handout, is_new = await self._announces.announce(announce, *_addresses(request))
         if is_new:
             self._gate.note(request, "member", node=announce.node)

@@ -16,6 +16,7 @@ from strew.api.client.arriving import Arriving
 from strew.api.client.client import Clients
 from strew.api.formats.releases import releases_of
 from strew.api.formats.values import (
+    ACCESS,
     AWAY,
     DEPLOYMENTS,
     HELD,
@@ -34,7 +35,9 @@ from strew.api.server.turns import Turns, encoding, encoding_with, send_json
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
 from strew.errors import NotFoundError, UnavailableError
+from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
+from strew.protocol.revocations import access_records
 from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact
 from strew.tasks import in_thread
@@ -88,6 +91,10 @@ class Fleet(Protocol):
     async def recording(self, artifact: ArtifactId) -> Recording:
         """The course of its last transfer."""
 
+    @property
+    def index(self) -> NameIndex:
+        """The newest record of each name, withdrawn ones included."""
+
     def names(self) -> list[Publication]:
         """All names, lowest version first."""
 
@@ -133,7 +140,7 @@ class FleetHandlers:
     def gossip_handlers(self) -> dict[str, Handler]:
         """The routes below /api/v1/gossip: on a tracker, what its node knows by gossip."""
         return {
-            "gossip-names": self._names,
+            "gossip-names": self._gossip_names,
             "gossip-nodes": self._nodes,
             "gossip-swarm": self._swarm,
         }
@@ -192,6 +199,11 @@ class FleetHandlers:
 
     async def _names(self, _request: web.Request) -> web.Response:
         return json_response(self._fleet.names())
+
+    async def _gossip_names(self, request: web.Request) -> web.Response:
+        if ACCESS in request.query:
+            return json_response(access_records(self._fleet.index))
+        return await self._names(request)
 
     async def _resolve(self, request: web.Request) -> web.Response:
         return json_response(self._fleet.resolve(reference_of(request)))

@@ -1,4 +1,4 @@
-"""Reading and saving the history of a NAME (strew.protocol.history)."""
+"""Reading and saving the history of a NAME (strew.protocol.history and .history_changes)."""
 
 from __future__ import annotations
 
@@ -9,14 +9,24 @@ from typing import TYPE_CHECKING
 import msgspec
 from aiohttp import web
 
-from strew.api.formats.values import HELD, HistoryReport, HistoryRequest, NodeReport, PublishRequest
+from strew.api.formats.problem import HttpRefusal
+from strew.api.formats.values import (
+    CHANGES,
+    HELD,
+    HistoryReport,
+    HistoryRequest,
+    NodeReport,
+    PublishRequest,
+)
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, limit_of_caller, reference_of
 from strew.api.server.responses import json_response
 from strew.discovery.announce.patterns import name_of
 from strew.discovery.announce.protocol import CONTROL_BODY_BYTES_MAX, decoded
-from strew.errors import DeniedError, UnavailableError, UsageError
-from strew.protocol.history import HISTORY, history_of
+from strew.errors import DeniedError, StrewError, UnavailableError, UsageError
+from strew.logs import Logger
+from strew.protocol.history import HISTORY, history_of, parse_history
+from strew.protocol.history_changes import NameChange, change_by, changes_of, page_with, rollback_in
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import NOTHING, Publication, is_withdrawn
 
@@ -37,6 +47,7 @@ def history_report(
         history=history,
         rollback=way.artifact if way is not None else "",
         record=names.get(f"{name}:{HISTORY}"),
+        changes=tuple(changes_of(names.of_name(name))),
     )
 
 
@@ -62,7 +73,8 @@ class HistoryHandlers:
             limit.check("history", None, f"{name}:*")  # it tells of all tags
         nodes: Iterable[NodeReport] = ()
         stored: list[str] = []
-        activations = history_of(self._gate.names().of_name(name)).activations
+        records = () if CHANGES in request.query else self._gate.names().of_name(name)
+        activations = history_of(records).activations
         if activations and self._clients is not None:
             nodes = await self._fleet.deployments(self._clients)
         elif activations:
@@ -100,9 +112,35 @@ class HistoryHandlers:
             if record is not None:
                 handed_in = PublishRequest(NOTHING, record=record)
                 return json_response(await self._publisher.publish(reference, handed_in, note))
-            return json_response(
-                await self._publisher.withdraw(reference, note, draft=asked.draft, text=asked.text)
+            saved = await self._publisher.withdraw(
+                reference, note, draft=asked.draft, text=asked.text
             )
+        new, old = parse_history(asked.text), parse_history(present.name) if present else None
+        if new is not None and not asked.draft:
+            await self._note(request, name_of(reference), rollback_in(new, old, saved.published_s))
+        return json_response(saved)
+
+    async def note_record(self, request: web.Request, record: Publication) -> None:
+        """Add to the history who has asked for a record that this process has just signed."""
+        if record.artifact != NOTHING:
+            change = change_by(record, self._gate.names())
+            await self._note(request, name_of(record.reference), change)
+
+    async def _note(self, request: web.Request, name: str, change: NameChange | None) -> None:
+        """The change is made by now, so a failure is only logged. A process that runs for one
+        transfer keeps no history."""
+        if change is None or self._gate.guard.audit is None:
+            return
+        change = msgspec.structs.replace(change, by=self._gate.author_of(request))
+        async with self._saving:
+            page = page_with(change, name, self._gate.names())
+            try:
+                if page is None:
+                    raise DeniedError(f"the tags {HISTORY}.* are taken by versions")
+                await self._publisher.withdraw(page[0], text=page[1])
+            except (StrewError, HttpRefusal) as error:
+                _log.warning("cannot add a change to the history", name=name, reason=str(error))
 
 
+_log = Logger(__name__)
 _decoder = msgspec.json.Decoder(HistoryRequest)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 from aiohttp import web
@@ -22,6 +22,9 @@ from strew.protocol.history import is_history
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import CURRENT, is_pointer
 from strew.security.audit import Event
+
+if TYPE_CHECKING:
+    from strew.api.handlers.history import HistoryHandlers
 
 OnChange = Callable[[Publication], None]
 """Called with a record as soon as the fleet will hear of it."""
@@ -64,11 +67,12 @@ class Publisher(Protocol):
 
 
 class NameHandlers:
-    """`check` says whether a push under a name will be accepted."""
+    """Gives and withdraws names, and has `history` note who asked for it."""
 
-    def __init__(self, publisher: Publisher, gate: Gate) -> None:
+    def __init__(self, publisher: Publisher, gate: Gate, history: HistoryHandlers) -> None:
         self._publisher = publisher
         self._gate = gate
+        self._history = history
 
     def handlers(self) -> dict[str, Handler]:
         """By op of strew.security.access.routes."""
@@ -102,7 +106,12 @@ class NameHandlers:
         ):
             raise UsageError(f"the record names {record.reference}, the request {reference}")
         on_change = partial(self._note, request)
-        return json_response(await self._publisher.publish(reference, publish, on_change))
+        published = await self._publisher.publish(reference, publish, on_change)
+        # Machines may trust only the key of a record that was signed elsewhere, and would refuse
+        # what this process adds. That key is shown as the author.
+        if record is None and not publish.draft:
+            await self._history.note_record(request, published)
+        return json_response(published)
 
     def _check_wave(self, reference: str, artifact: str) -> None:
         """Raises UsageError if a name such as app:current.canary, with which 'strew activate'
@@ -123,7 +132,10 @@ class NameHandlers:
     async def _withdraw(self, request: web.Request) -> web.Response:
         reference, on_change = reference_of(request), partial(self._note, request)
         draft = DRAFT in request.query
-        return json_response(await self._publisher.withdraw(reference, on_change, draft=draft))
+        withdrawn = await self._publisher.withdraw(reference, on_change, draft=draft)
+        if not draft:
+            await self._history.note_record(request, withdrawn)
+        return json_response(withdrawn)
 
     def _note(self, request: web.Request, record: Publication) -> None:
         """Write it to the audit log."""

@@ -1,17 +1,21 @@
 """Checks before every route: Host header, token, role and rate limit; metrics; error responses.
 
 Which role a route admits stands in strew.security.access.routes, one table for nodes and trackers.
-A request passes here in this order: Host, credential, budget of its source, role, scope, content
-type, confinement. A right credential is never refused for the wrong ones that come from the same
+In a locked fleet, nothing that follows from the fleet key counts without a certificate, because an
+evicted machine still has that key.
+
+A request passes here in this order: Host, lock, credential, budget of its source, role, scope,
+content type, confinement. A right credential is never refused for wrong ones from the same
 address: a rack behind one address stays in the fleet whatever one of its machines does.
 """
 
 import asyncio
 import ipaddress
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from functools import partial
 from http import HTTPStatus
 from typing import Final, Protocol
 
@@ -21,7 +25,7 @@ from prometheus_client import CollectorRegistry, Counter, Histogram
 
 from strew import clocks
 from strew.api.formats.problem import CONTENT_TYPE, HttpRefusal, Problem, refusal_of_error
-from strew.api.formats.values import PORT
+from strew.api.formats.values import FLEET_STATE, NEEDS_CERTIFICATE, PORT, TAKES_TLS
 from strew.api.server.bodies import BODIES_BYTES_MAX, Room, with_room
 from strew.api.server.bodies import body_of as body_of  # for handlers
 from strew.content.digest import parse_artifact_id
@@ -37,17 +41,28 @@ from strew.errors import (
 from strew.fleet_key import FleetKey, Role, bearer_of, same_text
 from strew.logs import Logger
 from strew.net.web import WebConnection
+from strew.protocol.addresses import is_same_machine
 from strew.protocol.history import HISTORY
+from strew.protocol.history_changes import Author
 from strew.protocol.name_index import NameIndex
 from strew.security.access.budgets import Budgets
+from strew.security.access.callers import Callers, Way
 from strew.security.access.confinement import OPERATIONS, Confinement
 from strew.security.access.node_tokens import DOWNLOADING, TOKEN_SALT
 from strew.security.access.reading import Limit
-from strew.security.access.routes import POST_TYPES, Pass, Route, route_of
-from strew.security.access.signing import REPLAY_NONCE
-from strew.security.access.tokens import Fault, Grant, Record, Tokens
+from strew.security.access.routes import (
+    PLAIN_WHEN_LOCKED,
+    POST_TYPES,
+    PUBLISH,
+    Pass,
+    Route,
+    route_of,
+)
+from strew.security.access.signing import REPLAY_NONCE, SIGNATURE
+from strew.security.access.tokens import BY_FLEET_KEY, Fault, Grant, Record, Tokens
 from strew.security.audit import AuditLog, Event
-from strew.security.certificates.identity import certified_reads
+from strew.security.certificates.identity import CERTIFIED, certified_reads
+from strew.security.certificates.refusals import NEEDS_TOKEN
 from strew.security.credentials import Credentials, Shown
 from strew.security.vault import Vault
 
@@ -103,6 +118,11 @@ _FAULTS: Final[dict[Fault, tuple[int, str, str]]] = {
     Fault.REPEATED: (401, "this request came before", "sign it again to repeat it"),
 }
 """How each is answered: status, detail, hint."""
+
+_PROGRAM = re.compile(r"[A-Za-z0-9._-]{0,32}", re.ASCII)
+
+_UNCERTIFIED: Final = "uncertified"
+"""Stands for a token's id among the open answers: the event streams that a lock ends."""
 
 _PORT = re.compile(r"[0-9]{1,5}", re.ASCII)
 _log = Logger(__name__)
@@ -215,8 +235,28 @@ class Gate:
         no database, even if others have none."""
         self.tokens_changed: Callable[[], None] = lambda: None
         """Called after a token was made or revoked here."""
+        self.spread: Callable[[Sequence[str]], Awaitable[None]] | None = None
+        """At a tracker: returns when other machines have the records with these references."""
+        self.knows_revocations = asyncio.Event()
+        """While it is clear, requests that depend on tokens, evictions or the lock wait."""
+        self.knows_revocations.set()
         self._open: dict[str, set[asyncio.Timeout]] = {}
         """The ends of answers that stay open, by the token that they were opened with."""
+        self.takes_tls = False
+        """Whether the port has TLS beside plain connections."""
+        self.callers = Callers()
+        self._is_locked = False
+        self._operator = ""
+
+    def lock(self, operator: str = "") -> None:
+        """Apply the rules of profile strict from now on. Whoever shows the certificate of the node
+        `operator` may still publish with the fleet key."""
+        self._is_locked, self._operator = True, operator
+        self.end_streams(_UNCERTIFIED)
+
+    def use_salt(self, salt: str) -> None:
+        """The read tokens of trackers are derived with another salt from now on."""
+        self._credentials.salt = salt
 
     @property
     def is_confined(self) -> bool:
@@ -253,14 +293,16 @@ class Gate:
         _limit.set(None)
         try:
             self.check_host(request)
+            if not self.knows_revocations.is_set() and self._may_be_revoked(row, request):
+                await self.knows_revocations.wait()
             self._admit(row, request)
             if self.guard.confinement is not None:
                 self.guard.confinement.check_request(row.op, request.match_info.get("id"))
             shown = _proved.get()
             digest = shown.signed.digest if shown is not None and shown.signed is not None else None
-            with with_room(request, self._bodies, self._check_again, digest):
+            with with_room(request, self._bodies, partial(self._check_again, request), digest):
                 response = await (
-                    self._while_valid(handler, request) if row.held else handler(request)
+                    self._held(row, handler, request) if row.held else handler(request)
                 )
             _cut(row, response)
         except HttpRefusal as refusal:
@@ -286,29 +328,58 @@ class Gate:
             response.headers["X-Content-Type-Options"] = "nosniff"
         return response
 
+    def _may_be_revoked(self, row: Route, request: web.Request) -> bool:
+        """Whether a request publishes, shows a token, or asks for tokens or a certificate."""
+        return (
+            row.admits in (Pass.JOIN, PUBLISH)
+            or row.op in ("readers", "certify")
+            or self._credentials.names_token(request.method, request.raw_path, request.headers)
+        )
+
+    async def _held(self, row: Route, handler: Handler, request: web.Request) -> web.StreamResponse:
+        """An event stream has no end of its own, so a lock must end it if it lacks a
+        certificate."""
+        answer = partial(self._while_valid, handler, request)
+        if row.op != "events" or self._is_locked:
+            return await answer()
+        return await self._until_ended(_UNCERTIFIED, None, answer)
+
     async def _while_valid(self, handler: Handler, request: web.Request) -> web.StreamResponse:
         """Have an answer that may stay open end with the token that it was opened with."""
         record = self._record_shown()
         if record is None or self.guard.vault is None:
             return await handler(request)
         left_s = record.expires_s - self.guard.vault.now() if record.expires_s else None
+        return await self._until_ended(record.id, left_s, partial(handler, request))
+
+    async def _until_ended(
+        self,
+        token_id: str,
+        left_s: float | None,
+        answer: Callable[[], Awaitable[web.StreamResponse]],
+    ) -> web.StreamResponse:
         end = asyncio.timeout(left_s)
-        ends = self._open.setdefault(record.id, set())
+        ends = self._open.setdefault(token_id, set())
         ends.add(end)
         try:
             async with end:
-                return await handler(request)
+                return await answer()
         except TimeoutError:
             if end.expired():
-                raise ConnectionResetError("its token was revoked or has expired") from None
+                raise ConnectionResetError("its credential is no longer valid") from None
             raise
         finally:
             ends.discard(end)
             if not ends:
-                self._open.pop(record.id, None)
+                self._open.pop(token_id, None)
 
-    def _check_again(self) -> None:
-        """Refuse what was asked for with a token that has ended while the body came."""
+    def _check_again(self, request: web.Request) -> None:
+        """Refuse a request whose token has ended, or whose fleet was locked, while the body
+        came."""
+        if self._is_locked and (shown := _proved.get()) is not None:
+            if not _is_secured(request):
+                raise _locked_out("it takes only TLS")
+            self._check_lock(request, shown.grant)
         record, vault = self._record_shown(), self.guard.vault
         if record is not None and vault is not None and record.state(vault.now()) != "live":
             raise HttpRefusal(
@@ -344,6 +415,10 @@ class Gate:
 
     def _admit(self, row: Route, request: web.Request) -> None:
         """Let a request pass, or raise the Refusal that says which rule it broke."""
+        may_be_plain = row.op in PLAIN_WHEN_LOCKED or row.admits is Pass.MIRROR
+        if self._is_locked and not (may_be_plain or _is_secured(request)):
+            self.count_wrong(request)
+            raise _locked_out("it takes only TLS")
         if row.admits is Pass.OPEN or row.admits is Pass.JOIN:
             if not row.uncounted:
                 self._charge(request, self._visitors)
@@ -355,11 +430,13 @@ class Gate:
             assert isinstance(row.admits, frozenset)
             shown = self._shown_by(request)
             self._charge(request, self._members)
+            self._check_lock(request, shown.grant)
             if shown.grant.role not in row.admits:
                 role = shown.grant.role.name.lower()
                 reason = f"token role {role} does not allow {row.op}"
                 raise HttpRefusal(403, DeniedError.code, reason, _remedy_for(row.admits))
-            if shown.grant.only_downloads and row.op not in DOWNLOADING:
+            is_scrape = self._is_locked and row.op == "metrics"  # no other token is valid there
+            if shown.grant.only_downloads and row.op not in DOWNLOADING and not is_scrape:
                 reason = f"at a node, the token of a tracker does not allow {row.op}"
                 raise HttpRefusal(403, DeniedError.code, reason, "ask the tracker")
             if row.signed and shown.signed is None and self.guard.signed_only:
@@ -373,6 +450,29 @@ class Gate:
             self._check_limit(row, request, shown.grant)
         if request.method == hdrs.METH_POST and row.admits is not Pass.MIRROR:
             _check_type(row, request)  # at a mirror a form only asks for something
+
+    def _check_lock(self, request: web.Request, grant: Grant) -> None:
+        """Refuse what the fleet key no longer allows in a locked fleet. Until then, note it."""
+        is_key, publishes = grant.by == BY_FLEET_KEY, grant.role is Role.PUBLISH
+        if not self._is_locked:
+            way: Way = "publishes" if is_key and publishes else "key" if is_key else "token"
+            self._note_caller(request, way if _is_secured(request) else "plain")
+        elif is_key:
+            certified = request.get_extra_info(CERTIFIED)
+            if certified is None:
+                raise _locked_out("the fleet key is not enough")
+            if publishes and certified.digits != self._operator:
+                status, detail, hint = _FAULTS[Fault.MEMBER]
+                raise HttpRefusal(status, DeniedError.code, detail, hint)
+
+    def _note_caller(self, request: web.Request, way: Way) -> None:
+        """Commands of this machine will show its certificate."""
+        source, reached = source_of(request), request.get_extra_info("sockname")
+        if way in ("key", "publishes") and reached and is_same_machine(source, reached[0]):
+            return
+        agent = request.headers.get(hdrs.USER_AGENT, "")
+        match = _PROGRAM.match("strew" if "aiohttp/" in agent else agent)
+        self.callers.note(source, (match and match[0]) or "unknown", way, clocks.monotonic_s())
 
     def _shown_by(self, request: web.Request) -> Shown:
         """What the request proves."""
@@ -391,13 +491,18 @@ class Gate:
         bearer = bearer_of(request.headers.get(hdrs.AUTHORIZATION, ""))
         # addresses are written down in many places: no token that may do more is taken from one
         in_query = same_text(request.query.get("token", ""), self._key.read_token(artifact))
-        if in_query or self._key.reads(bearer, artifact):
+        needs_token = self._is_locked and request.get_extra_info(CERTIFIED) is None
+        is_shown = hdrs.AUTHORIZATION in request.headers or SIGNATURE in request.headers
+        if (in_query and not (needs_token and is_shown)) or self._key.reads(bearer, artifact):
             self._charge(request, self._members)
+            if needs_token or not _is_secured(request):
+                self._check_lock(request, Grant(Role.READ))
             self._check_limit(row, request, None)
             return
         found = self._credentials.check(request.method, request.raw_path, request.headers)
         if isinstance(found, Shown) and (found.grant.role is Role.NODE or found.grant.reads):
             self._charge(request, self._members)
+            self._check_lock(request, found.grant)
             self._check_limit(row, request, found.grant)
             return
         self.count_wrong(request)
@@ -455,7 +560,17 @@ class Gate:
     def note(self, request: web.Request, event: Event, **facts: str | int | float) -> None:
         """Write a line of the audit log, with the caller."""
         if self.guard.audit is not None:
-            self.guard.audit.write(event, source_of(request), **_who(), **facts)
+            name = self.author_of(request).token_name
+            self.guard.audit.write(event, source_of(request), **_who(), token_name=name, **facts)
+
+    def author_of(self, request: web.Request) -> Author:
+        """The caller, as the history of a NAME has it."""
+        record = self._record_shown()
+        if record is None:
+            certified = request.get_extra_info(CERTIFIED)
+            is_operator = certified is not None and certified.digits == self._operator
+            return Author(token_name="tracker" if is_operator else "", source=source_of(request))
+        return Author(token=record.id, token_name=record.name, source=source_of(request))
 
     def _refuse(self, request: web.Request, op: str, refusal: HttpRefusal) -> web.Response:
         """The response to a refused request. Refusals for lack of rights go to the audit log."""
@@ -486,6 +601,8 @@ class Gate:
                 response = self._unmatched(request, error)
             if not response.prepared:
                 response.headers[REPLAY_NONCE] = self._credentials.nonce()
+                if self.takes_tls and not _is_secured(request):
+                    response.headers.setdefault(FLEET_STATE, TAKES_TLS)
                 if self._credentials.salt:
                     response.headers[TOKEN_SALT] = self._credentials.salt
             if not response.prepared and not request.content.is_eof():
@@ -518,6 +635,15 @@ _proved: ContextVar[Shown | None] = ContextVar("proved", default=None)
 
 _limit: ContextVar[Limit | None] = ContextVar("limit", default=None)
 """What the request that this task answers may read; None for everything."""
+
+
+def _is_secured(request: web.Request) -> bool:
+    return request.get_extra_info("ssl_object") is not None
+
+
+def _locked_out(reason: str) -> HttpRefusal:
+    detail = f"this fleet is locked (profile strict): {reason}"
+    return HttpRefusal(403, DeniedError.code, detail, NEEDS_TOKEN, {FLEET_STATE: NEEDS_CERTIFICATE})
 
 
 def _remedy_for(roles: frozenset[Role]) -> str:

@@ -27,7 +27,9 @@ from strew.api.formats.mirror_values import (
 from strew.api.formats.problem import CONTENT_TYPE, Problem
 from strew.api.formats.releases import ReleaseReport
 from strew.api.formats.values import (
+    ACCESS,
     AWAY,
+    CHANGES,
     DATABASE,
     DEPLOYMENTS,
     DIRECT,
@@ -54,6 +56,8 @@ from strew.api.formats.values import (
     ProbeReport,
     ProbeRequest,
     PublishRequest,
+    StateReport,
+    StateRequest,
     SwarmReport,
     TargetGroup,
     TokenReport,
@@ -65,7 +69,16 @@ from strew.api.formats.values import NodeReport as FleetNode
 from strew.content.reference import NAME_MAX_CHARS, TAG_MAX_CHARS
 from strew.discovery.announce.protocol import Announce, Handout
 from strew.protocol.publication import Publication
-from strew.security.access.joining import ChallengeAnswer, ChallengeRequest, JoinAnswer, JoinRequest
+from strew.security.access.joining import (
+    ChallengeAnswer,
+    ChallengeRequest,
+    EnrolAnswer,
+    EnrolRequest,
+    JoinAnswer,
+    JoinRequest,
+    RenewAnswer,
+    RenewRequest,
+)
 from strew.security.access.links import SessionAnswer, SessionRequest
 from strew.security.access.routes import OCI_WRITES, Pass, Route
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
@@ -164,7 +177,9 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     ),
     "releases": DescribedOperation("The active versions, wave by wave.", list[ReleaseReport]),
     "history": DescribedOperation(
-        "The last activations of a name, and where a rollback leads.", HistoryReport, query=(HELD,)
+        "Who changed a name, its last activations, and where a rollback leads.",
+        HistoryReport,
+        query=(HELD, CHANGES),
     ),
     "save-history": DescribedOperation("Save the history of a name.", Publication, HistoryRequest),
     "targets": DescribedOperation(
@@ -183,7 +198,11 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
         "Artifacts that publishers are sending here.", list[TransferSummary]
     ),
     "gossip-nodes": DescribedOperation("All living nodes, by gossip.", list[FleetNode]),
-    "gossip-names": DescribedOperation("All names, by gossip.", list[Publication]),
+    "gossip-names": DescribedOperation(
+        "All names, by gossip; or the records that take access away.",
+        list[Publication],
+        query=(ACCESS,),
+    ),
     "gossip-swarm": DescribedOperation("The nodes of an artifact's swarm, by gossip.", SwarmReport),
     "files": DescribedOperation(
         "A file of an artifact, or a Range of it.", BYTES, query=("token",), also=(206, 304, 416)
@@ -267,12 +286,22 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "tokens": DescribedOperation("All tokens.", list[TokenReport]),
     "token-new": DescribedOperation("Create a token.", TokenReport, TokenRequest, 201),
     "token-revoke": DescribedOperation("Revoke a token.", TokenReport),
+    "authority": DescribedOperation("The certificates that verify this process.", PEM),
+    "state": DescribedOperation("Whether the fleet is clear, encrypted or locked.", StateReport),
+    "set-state": DescribedOperation("Encrypt or lock the fleet.", StateReport, StateRequest),
+    "certify-user": DescribedOperation("A certificate for the holder of a token.", PEM, BYTES),
     "evict": DescribedOperation("Evict a machine from the fleet.", EvictionReport, EvictionRequest),
     "join-challenge": DescribedOperation(
         "Begin to join by a token.", ChallengeAnswer, ChallengeRequest
     ),
     "join": DescribedOperation(
         "Prove a join token; the answer is sealed.", JoinAnswer, JoinRequest
+    ),
+    "enrol": DescribedOperation(
+        "Prove a join token or the fleet key, and get a certificate.", EnrolAnswer, EnrolRequest
+    ),
+    "renew": DescribedOperation(
+        "Prove the key of a certificate, and get the next one.", RenewAnswer, RenewRequest
     ),
 }
 """By op of strew.security.access.routes, each of which must be here."""
@@ -325,7 +354,9 @@ def _who(row: Route) -> str:
     if row.admits is Pass.MIRROR:
         return "For programs on this machine, and on those of --mirror-allow."
     if isinstance(row.admits, Pass):
-        return "For anyone." if row.admits is Pass.OPEN else "For clients that prove a join token."
+        return (
+            "For anyone." if row.admits is Pass.OPEN else "For clients that prove a token or key."
+        )
     return f"For tokens of role {', '.join(sorted(role.name.lower() for role in row.admits))}."
 
 

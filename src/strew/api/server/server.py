@@ -28,13 +28,13 @@ class HealthHandlers:
     def __init__(
         self,
         registries: Sequence[CollectorRegistry],
-        is_ready: Callable[[], bool],
+        why_not_ready: Callable[[], str],
         refresh: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """`refresh` is called before metrics are collected, for what takes long to read."""
         self._refresh = refresh
         self._registries = registries
-        self._is_ready = is_ready
+        self._why_not_ready = why_not_ready
 
     def handlers(self) -> dict[str, Handler]:
         """By op of strew.security.access.routes."""
@@ -44,9 +44,9 @@ class HealthHandlers:
         return web.Response(text="ok\n")
 
     async def _readyz(self, _request: web.Request) -> web.Response:
-        if self._is_ready():
-            return web.Response(text="ready\n")
-        return web.Response(text="starting\n", status=503)
+        if reason := self._why_not_ready():
+            return web.Response(text=f"{reason}\n", status=503)
+        return web.Response(text="ready\n")
 
     async def _metrics(self, _request: web.Request) -> web.Response:
         if self._refresh is not None:

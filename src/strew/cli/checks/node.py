@@ -2,14 +2,17 @@
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any
 
 from strew.api.formats.values import NodeSnapshot
 from strew.cli.checks.machine import Finding, answers
+from strew.cli.views.openness import PLAIN_PAYLOAD, what_is_open
 from strew.client.connection import connected_to
 from strew.client.machine.key_lookup import fleet_key
 from strew.client.output.text import counted
 from strew.content.reference import Address
+from strew.discovery.announce.protocol import LIVES_THERE, OWN_FOLDER
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError
 from strew.protocol.prefetches import DELETED
 from strew.settings.quantity import MIB, format_duration, format_size
@@ -39,10 +42,31 @@ def check_node(settings: Settings) -> Iterator[Finding]:
         if finding is not None:
             answered = True
             yield finding
+    if answered and (finding := asyncio.run(_check_lock(settings))) is not None:
+        yield finding
+    if settings.plain_payload:
+        yield Finding("payload", "warning", *PLAIN_PAYLOAD)
     if not answered:
         where = " nor ".join(map(str, dict.fromkeys(addresses)))
         remedy = "start 'strew node' or 'strew serve', or choose a running one with --at"
         yield Finding(CHECK, "warning", f"no strew process answers at {where}", remedy)
+
+
+async def _check_lock(settings: Settings) -> Finding | None:
+    """What the fleet leaves open; None if no process says so."""
+    for address in dict.fromkeys((*settings.at, settings.listen)):
+        with suppress(StrewError, TimeoutError):
+            key = fleet_key(settings, address)
+            async with (
+                asyncio.timeout(ASK_WITHIN_S),
+                connected_to(settings, address, key) as client,
+            ):
+                state = (await client.state()).state
+            if state == "locked":
+                return Finding("access", "ok", "the fleet is locked")
+            detail, remedy = what_is_open(state, settings)
+            return Finding("access", "warning", f"not locked: {detail}", remedy)
+    return None
 
 
 async def _check_transfer(settings: Settings, address: Address) -> Finding | None:
@@ -76,6 +100,8 @@ def judge(address: Address, node: NodeSnapshot) -> Finding:
         f"sent {sent}, received {received}"
     )
     announcer = node.announcer
+    if announcer.get("failures") and str(announcer.get("last_failure")).endswith(LIVES_THERE):
+        return Finding(CHECK, "failed", f"{address}: {announcer['last_failure']}", OWN_FOLDER)
     if not members and announcer.get("trackers") and announcer.get("stale"):
         reason = announcer.get("last_failure") or "no answer"
         silent = format_duration(float(announcer.get("silent_s", 0.0)))

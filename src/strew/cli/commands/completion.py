@@ -7,10 +7,12 @@ import json
 import os
 import re
 import shlex
+import socket
+import ssl
 import sys
-import urllib.request
 from collections.abc import Iterable
-from http.client import HTTPException
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
 from itertools import pairwise
 from pathlib import PurePath
 from typing import Annotated, Literal, get_args
@@ -23,8 +25,10 @@ from strew.cli.terminal.output import Output
 from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import REFERENCE_PATTERN, Address
 from strew.errors import StrewError, UsageError
+from strew.fleet_key import FleetKey
 from strew.settings.config import load
 from strew.settings.keys import KEYS
+from strew.settings.settings import Settings
 
 Shell = Literal["bash", "zsh", "fish"]
 
@@ -171,24 +175,46 @@ def _names(before: list[str]) -> Iterable[str]:
         settings = load(flags, config_path=given.get("--config")).settings
         if settings.profile == "strict":
             return ()  # TLS with client certificates takes too long
-        token = fleet_key(settings, *settings.at).viewer_token()
-        names = json.loads(_first_answer(settings.at, token))
-        # the shell inserts names without quoting
-        return [name["reference"] for name in names if _REFERENCE.match(name["reference"])]
+        try:
+            answer = _first_answer(settings.at, fleet_key(settings, *settings.at))
+            names = [name["reference"] for name in json.loads(answer)]
+        except ssl.SSLError:
+            names = _negotiated_names(settings)
+        return list(filter(_REFERENCE.match, names))  # the shell inserts them without quoting
     except (StrewError, OSError, HTTPException, ValueError, LookupError, TypeError):
         return ()
 
 
-def _first_answer(addresses: tuple[Address, ...], token: str) -> bytes:
+def _negotiated_names(settings: Settings) -> list[str]:
+    """The names of a released tracker, or a locked one, with the client that is slow to load."""
+    import asyncio
+
+    from strew.client.connection import connected
+
+    async def ask() -> list[str]:
+        async with asyncio.timeout(ASK_WITHIN_S), connected(settings) as client:
+            return [record.reference for record in await client.names()]
+
+    return asyncio.run(ask())
+
+
+def _first_answer(addresses: tuple[Address, ...], key: FleetKey) -> bytes:
     """The list of names from the first of these trackers that answers. Raises OSError if none
     does."""
+    from strew.security.certificates.keyring import Keyring
+
+    keyring, headers = Keyring(key), {"Authorization": f"Bearer {key.viewer_token()}"}
     for address in addresses:
-        request = urllib.request.Request(
-            f"http://{address}/api/v1/names", headers={"Authorization": f"Bearer {token}"}
-        )
         try:
-            with urllib.request.urlopen(request, timeout=ASK_WITHIN_S) as answer:
-                return bytes(answer.read(NAMES_BYTES_MAX))
+            with (
+                socket.create_connection(address, ASK_WITHIN_S) as plain,
+                closing(HTTPConnection(*address)) as http,
+            ):
+                http.sock = keyring.client.wrap_socket(plain, server_hostname=keyring.server_name)
+                http.request("GET", "/api/v1/names", headers=headers)
+                return http.getresponse().read(NAMES_BYTES_MAX)
+        except ssl.SSLError:
+            raise
         except OSError:
             if address == addresses[-1]:
                 raise

@@ -19,9 +19,10 @@ from strew.cli.inputs.flags import ConfigFlags, DataFlags, TokenFlags, configura
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
 from strew.client.connection import at_one, connected_by_token
-from strew.client.fleet.addresses import is_called, label_of
+from strew.client.fleet.addresses import is_called, label_of, with_addresses
 from strew.client.machine.data_folders import is_local
 from strew.client.machine.key_lookup import fleet_key
+from strew.client.output.text import first_few
 from strew.content.reference import Address
 from strew.errors import (
     ConfigurationError,
@@ -33,6 +34,7 @@ from strew.errors import (
     quoted,
 )
 from strew.fleet_key import FleetKey
+from strew.security.access.tokens import id_of
 from strew.security.certificates.authority import peer_of
 from strew.security.certificates.files import public_bytes
 from strew.settings.config import Configuration
@@ -40,12 +42,12 @@ from strew.settings.settings import Settings
 
 app = command_app(
     "evict",
-    "Remove a machine from the fleet for good.\n\n"
-    "Run it where 'strew serve' runs, or the first node of a fleet without one. In profile "
-    "strict, all nodes reject the machine's certificate from now on, and it is not renewed. In "
-    "profile shared-key, every machine with the fleet key is a member, so the key must be replaced "
-    "(--new-key). All other machines then have to join again; the command prints how. For a "
-    "machine that is only retired, 'strew forget' is enough.",
+    "Remove a machine, or the holder of a token, from the fleet for good.\n\n"
+    "Run it where 'strew serve' runs, or the first node of a fleet without one. In a locked fleet, "
+    "all nodes reject its certificate within seconds, and nobody else is interrupted. In another "
+    "fleet, every machine with the fleet key is a member: use 'strew lock' first, or replace the "
+    "key (--new-key), after which all other machines have to join again. For a machine that is "
+    "only retired, 'strew forget' is enough.",
 )
 
 AGAIN_WITHIN_S: Final = 60.0
@@ -59,6 +61,9 @@ TOKEN_LIFE_S: Final = 7 * 86_400.0
 TOKENS_MADE_MAX: Final = 500
 """Join tokens created at once; larger fleets can distribute files in other ways."""
 
+_NOT_LOCKED: Final = "this fleet is not locked: every holder of the fleet key is a member"
+_LOCK: Final = "use 'strew lock' first"
+
 _PEER = re.compile(r"[0-9a-f]{16}([0-9a-f]{16})?", re.ASCII)
 
 
@@ -68,21 +73,21 @@ async def evict(
         str,
         Parameter(
             name="NODE",
-            help="Its address or peer id. In profile shared-key also its host name, and in profile "
-            "strict the name in its certificate.",
+            help="Its host name, address or peer id, or the name or id of a person's token. With "
+            "hand-made certificates, the name in its certificate counts instead of its host name.",
         ),
     ],
     /,
     *,
     user: Annotated[
-        bool, flag("--user", "NODE is a user certificate, issued with --user.")
+        bool, flag("--user", "NODE is a token, or a certificate that was issued with --user.")
     ] = False,
     off: Annotated[bool, flag("--off", "NODE is currently offline.")] = False,
     new_key: Annotated[
         bool,
         flag(
             "--new-key",
-            "Profile shared-key: replace the fleet key. All other machines have to join again.",
+            "Without a lock: replace the fleet key. All other machines have to join again.",
         ),
     ] = False,
     where: TokenFlags = TokenFlags(),
@@ -94,17 +99,18 @@ async def evict(
     found = await at_one(configuration("client", file, where, data))
     settings, admin = found.settings, admin_token(found)
     address = settings.at[0]
-    is_strict = settings.profile == "strict"
-    if user and not is_strict:
-        raise UsageError(
-            "--user is for profile strict", hint="for a token, use 'strew token revoke'"
-        )
-    if not (is_strict or is_local(address)):
-        raise UsageError(
-            f"{address} is another machine, and this connection would not be encrypted",
-            hint="run this command there",
-        )
     async with connected_by_token(settings, address, admin) as client:
+        is_locked = settings.profile == "strict" or await _is_locked(client)
+        if is_locked and settings.tls_cert is None:
+            peers = await _enrolled_ids(client, node, is_user=user, is_off=off)
+            if id_of(admin) in peers:
+                raise UsageError("that is the token of this command", hint="give another --token")
+            await _revoke_certificates(client, node, peers, out)
+            return
+        if user and not is_locked:
+            raise UsageError(_NOT_LOCKED, hint="for a token, use 'strew token revoke'")
+        if not (is_locked or is_local(address)):
+            raise UsageError(_NOT_LOCKED, hint=f"{_LOCK}, or run this command at {address}")
         nodes = await client.nodes(deployments=True)  # with host names
         target = _target_of(settings, node, nodes, is_user=user)
         if not (target.ids or off or user):
@@ -114,19 +120,21 @@ async def evict(
                     hint=f"if you mean {label_of(named[0])}, give its address: a machine can "
                     "claim any host name",
                 )
+            laptop = "" if is_locked else f"; for one that is no node, {_LOCK}"
             raise NotFoundError(
                 f"no connected machine matches {quoted(node)}",
-                hint="'strew status' lists them; use --off for one that is offline",
+                hint=f"'strew status' lists them; use --off for one that is offline{laptop}",
             )
-        if is_strict:
-            await _revoke_certificate(client, target, out)
+        if is_locked:
+            await _revoke_certificates(client, node, [target.certified], out)
             return
         before = _key_to_replace(settings, address).fingerprint()
         if not new_key:
             raise UsageError(
-                "in profile shared-key this replaces the fleet key: all machines are disconnected, "
-                "and those that stay have to join again",
-                hint="confirm with --new-key; if the machine is only retired, use 'strew forget'",
+                "this fleet is not locked, so this replaces the fleet key: all machines are "
+                "disconnected, and those that stay have to join again",
+                hint=f"{_LOCK}, which interrupts nobody, or confirm with --new-key; if the machine "
+                "is only retired, use 'strew forget'",
             )
         report = await client.evict(EvictionRequest(name=node[:64], fleet_key=before))
     staying = [other for other in nodes if other.id not in (*target.ids, report.node)]
@@ -149,7 +157,8 @@ def _key_to_replace(settings: Settings, address: Address) -> FleetKey:
     except ConfigurationError:
         raise ConfigurationError(
             f"{address} was given its fleet key by a setting, which it cannot change",
-            hint="put a new key there yourself, and on all machines: 'openssl rand -hex 32'",
+            hint=f"{_LOCK}, or put a new key there yourself, and on all machines: "
+            "'openssl rand -hex 32'",
         ) from None
 
 
@@ -200,17 +209,72 @@ def _certified(settings: Settings, name: str, *, is_user: bool) -> str:
     return peers[0]
 
 
-async def _revoke_certificate(client: NodeClient, target: _Target, out: Output) -> None:
-    peer = target.certified
-    report = await client.evict(EvictionRequest(peer=peer, name=target.shown[:64]))
-    out.line(f"{target.shown} is evicted: all nodes reject peer {peer} and close its connections")
-    if not report.renews:
+async def _is_locked(client: NodeClient) -> bool:
+    try:
+        return (await client.state()).state == "locked"
+    except NotFoundError:  # a released version
+        return False
+
+
+async def _enrolled_ids(client: NodeClient, text: str, *, is_user: bool, is_off: bool) -> list[str]:
+    """The id of the machine that a text names, or those of a person's tokens. Raises UsageError if
+    it is ambiguous, as a machine can claim any host name, and NotFoundError."""
+    nodes = [*await client.nodes(deployments=True), *await client.away(returning=True)]
+    nodes += with_addresses(nodes, client.address)  # as `strew status` prints them
+    machines = {node.id: node for node in nodes if not is_user and is_called(node, text)}
+    tokens = [t for t in await client.tokens() if text and text in (t.id, t.name)]
+    held = [token.id for token in tokens if token.role != "join"]
+    if len(machines) + bool(held) > 1:
+        choices = [f"{peer} for {label_of(node)}" for peer, node in machines.items()][:4]
+        choices += [f"{token_id} for the token" for token_id in held[:4]]
+        raise UsageError(f"{quoted(text)} is ambiguous", hint=f"give {', or '.join(choices)}")
+    if machines or held:
+        return [*machines, *held]
+    if tokens:
+        raise UsageError(
+            f"{quoted(text)} is a join token",
+            hint="end it with 'strew token revoke'; its machines are evicted one by one",
+        )
+    if (is_off or is_user) and _PEER.fullmatch(text):
+        return [text]
+    raise NotFoundError(
+        f"no machine and no token matches {quoted(text)}",
+        hint="'strew status' and 'strew token ls' list them; for a machine that is no longer "
+        "listed, give --off and its whole peer id, which audit.log has",
+    )
+
+
+async def _revoke_certificates(
+    client: NodeClient, shown: str, peers: Sequence[str], out: Output
+) -> None:
+    revoked: list[str] = []
+    neighbours: list[str] = []
+    for peer in peers:
+        report = await client.evict(EvictionRequest(peer=peer, name=shown[:64]))
+        out.line(f"{shown} is evicted: all nodes reject peer {peer} and close its connections")
+        revoked += report.revoked
+        neighbours += report.neighbours
+    if revoked:
+        out.line(f"  these tokens are revoked, as it could come back: {', '.join(revoked)}")
+    present = {node.id for node in await client.nodes()} if neighbours else set()
+    if earlier := [peer for peer in neighbours if peer not in present]:
+        out.warn(
+            f"other ids have enrolled from its address, and can still join: {first_few(earlier, 8)}"
+            "; if they are earlier installations of it, run 'strew evict --off ID' for each"
+        )
+    if report.turns and not report.renews:
+        out.warn("this process has no authority: evict it at the first tracker too, for its tokens")
+    elif not report.renews:
         out.note(
             "this process does not renew certificates; the one that does will refuse to "
             "renew this one"
         )
-    out.note("it still knows the fleet key and its tokens: revoke those with 'strew token revoke'")
-    out.result(profile="strict", peer=peer, renews=report.renews)
+    if not report.turns:
+        out.note("it still knows the fleet key, with which it can read and forge UDP messages")
+    out.note("if it had other tokens, evict or revoke them too: 'strew token ls' lists them")
+    out.result(
+        profile="strict", peer=peers[0], renews=report.renews, revoked=revoked, earlier=earlier
+    )
 
 
 # --- profile lab ----------------------------------------------------------------------------------

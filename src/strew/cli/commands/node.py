@@ -88,6 +88,8 @@ async def _run(source: SettingsSource, out: Output) -> int:
     try:
         _prepare_folder(disk, out, settings)
         _warn_of_loopback(settings, out)
+        if found.deleted_token:
+            out.note(f"starting without the join token: {found.deleted_token!r} does not exist")
         # after the folder is locked and writable, because a join token can be used only once
         key = await joining_key(found) if settings.join else serving_key(settings)
         reports = TransferReports(out)
@@ -125,7 +127,7 @@ async def _run(source: SettingsSource, out: Output) -> int:
                         out.line(f"  to publish:\n    {push_command(key, address)}")
                         token = link_token(key, clocks.unix_s())
                         out.line(f"  dashboard: {dashboard_address(settings, address, token)}")
-                        if settings.profile == "strict":
+                        if settings.tls_cert is not None:
                             out.note(STRICT)
                     async with supervised(welcome):
                         number = await stop_or_failure(stopped, agent)

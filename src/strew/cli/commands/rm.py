@@ -24,7 +24,7 @@ from strew.content.digest import ArtifactId
 from strew.content.image import parse_image
 from strew.content.reference import Name, parse_name
 from strew.errors import NotFoundError, StrewError, UsageError
-from strew.protocol.prefetches import is_image_address
+from strew.protocol.prefetches import is_image_address, is_image_name
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
 from strew.security.trust.keys import KeyId, member_key
@@ -80,7 +80,7 @@ async def rm(
             out.event("taken-back", reference=str(name), artifact=present.artifact)
             out.line(str(name))
             others = await _other_names(process, present)
-            if not present.name:
+            if any(map(is_image_name, (present.reference, *others))):
                 wanted += [other for other in map(parse_name, others) if other not in wanted]
             elif others and not is_pointer(present.reference):
                 shown = ", ".join(others[:NAMES_SHOWN_MAX])

@@ -16,7 +16,7 @@ from strew import clocks
 from strew.agent.data_folder import TRACKER_FILE, open_guard, open_tracker, peer_id_in
 from strew.agent.fleet.gossiping import first_host
 from strew.agent.fleet.tracker_copies import TrackerCopies
-from strew.agent.process import open_process
+from strew.agent.process import Process, open_process
 from strew.agent.supervision import is_restarting, supervised
 from strew.agent.trust.profile import require_valid_today
 from strew.agent.trust.trusting import Trusting, open_trusting
@@ -47,23 +47,28 @@ from strew.cli.views.join_commands import (
     dashboard_address,
     join_command,
     push_command,
+    reachable,
     token_command,
 )
+from strew.cli.views.openness import PLAIN_PAYLOAD, what_is_open
 from strew.client.connection import connected_to
 from strew.client.machine.data_folders import is_local, is_loopback, record_address
 from strew.client.machine.key_lookup import KEY_FILE, serving_key
 from strew.content.reference import Address
 from strew.dashboard import assets as dashboard
-from strew.errors import StrewError
+from strew.errors import DatabaseAwayError, StrewError
 from strew.fleet_key import FleetKey
 from strew.mirrors.service import Mirrors
 from strew.security.access.links import LINK_S, link_token, session_token
+from strew.security.certificates.holders import Holders
 from strew.security.key_files import PUBLISHER_FILE, publisher_key
+from strew.settings.config import AUTHORITY_FILE
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.tasks import in_detached_thread, in_thread
 
-if TYPE_CHECKING:  # its driver is an extra
+if TYPE_CHECKING:  # slow to import, and the driver is an extra
+    from strew.security.certificates.issuing import Issuer
     from strew.tracker.postgres.database import Database
 
 app = command_app(
@@ -136,8 +141,9 @@ async def _run(
     folder = settings.data_folder
     host = first_host(settings.listen, ())
     served = Mirrors(settings, is_tracker=True)
+    issuer = await in_thread(_issuer, source.first.settings, settings, database)
     async with (
-        open_guard(settings, database) as guard,
+        open_guard(settings, database, issuer.pin if issuer is not None else b"") as guard,
         open_tracker(
             folder,
             key,
@@ -154,6 +160,7 @@ async def _run(
             peer=peer_id_in(folder),
             tracker=tracker,
             guard=guard,
+            issuer=issuer,
             trusting=trusting,
             seeds=(*settings.join, *await tracker.others()),
             on_transfer=reports.on_transfer,
@@ -175,7 +182,7 @@ async def _run(
             agent.driver.keep("copies", copies.run)
         with stop_signal() as stopped:  # before anything is printed that others react to
             record_address(settings, address)
-            _print_welcome(settings, key, address, agent.identity.node, trusting, out)
+            _print_welcome(settings, key, address, agent, trusting, out)
             async with supervised(f"tracker and origin at {address}"):
                 number = await stop_or_failure(stopped, agent)
         await hand_over(agent, out)
@@ -248,10 +255,26 @@ async def _warn_of_other_signers(
                     return
 
 
+def _issuer(given: Settings, settings: Settings, database: Database | None) -> Issuer | None:
+    """The authority of this tracker. A fleet has one: trackers share it through their database, and
+    without one it belongs to the first tracker, which joins no other or is first in the list."""
+    from strew.agent.trust.enrolment import open_issuer
+
+    folder = settings.data_folder
+    if database is None:
+        holders, is_first = Holders(folder), not given.join or given.join[0] not in settings.join
+    else:
+        from strew.tracker.postgres.shared_files import SharedHolders
+
+        holders, is_first = SharedHolders(folder, database), False
+    return open_issuer(settings, peer_id_in(folder), holders, makes=is_first)
+
+
 def _shared_key(settings: Settings, database: Database | None) -> FleetKey:
     """The fleet key. Trackers on one database have the same one, and sign with the same key."""
     if database is None:
         return serving_key(settings)
+    from strew.agent.trust.enrolment import make_authority
     from strew.tracker.postgres.shared_files import share_keys
 
     folder, signs = settings.data_folder, settings.sign_with is None
@@ -262,14 +285,23 @@ def _shared_key(settings: Settings, database: Database | None) -> FleetKey:
         return serving_key(msgspec.structs.replace(settings, join=()))
 
     names = [KEY_FILE] * (settings.fleet_key is None) + [PUBLISHER_FILE] * signs
-    return share_keys(database, folder, names, make)
+    key = share_keys(database, folder, names, make)
+
+    def make_too() -> FleetKey:
+        make_authority(settings)
+        return key
+
+    if settings.tls_cert is None and settings.tls_issuer is None:
+        with suppress(DatabaseAwayError):  # an upgraded tracker starts without it, as before
+            share_keys(database, folder, [AUTHORITY_FILE], make_too)
+    return key
 
 
 def _print_welcome(
     settings: Settings,
     key: FleetKey,
     address: Address,
-    node: str,
+    agent: Process,
     trusting: Trusting,
     out: Output,
 ) -> None:
@@ -281,7 +313,7 @@ def _print_welcome(
         "listening",
         host=address.host,
         port=address.port,
-        node=node,
+        node=agent.identity.node,
         join=join,
         publisher=own,
         dashboard=dashboard_address(settings, address, session_token(key, clocks.unix_s(), LINK_S)),
@@ -289,6 +321,13 @@ def _print_welcome(
     data = shlex.quote(str(settings.data_folder))
     out.line(f"tracker and origin at {address}, data in {data}")
     out.line()
+    if agent.protection.is_locked and settings.tls_cert is None:
+        tokens = token_command(settings, address)
+        out.line(f"  the fleet is locked; to add machines, run here:\n    {tokens} --uses 10")
+        out.line(f"  to publish, run here:\n    strew push PATH NAME:TAG --at {reachable(address)}")
+        out.line(f"  dashboard, with a read token: https://{reachable(address)}/")
+        out.line()
+        return
     out.line("  to join, on each machine:")
     out.line(f"    {join}")
     out.line("  to publish:")
@@ -297,8 +336,12 @@ def _print_welcome(
     out.line(f"    dashboard: {page}")
     out.line("  to add a machine with a one-time token instead of that key, run here:")
     out.line(f"    {token_command(settings, address)}")
-    if settings.profile == "strict":
+    if settings.tls_cert is not None:
         out.note(STRICT)
     out.line()
+    if not agent.protection.is_locked:
+        out.note("not locked: " + "; ".join(what_is_open(agent.protection.state, settings)))
+    if settings.plain_payload:
+        out.note("; ".join(PLAIN_PAYLOAD))
     if is_loopback(address):
         out.note(f"only this machine can join; --listen 0.0.0.0:{address.port} lets others")

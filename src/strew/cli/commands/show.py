@@ -2,6 +2,7 @@
 
 import shlex
 import stat
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 from urllib.parse import quote
@@ -9,6 +10,7 @@ from urllib.parse import quote
 import msgspec
 
 from strew import clocks
+from strew.api.client.client import NodeClient
 from strew.cli.call import command_app
 from strew.cli.inputs.flags import (
     ClientFlags,
@@ -20,7 +22,13 @@ from strew.cli.inputs.flags import (
 from strew.cli.inputs.own_node import configuration_beside_node
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
-from strew.cli.views.history import history_facts, history_lines
+from strew.cli.views.history import (
+    change_facts,
+    change_lines,
+    change_text,
+    history_facts,
+    history_lines,
+)
 from strew.cli.views.report import report_lines
 from strew.cli.views.signers import (
     ShownSignature,
@@ -34,14 +42,17 @@ from strew.client.connection import Found, connected, display_trust, resolve, tr
 from strew.client.fleet.status import reference_in
 from strew.client.machine.key_lookup import fleet_key
 from strew.client.output.text import counted
-from strew.client.release.history import read_history
+from strew.client.release.history import read_changes, read_history
 from strew.content.listing import Entry, encoded
 from strew.content.manifest import Manifest
 from strew.content.paths import printable
 from strew.content.reference import Address, Link, Name, Reference
+from strew.discovery.announce.patterns import name_of
 from strew.errors import DiskError, NotFoundError, UsageError
 from strew.fleet_key import FleetKey
+from strew.protocol.history_changes import NameChange
 from strew.protocol.prefetches import image_size_in
+from strew.protocol.publication import Publication
 from strew.settings.quantity import format_size
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
@@ -67,7 +78,10 @@ async def show(
     ] = False,
     history: Annotated[
         bool,
-        flag("--history", "List the last activations of a NAME, and where a rollback leads."),
+        flag(
+            "--history",
+            "List who changed a NAME, its last activations, and where a rollback leads.",
+        ),
     ] = False,
     recording: Annotated[
         Text,
@@ -96,20 +110,24 @@ async def show(
         found = await resolve(tracker, wanted)
         manifest = Manifest.parse(await tracker.manifest(found.artifact))
         signatures = await stored_signatures(tracker, found.artifact)
-        addresses = _addresses(settings, manifest, tracker.address, key) if url else []
+        change = await _change_behind(tracker, found.publication)
+        is_locked = url and await _is_locked(settings, tracker)
+        addresses = _addresses(manifest, tracker.address, key, is_locked) if url else []
     trusting = display_trust(settings, key)
     signed = _Signed(
         name_signers(found.publication, trusting, key),
         manifest_signers(signatures, manifest.raw, trusting, key),
+        change,
     )
     if url:
-        _print_addresses(settings, addresses, out)
+        _print_addresses(settings, addresses, is_locked, out)
     else:
         _print(found, manifest, signed, out)
     out.result(
         **_facts(found, manifest),
         signers=facts_of(signed.name),
         manifest_signers=facts_of(signed.manifest),
+        published=change_facts(name_of(found.reference), change) if change is not None else None,
         **({"urls": addresses} if url else {}),
     )
 
@@ -120,12 +138,25 @@ async def _show_history(settings: Settings, wanted: Reference, out: Output) -> N
     name = (wanted.name if isinstance(wanted, Link) else wanted).name
     async with connected(settings, wanted) as tracker:
         history, problem = await read_history(tracker, name)
+        changes = await read_changes(tracker, name)
     if problem:
         out.warn(f"only the active version and the one before are known: {problem}")
-    if not history.activations:
+    if not (history.activations or changes):
         raise NotFoundError(f"no activation of {name} is known", hint="see 'strew ls'")
-    out.lines(history_lines(name, history, clocks.unix_s()))
-    out.result(**history_facts(name, history))
+    if history.activations:
+        out.lines(history_lines(name, history, clocks.unix_s()))
+    if changes:
+        out.lines([*([""] if history.activations else []), *change_lines(name, changes)])
+    facts = [change_facts(name, change) for change in reversed(changes)]
+    out.result(**history_facts(name, history), changes=facts)
+
+
+async def _change_behind(tracker: NodeClient, record: Publication | None) -> NameChange | None:
+    """The change that gave a name, if the history has it."""
+    if record is None:
+        return None
+    changes = await read_changes(tracker, name_of(record.reference))
+    return next((change for change in reversed(changes) if change.is_of(record)), None)
 
 
 async def _show_report(
@@ -147,10 +178,11 @@ async def _show_report(
 
 
 class _Signed(NamedTuple):
-    """Signers of the name and of the manifest."""
+    """Signers of the name and of the manifest, and who gave the name."""
 
     name: tuple[ShownSignature, ...]
     manifest: tuple[ShownSignature, ...]
+    change: NameChange | None
 
 
 def _print(found: Found, manifest: Manifest, signed: _Signed, out: Output) -> None:
@@ -173,6 +205,8 @@ def _print(found: Found, manifest: Manifest, signed: _Signed, out: Output) -> No
         facts[2:-1] = [("name", "container image"), ("size", format_size(image_bytes))]
     if found.publication is not None:
         facts.insert(1, ("named by", shown(signed.name)))
+    if signed.change is not None:
+        facts.insert(1, (signed.change.action, change_text(signed.change)))
     out.lines(table(facts))
     if image_bytes is not None:
         return
@@ -183,9 +217,19 @@ def _print(found: Found, manifest: Manifest, signed: _Signed, out: Output) -> No
     out.lines(table([("MODE", "SIZE", "PATH"), *rows], right=("SIZE",)))
 
 
-def _print_addresses(settings: Settings, addresses: list[str], out: Output) -> None:
+async def _is_locked(settings: Settings, tracker: NodeClient) -> bool:
+    with suppress(NotFoundError):  # a released version
+        return (await tracker.state()).state == "locked"
+    return settings.profile == "strict"
+
+
+def _print_addresses(
+    settings: Settings, addresses: list[str], is_locked: bool, out: Output
+) -> None:
     curl = "curl"
-    if settings.profile == "strict":
+    if is_locked and settings.tls_cert is None:
+        curl += " --cacert CA.pem --oauth2-bearer READ_TOKEN"
+    elif is_locked:
         flags = {"cacert": settings.tls_ca, "cert": settings.tls_cert, "key": settings.tls_key}
         curl += "".join(f" --{name} {shlex.quote(str(path))}" for name, path in flags.items())
     for address in addresses:
@@ -193,16 +237,14 @@ def _print_addresses(settings: Settings, addresses: list[str], out: Output) -> N
     if addresses:
         out.note("these URLs give read access to the files of this artifact only")
         out.note(f"  {curl} -C - -o FILE {shlex.quote(addresses[0])}")
-        if settings.profile == "lab":
+        if not is_locked:
             out.note(f"  aria2c -x 2 -o FILE {shlex.quote(addresses[0])}")
 
 
-def _addresses(
-    settings: Settings, manifest: Manifest, address: Address, key: FleetKey
-) -> list[str]:
+def _addresses(manifest: Manifest, address: Address, key: FleetKey, is_locked: bool) -> list[str]:
     """URLs of all regular files, with a token that only reads this artifact."""
     token = key.read_token(manifest.id)
-    scheme = "https" if settings.profile == "strict" else "http"
+    scheme = "https" if is_locked else "http"
     return [
         f"{scheme}://{address}/files/{manifest.id}/{quote(encoded(entry.path))}?token={token}"
         for entry in manifest.entries

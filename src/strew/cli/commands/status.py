@@ -32,7 +32,7 @@ from strew.cli.views.transfer import (
 )
 from strew.client.connection import connected
 from strew.client.fleet.addresses import address_of, name_of
-from strew.client.fleet.sites import Site, sites_of
+from strew.client.fleet.sites import Site, limit_lines, sites_of
 from strew.client.fleet.status import FleetStatus, find, fleet_status, reference_in, transfer_status
 from strew.client.output.text import counted, first_few, one_line, short_id, travelled
 from strew.content.reference import Reference
@@ -118,7 +118,7 @@ async def _load(
     state = await transfer_status(client, wanted, trackerless=trackerless)
     lines = _swarm(state.found.shown, state.report, state.nodes, state.machines, state.away)
     if state.sites:
-        lines += ["", *site_table(state.sites)]
+        lines += ["", *site_table(state.sites), *limit_lines(state.limited)]
     return [*lines, *map(_conflict, state.conflicts)], state.facts()
 
 
@@ -126,8 +126,9 @@ def _overview(fleet: FleetStatus) -> list[str]:
     away = sorted(fleet.away, key=lambda node: node.away_s)
     nodes = sorted(fleet.nodes, key=lambda node: node.site)
     lines = _fleet([*away, *nodes]) + _versions(fleet.nodes) + _idle_mirrors(fleet.nodes)
+    lines += _in_clear(fleet)
     if sites := sites_of(nodes):
-        lines += ["", *_sites(sites)]
+        lines += ["", *_sites(sites), *limit_lines(sites)]
     if fleet.releases:
         lines += ["", *_active(fleet.releases)]
     if fleet.transfers:
@@ -219,6 +220,29 @@ def _idle_mirrors(nodes: list[NodeReport]) -> list[str]:
         if names:
             where = f"{counted(len(names), 'machine')} ({one_line(first_few(names, NAMED_MAX))})"
             lines.append(f"images on {where}: {cause}; {remedy}")
+    return ["", *lines] if lines else []
+
+
+def _in_clear(fleet: FleetStatus) -> list[str]:
+    """Which machines and clients do not encrypt, and what to do; empty if all do."""
+    is_locked = fleet.protection is not None and fleet.protection.state == "locked"
+    plain = [_host_name(n) for n in fleet.nodes_in_clear if n.machine and n.machine.plain_payload]
+    nodes = [] if is_locked else fleet.nodes_in_clear
+    new = [_host_name(node) for node in nodes if node.machine and node.machine.wire == "clear"]
+    old = [_host_name(node) for node in nodes if not (node.machine and node.machine.wire)]
+    clients = list(fleet.protection.in_clear) if fleet.protection else []
+    lines = [
+        f"in clear: {counted(len(names), kind)} ({one_line(first_few(names, NAMED_MAX))}); {remedy}"
+        for names, kind, remedy in (
+            (new, "machine", "run 'strew encrypt'"),
+            (old, "machine", "upgrade strew there"),
+            (plain, "machine", "plain-payload leaves the files between such machines unencrypted"),
+            (clients, "client", "'strew lock --dry-run' says more"),
+        )
+        if names
+    ]
+    if is_locked:
+        lines.insert(0, "the fleet is locked")
     return ["", *lines] if lines else []
 
 

@@ -21,12 +21,12 @@ from strew.cli.inputs.flags import (
 )
 from strew.cli.terminal.output import Output
 from strew.cli.terminal.tables import table
-from strew.cli.views.join_commands import join_by_token_command, reachable
+from strew.cli.views.join_commands import HAND_MADE, join_by_token_command, reachable
 from strew.client.connection import at_one, connected_by_token
 from strew.client.machine.data_folders import is_loopback, listen_address
 from strew.client.machine.key_lookup import fleet_key
 from strew.errors import UsageError, quoted
-from strew.security.access.tokens import TokenRole, id_of, is_token
+from strew.security.access.tokens import TokenRole, check_name, check_uses, id_of, is_token
 from strew.settings.quantity import format_duration, parse_duration
 
 app = command_app(
@@ -43,13 +43,16 @@ async def new(
     role: Annotated[
         TokenRole,
         Parameter(
-            help="publish: publish artifacts. join: get the fleet key, once. read: view only. "
+            help="publish: publish artifacts. join: let a machine in. read: view only. "
             "admin: manage tokens.",
             metavar="ROLE",
             env_var="STREW_ROLE",
             show_env_var=False,
         ),
     ],
+    name: Annotated[
+        str, flag("--name", "Who or what it is for. Lists and the history of versions show it.")
+    ] = "",
     scope: Annotated[
         str,
         flag(
@@ -60,6 +63,7 @@ async def new(
         Text,
         flag("--for", "Lifetime. [default: join 1h, admin 24h, publish 30d, read 365d]"),
     ] = None,
+    uses: Annotated[int, flag("--uses", "How many machines a join token lets in.")] = 1,
     where: TokenFlags = TokenFlags(),
     data: DataFlags = DataFlags(),
     file: ConfigFlags = ConfigFlags(),
@@ -69,19 +73,24 @@ async def new(
     life_s = read_flag("--for", life, parse_duration, None)
     if life_s == 0.0:
         raise UsageError("--for must be greater than 0", hint="for example 24h")
+    check_name(name)
+    check_uses(role, uses)
     found = await at_one(configuration("client", file, where, data))
     address = found.settings.at[0]
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
-        created = await client.make(role, scope, life_s)
+        created = await client.make(role, scope, life_s, uses, name)
     out.line(created.token)
     lasts = format_duration((created.expires_s or 0.0) - created.made_s)
     scoped = f"{role} {created.scope}" if created.scope else role
-    out.note(f"token {created.id} to {scoped}, valid for {lasts}")
+    times = f" {uses} times" if uses > 1 else ""
+    out.note(f"token {created.id} to {scoped}{times}, valid for {lasts}")
     if role == "join":
         reached = listen_address(address)
         out.note(
             f"  on the machine that joins:\n    {join_by_token_command(created.token, reached)}"
         )
+        if found.settings.tls_cert is not None:
+            out.note(HAND_MADE)
         if is_loopback(reachable(reached)):
             out.note("  from another machine, use an address of this one that it can reach")
     out.result(**_facts(created), token=created.token)
@@ -118,7 +127,7 @@ async def ls(
     async with connected_by_token(found.settings, address, admin_token(found)) as client:
         tokens = await client.tokens()
     rows: list[tuple[str, ...]] = [
-        ("ID", "ROLE", "STATE", "SCOPE", "MADE", "MADE BY", "ENDS", "USED FROM")
+        ("ID", "ROLE", "STATE", "SCOPE", "MADE", "MADE BY", "ENDS", "USED FROM", "NAME")
     ]
     rows += [_row(token) for token in tokens]
     out.lines(table(rows))
@@ -160,6 +169,7 @@ def _facts(token: TokenReport) -> dict[str, str | float | None]:
     """The fields of a token that are not secret."""
     return {
         "id": token.id,
+        "name": token.name,
         "role": token.role,
         "state": token.state,
         "scope": token.scope,
@@ -168,6 +178,8 @@ def _facts(token: TokenReport) -> dict[str, str | float | None]:
         "expires_s": token.expires_s,
         "ended_s": token.ended_s,
         "used_from": token.used_from,
+        "uses": token.uses,
+        "joined": token.joined,
     }
 
 
@@ -178,10 +190,11 @@ def _row(token: TokenReport) -> tuple[str, ...]:
     return (
         token.id,
         token.role,
-        token.state,
+        f"{token.state} ({token.joined} of {token.uses} uses)" if token.uses > 1 else token.state,
         token.scope or "-",
         made,
         token.made_by or "-",
         ends if token.state == "live" else "-",
         token.used_from or "-",
+        token.name or "-",
     )

@@ -1,8 +1,11 @@
 """Finds the fleet key of a machine that joins, and the admin token of a command."""
 
-from functools import reduce
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial, reduce
 from pathlib import Path
 
+from strew.api.client.client import NodeClient
 from strew.client.connection import connected_by_token, connected_to
 from strew.client.machine.data_folders import (
     default_folders,
@@ -11,6 +14,7 @@ from strew.client.machine.data_folders import (
     sudo_hint,
 )
 from strew.client.machine.key_lookup import KEY_FILE, fleet_key, keep_key, read_key
+from strew.content.reference import Address
 from strew.errors import (
     ConfigurationError,
     DeniedError,
@@ -22,6 +26,10 @@ from strew.errors import (
 )
 from strew.fleet_key import FleetKey
 from strew.security.access.joining import Welcome
+from strew.security.access.tokens import pin_of
+from strew.security.certificates.derived import pin_of_derived
+from strew.security.certificates.own import has_enrolled
+from strew.security.certificates.refusals import not_pinned, without_pin
 from strew.security.trust_file import Policy, TrustFile, parse_anchor
 from strew.security.vault import ADMIN_FILE, read_token
 from strew.settings.config import Configuration, Precedence
@@ -32,24 +40,35 @@ async def joining_key(found: Configuration) -> FleetKey:
     """The fleet key of a node that joins others: the configured one, or the one in its data folder,
     or a new one in exchange for the join token, which is then saved.
 
-    A join token can be used only once, so it is used only without a key, or if all processes that
-    answer reject the key. Raises DeniedError if the token is rejected, UnavailableError if no
-    process answers, and DiskError if the key cannot be saved."""
+    A join token has few uses, so it is used only if the machine lacks the key or a certificate that
+    it needs, or if all processes that answer reject these. Raises DeniedError if the token is
+    rejected, UnavailableError if no process answers, and DiskError if the key cannot be saved."""
     settings = found.settings
+    token, folder = settings.join_token, settings.data_folder
+    enrols = token is not None and bool(pin_of(token)) and settings.tls_cert is None
+    if settings.tls_cert is None and has_enrolled(folder):
+        from strew.cli.inputs.enrolment import renewed
+
+        if (welcome := await renewed(settings, token if enrols else None)) is not None:
+            return _keep(folder, welcome)
+    elif token is not None and enrols and settings.profile == "strict":
+        return _keep(folder, await _welcomed(settings, token))
     configured = found.origins["fleet_key"].source > Precedence.DEFAULT
     if settings.fleet_key is not None and configured:
         given = FleetKey.parse(settings.fleet_key)
         if not await _is_outdated(settings, given):
             return given
-    path = settings.data_folder / KEY_FILE
-    kept = read_key(path)
+    kept = read_key(folder / KEY_FILE)
     if kept is not None and not await _is_outdated(settings, kept):
         return kept
-    if settings.join_token is None:
+    if token is None:
         return fleet_key(settings, *settings.join)
-    welcome = await _welcomed(settings, settings.join_token)
-    _keep_anchors(settings.data_folder, welcome.trust)
-    return keep_key(path, FleetKey.parse(welcome.fleet_key))
+    return _keep(folder, await _welcomed(settings, token))
+
+
+def _keep(folder: Path, welcome: Welcome) -> FleetKey:
+    _keep_anchors(folder, welcome.trust)
+    return keep_key(folder / KEY_FILE, FleetKey.parse(welcome.fleet_key))
 
 
 async def _is_outdated(settings: Settings, key: FleetKey) -> bool:
@@ -84,12 +103,27 @@ def _keep_anchors(folder: Path, texts: tuple[str, ...]) -> None:
 
 async def _welcomed(settings: Settings, token: str) -> Welcome:
     """Try all addresses: only the process that issued the token accepts it."""
+    connect: Callable[[Address], AbstractAsyncContextManager[NodeClient]]
+    connect = partial(connected_by_token, settings)
+    pin = pin_of(token) if settings.tls_cert is None else b""
+    if pin:
+        from strew.api.client.enrolling import without_certificate
+        from strew.cli.inputs.enrolment import enrolled
+
+        connect = without_certificate
+        with suppress(NotFoundError):  # it pins a process that has no authority
+            return await enrolled(settings, token)
     errors: list[StrewError] = []
     for address in settings.join:
-        async with connected_by_token(settings, address) as client:
+        async with connect(address) as client:
             try:
-                return await client.join(token)
-            except (DeniedError, NotFoundError, UnavailableError) as error:
+                welcome = await client.join(token)
+                if pin and pin != pin_of_derived(FleetKey.parse(welcome.fleet_key)):
+                    raise not_pinned(address)  # each holder of the token can encrypt an answer
+                return welcome
+            except DeniedError as error:
+                errors.append(without_pin(error, token, f"tracker {address}"))
+            except (NotFoundError, UnavailableError) as error:
                 errors.append(error)
     raise next((error for error in errors if isinstance(error, DeniedError)), errors[0])
 

@@ -44,18 +44,22 @@ _VALUES = {
 """Placeholder of a value in help texts, by unit. Other settings show the unit itself."""
 
 _OWN_VALUES = {
+    "--allow": "RULE",
     "--as": "REFERENCE",
     "--base": "PATH",
     "--ca": "FOLDER",
     "--deadline": "TIME",
     "--digest": "DIGEST",
+    "--driver": "NAME",
     "--exclude": "PATTERN",
+    "--uses": "N",
     "--expect": "NODES",
     "--file-name": "NAME",
     "--for": "TIME",
     "--from": "HOST:PORT",
     "--host": "HOST",
     "--hosts-dir": "FOLDER",
+    "--kubelet": "FOLDER",
     "--include": "PATTERN",
     "--into": "FOLDER",
     "--limit": "SIZE",
@@ -93,6 +97,7 @@ _ADVANCED_KEYS = frozenset(
         "publish-token",
         "sign-with",
         "signed-requests",
+        "plain-payload",
         "upload-slots",
         "keep-owners",
         "mirror-allow",
@@ -336,6 +341,7 @@ class ProcessFlags(SiteFlags):
     allow_host: Annotated[Texts, setting("allow-host")] = None
     publish_token: Annotated[bool | None, setting("publish-token")] = None
     signed_requests: Annotated[bool | None, setting("signed-requests")] = None
+    plain_payload: Annotated[bool | None, setting("plain-payload")] = None
     upload_slots: Annotated[Text, setting("upload-slots")] = None
     neighbours: Annotated[Text, setting("neighbours")] = None
     payload_threads: Annotated[Text, setting("payload-threads")] = None

@@ -1,10 +1,17 @@
 """The history of a NAME, for `strew show --history`."""
 
+import time
+from collections.abc import Sequence
 from typing import Any
 
+import msgspec
+
+from strew.api.formats.releases import wave_called
 from strew.cli.terminal.tables import table
-from strew.client.output.text import short_id
+from strew.client.output.text import one_line, short_id
 from strew.protocol.history import Activation, History
+from strew.protocol.history_changes import Author, NameChange
+from strew.protocol.releases import CURRENT
 from strew.settings.quantity import format_duration
 
 
@@ -34,6 +41,56 @@ def _remarks(entry: Activation, history: History) -> list[str]:
         "rollback --further leads here": entry is further and entry is not way,
     }
     return [remark for remark, applies in remarks.items() if applies]
+
+
+def change_lines(name: str, changes: Sequence[NameChange]) -> list[str]:
+    """A table of who did what, the last change first."""
+    rows = [
+        (
+            _utc(change.at_s),
+            _action(change),
+            f"{name}:{change.version}" if change.version else short_id(change.artifact),
+            one_line(_author(change.by)),
+        )
+        for change in reversed(changes)
+    ]
+    return table([("TIME (UTC)", "CHANGE", "VERSION", "BY"), *rows])
+
+
+def change_text(change: NameChange) -> str:
+    """When and by whom a change was made."""
+    return f"{_utc(change.at_s)} UTC by {one_line(_author(change.by))}"
+
+
+def _utc(at_s: int) -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.gmtime(at_s))
+
+
+def _action(change: NameChange) -> str:
+    if change.action == "activated" and change.tag != CURRENT:
+        return f"activated on {wave_called(change.tag)}"
+    return change.action
+
+
+def _author(by: Author) -> str:
+    if not by.source:
+        return f"signing key {by.key}" if by.key else "unknown"
+    if not by.token:
+        return f"{by.token_name or 'fleet key'} from {by.source}"
+    token = f"{by.token_name} (token {by.token})" if by.token_name else f"token {by.token}"
+    return f"{token} from {by.source}"
+
+
+def change_facts(name: str, change: NameChange) -> dict[str, Any]:
+    """A change for --json."""
+    return {
+        "action": change.action,
+        "unix_s": change.at_s,
+        "reference": f"{name}:{change.version}" if change.version else "",
+        "artifact": change.artifact,
+        "wave": wave_called(change.tag) if change.action == "activated" else "",
+        **msgspec.structs.asdict(change.by),
+    }
 
 
 def history_facts(name: str, history: History) -> dict[str, Any]:

@@ -13,11 +13,11 @@ from strew.settings.settings import NODE_PORT, Settings
 
 NODES_LISTEN = f"0.0.0.0:{NODE_PORT}"
 
-STRICT = (
-    "  with these flags: --profile strict --tls-ca CA.pem --tls-cert NAME.pem --tls-key NAME.key\n"
-    "  to publish, also: --token TOKEN, from 'strew token new --role publish'"
+HAND_MADE = (
+    "  with these flags: --profile strict --tls-ca CA.pem --tls-cert NAME.pem --tls-key NAME.key"
 )
-"""Hint for profile strict, in which each machine and user has its own files."""
+STRICT = f"{HAND_MADE}\n  to publish, also: --token TOKEN, from 'strew token new --role publish'"
+"""Hints for hand-made certificates, with which each machine and user has its own files."""
 
 _FOLLOWING = "--follow '*' --into DIR"
 

@@ -8,15 +8,16 @@ import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.releases import ReleaseReport
-from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport
+from strew.api.formats.values import NodeReport, StateReport, SwarmNode, SwarmReport
 from strew.client.connection import Found, connected, resolve
 from strew.client.fleet.addresses import with_addresses
 from strew.client.fleet.away import away_facts, away_from
 from strew.client.fleet.board_stream import fetch_board
-from strew.client.fleet.sites import ASKED_MAX, ask_for_sites, sites_of, with_sites
+from strew.client.fleet.sites import ASKED_MAX, Site, ask_for_sites, sites_of, with_sites
 from strew.content.image import Image, parse_image
 from strew.content.reference import Link, Name, Reference, parse_name, parse_reference
-from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError
+from strew.discovery.announce.protocol import MachineFacts
+from strew.errors import DeniedError, NotFoundError, ProtocolError, StrewError, UsageError
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_address, is_image_name, is_name_of
 from strew.protocol.publication import Publication
@@ -37,6 +38,8 @@ class TransferStatus(msgspec.Struct, frozen=True):
     away: list[NodeReport]
     conflicts: list[Publication]
     sites: list[Place]
+    limited: list[Site]
+    """The sites of the fleet that have a rate limit."""
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""
@@ -47,6 +50,7 @@ class TransferStatus(msgspec.Struct, frozen=True):
             "nodes": [_facts(node) | _cause(self.machines.get(node.id)) for node in self.nodes],
             "away_nodes": away_facts(self.away),
             "sites": msgspec.to_builtins(self.sites),
+            "limited_sites": msgspec.to_builtins(self.limited),
         }
 
 
@@ -57,6 +61,9 @@ class FleetStatus(msgspec.Struct, frozen=True):
     away: list[NodeReport]
     transfers: list[TransferSummary]
     releases: list[ReleaseReport]
+    protection: StateReport | None = None
+    """None from a released version."""
+    nodes_in_clear: list[NodeReport] = []
 
     def facts(self) -> dict[str, Any]:
         """The fields for --json."""
@@ -66,6 +73,9 @@ class FleetStatus(msgspec.Struct, frozen=True):
             "away_nodes": away_facts(self.away),
             "transfers": [msgspec.structs.asdict(transfer) for transfer in self.transfers],
             "sites": msgspec.to_builtins(sites_of(self.nodes)),
+            "fleet_state": self.protection and self.protection.state,
+            "nodes_in_clear": [node.id for node in self.nodes_in_clear],
+            "clients_in_clear": list(self.protection.in_clear) if self.protection else [],
         }
 
 
@@ -115,7 +125,18 @@ async def transfer_status(
     away = await away_from(client, named, listed) if named and not trackerless else []
     nodes = sorted(with_addresses(report.nodes, client.address, away), key=_lag)
     lost = [c for c in await _conflicts(client) if c.reference == found.reference]
-    return TransferStatus(found, report, nodes, rows, away, lost, watched.by_site())
+    sites = watched.by_site()
+    limited = await limited_sites(client, trackerless=trackerless) if sites else []
+    return TransferStatus(found, report, nodes, rows, away, lost, sites, limited)
+
+
+async def limited_sites(client: NodeClient, *, trackerless: bool = False) -> list[Site]:
+    """The sites that have a rate limit; none if the caller may not list the machines."""
+    with suppress(DeniedError):
+        nodes = await (client.gossip_nodes() if trackerless else client.nodes())
+        sites = sites_of(with_addresses(nodes, client.address, ()))
+        return [site for site in sites if site.rate_bytes_per_s]
+    return []
 
 
 async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
@@ -127,7 +148,32 @@ async def fleet_status(client: NodeClient, *, trackerless: bool) -> FleetStatus:
     # first: for these the process asks its members, and learns which versions they have deleted
     releases = [] if trackerless else await _releases(client)
     transfers = [] if trackerless else await _transfers(client)
-    return FleetStatus(with_addresses(nodes, client.address, away), away, transfers, releases)
+    protection = None
+    with suppress(StrewError):  # a released version, or a token that may not ask
+        protection = await client.state()
+    nodes = with_addresses(nodes, client.address, away)
+    is_open = protection is not None and protection.state != "locked"
+    in_clear = await _in_clear(client, nodes, may_ask=not trackerless) if is_open else []
+    if not is_open:
+        in_clear = [node for node in nodes if node.machine and node.machine.plain_payload]
+    return FleetStatus(nodes, away, transfers, releases, protection, in_clear)
+
+
+async def _in_clear(
+    client: NodeClient, nodes: list[NodeReport], *, may_ask: bool
+) -> list[NodeReport]:
+    """The nodes that have plain links. Gossip does not say that, so the process asks those that do
+    not announce to it. Only release 0.1.0 announces without facts of its machine."""
+    if may_ask and len(nodes) <= ASKED_MAX and _lack_sites(nodes):
+        with suppress(StrewError):  # a token that may not ask
+            nodes = with_addresses(await client.nodes(deployments=True), client.address, [])
+    return [
+        node for node in nodes if (_is_in_clear(node.machine) if node.machine else node.lease_s > 0)
+    ]
+
+
+def _is_in_clear(machine: MachineFacts) -> bool:
+    return machine.wire in ("", "clear") or machine.plain_payload
 
 
 async def _ask_members(client: NodeClient, nodes: Sequence[SwarmNode]) -> bool:

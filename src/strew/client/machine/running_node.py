@@ -70,6 +70,7 @@ def _flags_of(settings: Settings, key: FleetKey, address: Address) -> dict[str, 
         "trust": list(map(str, settings.trust)),
         "follow": list(settings.follow),
         "zone": [settings.zone] if settings.zone else [],
+        **({"plain-payload": ["yes"]} if settings.plain_payload else {}),
         **{name: [str(path.absolute())] for name, path in paths.items() if path is not None},
     }
 

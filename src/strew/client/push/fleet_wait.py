@@ -2,6 +2,7 @@
 result."""
 
 import asyncio
+import math
 from contextlib import aclosing, suppress
 from functools import partial
 from statistics import median
@@ -15,6 +16,8 @@ from strew.client.connection import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
 from strew.client.fleet.away import away_from, finish
+from strew.client.fleet.sites import limit_lines
+from strew.client.fleet.status import limited_sites
 from strew.client.naming import PublishedName
 from strew.client.output.listener import TransferListener, TransferState
 from strew.client.output.text import counted, travelled
@@ -39,6 +42,9 @@ an event when all nodes seem to be done."""
 POLL_AT_END_S: Final = 0.25
 """Interval once all nodes seem to be done, and at a node, which sends no events."""
 
+LIMITS_AFTER_S: Final = 5.0
+"""A wait that lasts longer names the rate limits of the sites, for which it lists all machines."""
+
 
 class _Received(NamedTuple):
     """The content that the average machine has fetched, and what packing saved of it."""
@@ -60,6 +66,7 @@ class FleetWait:
         self._is_activating = False
         self._now = asyncio.get_running_loop().time
         self._updated_s = self._now()
+        self._limits_due_s = self._updated_s + LIMITS_AFTER_S
         self._nodes = ExpectedNodes(self._updated_s, published.requested_s, expected)
         self._replaced = ""
         """What happened to the name in the meantime, if it no longer means the artifact."""
@@ -186,6 +193,8 @@ class FleetWait:
             async for report in waiting.poll(lambda: self._update(client), pauses, wake=seems_over):
                 progress.update(str(name), _progress_of(nodes, report))
                 is_over = nodes.is_over(self._updated_s)
+                if not is_over and self._updated_s >= self._limits_due_s:
+                    await self._note_limits(client, report)
                 if is_over and report.newer and await self._was_skipped(client, report):
                     self._replaced = f"was replaced: nodes install {report.newer[-1]} instead"
                 elif not (is_over and 0 < nodes.total <= nodes.done and not nodes.replaced):
@@ -195,6 +204,14 @@ class FleetWait:
                 if is_over or self._replaced:
                     break
             return report
+
+    async def _note_limits(self, client: NodeClient, report: SwarmReport) -> None:
+        """Name the rate limits of the sites that take part, once."""
+        if sites := {node.site for node in report.nodes if node.site}:
+            limited = await waiting.retrying(partial(limited_sites, client))
+            for line in limit_lines(site for site in limited if site.name in sites):
+                self._out.note(line)
+            self._limits_due_s = math.inf
 
     async def _was_skipped(self, client: NodeClient, report: SwarmReport) -> bool:
         """Whether a machine installs a later version instead. It may have decided that before the

@@ -32,7 +32,7 @@ from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.image import Image, parse_image
 from strew.content.manifest import NEWEST_FORMAT
 from strew.content.reference import LATEST, Name, parse_name, parse_reference
-from strew.errors import IntegrityError, UsageError, quoted
+from strew.errors import IntegrityError, NotFoundError, UsageError, quoted
 from strew.protocol.prefetches import is_image_address, is_image_name
 from strew.protocol.publication import Publication
 from strew.protocol.releases import is_pointer
@@ -136,6 +136,7 @@ async def run_push(
         pushing = Pushing(tracker, settings, name, signatory, hand_over, out)
         pushing.activates, pushing.waits = not request.stage, request.waits
         pushing.stages, pushing.background = request.stage, request.background
+        pushing.is_model = isinstance(source, str) and source.lower().startswith("hf://")
         published = await pushing.run()
         is_by_id = isinstance(source, str) and _is_id(source)
         facts = _report_published(published.publication, pushing, out, is_by_id=is_by_id)
@@ -202,9 +203,14 @@ async def _finish(
 async def _stored(
     artifact: ArtifactId, out: Listener, tracker: NodeClient, notice: UploadNotice
 ) -> HandedOver:
-    """An artifact that the tracker knows already. Other machines may have it in its place."""
+    """An artifact that the tracker knows already. Other machines may have it in its place. Raises
+    NotFoundError if its files were deleted everywhere."""
     known = await tracker.artifact(artifact)
     if not await is_intact_at(tracker, known.artifact, known.size_bytes, notice.name, out):
+        if (await tracker.artifact(artifact)).is_gone:
+            raise NotFoundError(
+                f"{known.artifact} has no name, and no machine has its files", hint="push the files"
+            )
         out.warn(
             f"origin {tracker.address} has no intact copy of {known.artifact}: {notice.name} "
             "depends on the copies of other machines (push the files to give the origin a copy)"

@@ -56,6 +56,8 @@ class Pushing:
     waits: bool = False
     """Whether the command also waits for nodes."""
     background: bool = False
+    is_model: bool = False
+    """Whether it comes from a hub, where many owners use the same names."""
     second_name: Name | None = None
     """Is published first, for the same artifact."""
     published: PublishedName | None = None
@@ -109,6 +111,14 @@ class Pushing:
     def _warn(self, moved: MovedError) -> None:
         self.out.warn(f"{moved.message}: continuing at {self.tracker.address}")
 
+    def _warn_of_namesake(self, other: str, machines: int) -> None:
+        where = counted(machines, "machine") if machines else "machines that follow both"
+        remedy = "with --file-name" if self.is_model else "it under another file name"
+        self.out.warn(
+            f"{self.name} has the same file name as {other}, and replaces it on {where} "
+            f"(to keep both, push {remedy})"
+        )
+
     def _warn_of_distrust(self, machines: int, tracker: Address) -> None:
         signer = "the key of --sign-with" if self.signatory else f"the signing key of {tracker}"
         self.out.warn(
@@ -148,6 +158,8 @@ class Pushing:
         checked = await check(tracker, self.name, Path(self.name.name), 0, self.signatory)
         if checked.distrusting and not self.waits:  # waiting reports each machine that refuses
             self._warn_of_distrust(checked.distrusting, tracker.address)
+        if checked.replacing or (checked.namesake and self.is_model):
+            self._warn_of_namesake(checked.namesake, checked.replacing)
         if self.activates:
             if checked.may_activate:
                 self.activation = await activate_pushed(

@@ -19,6 +19,7 @@ from strew.api.client.client import NodeClient
 from strew.api.formats.values import CheckReport, CheckRequest, ProbeRequest, TransferReport
 from strew.client.connection import listen_towards, warn_of_node_certificate
 from strew.client.fleet import waiting
+from strew.client.keyring import keyring_for
 from strew.client.loading import without_collection
 from strew.client.machine.key_lookup import fleet_key
 from strew.client.output.listener import (
@@ -55,6 +56,10 @@ if TYPE_CHECKING:
     from strew.security.trust.signing import Signatory
     from strew.store.disk import DiskStore
     from strew.store.ingest.known import KnownDigests
+
+REDIAL_S, DIAL_S = 0.5, 5.0
+"""Without a link for so long, as after the fleet was locked, this side dials again; and how long it
+waits for that dial."""
 
 PAUSES = Backoff(0.01, 0.1)
 """Between two questions to the origin about its progress; short at first, for small files."""
@@ -182,6 +187,7 @@ async def upload(
             trackers=(client.address,),
             announces=False,
             trusting=trust_nobody(),
+            keyring=keyring_for(settings, key, settings.token or "", client.address),
         ) as agent:
             warn_of_node_certificate(agent, out)
             # if the origin is elsewhere, nodes of this machine download from this process
@@ -243,7 +249,7 @@ async def _wait_for_origin(
     """
     manifest = source.manifest
     now = asyncio.get_running_loop().time
-    timer = waiting.StallTimer(now())
+    timer, linked_s = waiting.StallTimer(now()), now()
     reports = waiting.poll(lambda: client.transfer(manifest.id), _pauses, errors=())
     while report.stage != "done":
         if report.stage == "failed":
@@ -255,6 +261,11 @@ async def _wait_for_origin(
             )
         if notice.is_due(manifest.size_bytes):
             await notice.give(manifest)
+        if agent.port.links:
+            linked_s = now()
+        elif now() - linked_s > REDIAL_S:
+            agent.driver.carry_out([Dial(*client.address)])
+            linked_s = now() + DIAL_S
         timer.update(report.have_chunks, now(), is_busy=report.stage in ("reusing", "finishing"))
         if timer.idle_s(now()) > waiting.UPLOAD_S:
             raise await _stalled(client, report, agent.address[1])

@@ -16,6 +16,7 @@ from strew.client.release.pointers import pointers_in
 from strew.discovery.announce.naming import version_to_sign, withdrawal_of
 from strew.errors import DeniedError, NotFoundError, UnavailableError
 from strew.protocol.history import HISTORY, Activation, History, history_of
+from strew.protocol.history_changes import NameChange
 from strew.protocol.publication import stand_in_for
 from strew.protocol.releases import CURRENT
 
@@ -46,6 +47,15 @@ async def read_history(client: NodeClient, name: str) -> tuple[History, str]:
     nodes = await client.nodes(deployments=True)
     history = history_of(record for record in names if record.reference.startswith(f"{name}:"))
     return history.with_results(name, (node.deployment for node in nodes)), problem
+
+
+async def read_changes(client: NodeClient, name: str) -> tuple[NameChange, ...]:
+    """Who has changed a NAME, the oldest change first. Nothing is known at an earlier release, or
+    with a token for some of its tags. Raises UnavailableError."""
+    try:
+        return await client.changes(name)
+    except (NotFoundError, DeniedError):
+        return ()
 
 
 async def save_history(

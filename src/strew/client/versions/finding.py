@@ -177,16 +177,20 @@ async def find_manifest(access: Access, found: Found) -> Manifest:
     asked during an outage, and in place of the tracker if the download is to link to only them.
     Raises NotFoundError, UnavailableError or DeniedError."""
 
+    async def at_tracker(tracker: NodeClient) -> bytes:
+        return await tracker.manifest(found.artifact)
+
     async def here(outage: StrewError) -> bytes:
         with suppress(StrewError):
             return await _manifest_at_own_node(access, found)
         raise outage
 
-    raw = await in_thread(remembered_manifest, access.settings.data, found.artifact)
-    if raw is None and access.sources and access.key is not None:
+    if access.sources and access.key is not None:  # it also finds out whether they have it
         raw = await _manifest_at_own_node(access, found)
-    elif raw is None:
-        raw = await access.ask(lambda client: client.manifest(found.artifact), here)
+    elif known := await in_thread(remembered_manifest, access.settings.data, found.artifact):
+        raw = known
+    else:
+        raw = await access.ask(at_tracker, here)
     return await in_thread(Manifest.parse, raw)
 
 

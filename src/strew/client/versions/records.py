@@ -34,14 +34,17 @@ ARTIFACTS_MAX = 256
 PLACES_MAX = 16
 """Places that are remembered for one artifact. Opening a file may look at them all."""
 
-_FOLDER, _MANIFEST, _PLACE, _NAME = "downloaded", "manifest", "place-", "name-"
+_FOLDER, _MANIFEST, _WHOLE, _PLACE, _NAME = "downloaded", "manifest", "whole", "place-", "name-"
 
 _Place = tuple[bytes, int, int]
 """A path, with the inode and the time of the last change of what is there."""
 
 
-def remember_download(data: Path | None, manifest: Manifest, target: str) -> None:
-    """Record that an artifact was just installed. Failures are ignored."""
+def remember_download(
+    data: Path | None, manifest: Manifest, target: str, whole: Manifest | None = None
+) -> None:
+    """Record that an artifact was just installed, which may be an excerpt of `whole`. Failures
+    are ignored."""
     with suppress(OSError, StrewError):
         home = state_folder(data)
         if data and not is_local_disk(target) and os.access(nearest_folder(data), os.W_OK):
@@ -52,6 +55,8 @@ def remember_download(data: Path | None, manifest: Manifest, target: str) -> Non
         make_private_folder(folder)
         if _manifest_in(folder, manifest.id) is None:
             write_whole(folder / _MANIFEST, manifest.raw, durable=False)
+        if whole is not None and whole.id != manifest.id:
+            write_whole(folder / _WHOLE, whole.raw, durable=False)
         place = msgspec.msgpack.encode((os.fsencode(target), *_identity(target)))
         write_whole(_place_record(folder, target), place, durable=False)
         for old in sorted(folder.glob(f"{_PLACE}*"), key=os.path.getmtime)[:-PLACES_MAX]:
@@ -95,6 +100,14 @@ def remembered_manifest(data: Path | None, artifact: ArtifactId) -> bytes | None
     for folder in _folders_of(data, artifact):
         if any(_marks(folder)) and (raw := _manifest_in(folder, artifact)) is not None:
             return raw
+    return None
+
+
+def remembered_whole(data: Path | None, excerpt: ArtifactId) -> bytes | None:
+    """The manifest from which an excerpt was last taken."""
+    for folder in _folders_of(data, excerpt):
+        with suppress(OSError):
+            return (folder / _WHOLE).read_bytes()
     return None
 
 

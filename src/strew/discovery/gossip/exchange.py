@@ -155,9 +155,9 @@ class Schedule:
         if not (self.joined or self._seeds):
             self._due_s = min(self._due_s, now + NEXT_SEED_S)
 
-    def member_returned(self, member: Member, now: float) -> None:
-        """A dead member has returned: exchange with it next."""
-        self._returned = (member.host, member.port)
+    def returned(self, address: Address, now: float) -> None:
+        """A dead member or a seed has returned: exchange with it next."""
+        self._returned = address
         self._due_s = now
 
     def set_seeds(self, seeds: Sequence[Address], now: float) -> None:

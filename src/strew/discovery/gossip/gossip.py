@@ -120,6 +120,13 @@ class SeedsResolved(Event, frozen=True):
     seeds: tuple[Address, ...]
 
 
+class SeedReturned(Event, frozen=True):
+    """A seed answers again, and may not understand datagrams until it has had an exchange."""
+
+    host: str
+    port: int
+
+
 class Evicted(Event, frozen=True):
     """A member was evicted: ignore it while its process started before `since_ms`, unix time."""
 
@@ -139,6 +146,7 @@ GossipEvent = (
     | Moved
     | SeedsResolved
     | Evicted
+    | SeedReturned
     | Leaving
     | Tick
 )
@@ -244,6 +252,8 @@ class Gossip:
                 self._on_moved(host, now)
             case SeedsResolved(seeds=seeds):
                 self._schedule.set_seeds(seeds, now)
+            case SeedReturned(host=host, port=port):
+                self._schedule.returned((host, port), now)
             case Evicted(peer=peer, since_ms=since_ms):
                 self._rumour_handler.evict(peer, since_ms)
             case Leaving():
@@ -436,7 +446,7 @@ class Gossip:
         self._rumour_handler.apply_member(sender, now, direct=direct)
         was_dead = known is not None and known.state >= GONE
         if was_dead and direct and self._membership.table.get(sender.id) is sender:
-            self._schedule.member_returned(sender, now)
+            self._schedule.returned((sender.host, sender.port), now)
 
     # --- exchanges ------------------------------------------------------------------------------
 

@@ -74,7 +74,12 @@ class ReleasedLeases:
     """The table for these nodes. `leases` is that of the newer ones."""
 
     def __init__(
-        self, now: Callable[[], float], leases: Leases, *, is_tracker: bool, is_strict: bool
+        self,
+        now: Callable[[], float],
+        leases: Leases,
+        *,
+        is_tracker: bool,
+        is_strict: Callable[[], bool],
     ) -> None:
         self._now = now
         self._leases = leases
@@ -104,7 +109,7 @@ class ReleasedLeases:
         is_reader = request.act in ("read", "leave") and entry.reader == request.node
         if is_reader:
             self._on_report(entry, request)
-        elif entry.record is None and request.is_whole and not self._is_strict:
+        elif entry.record is None and request.is_whole and not self._is_strict():
             entry.record = request.record if request.record and request.record.complete else None
         for gone in [
             peer for peer, node in entry.nodes.items() if for_asker(node.at) in request.avoid

@@ -153,7 +153,7 @@ class Leases:
         member: Callable[[PeerId], Member | None] = lambda _: None,
         *,
         is_tracker: bool = False,
-        is_strict: bool = False,
+        is_strict: Callable[[], bool] = bool,
     ) -> None:
         self._now = now
         self._member = member
@@ -189,7 +189,7 @@ class Leases:
         entry, now = self._entries.get(key), self._now()
         if entry is None:
             return None
-        state = entry.state if entry.is_from_reader or not self._is_strict else None
+        state = entry.state if entry.is_from_reader or not self._is_strict() else None
         since_s = now - FRESH_S if is_current else -math.inf
         if state is not None and self._is_available(entry, now, (), None, since_s):
             peers = self._peers(entry, ())
@@ -232,7 +232,7 @@ class Leases:
         node, lost = request.node, request.lost
         if entry.failed is not None and request.provisional == entry.failed:
             return ReadingReport(refusal=entry.refusal, is_wrong=entry.is_wrong)
-        is_trusted = entry.is_from_reader or request.verifies or not self._is_strict
+        is_trusted = entry.is_from_reader or request.verifies or not self._is_strict()
         state = entry.state if is_trusted else None
         is_own = entry.reader is not None and entry.reader.id == node.id
         if (
@@ -379,7 +379,7 @@ class Leases:
         if entry.state is None:
             return self._now() >= entry.lease_ends_s()
         known = entry.state.record
-        if entry.is_from_reader and (self._is_strict or not known.checked_unix_s):
+        if entry.is_from_reader and (self._is_strict() or not known.checked_unix_s):
             return False
         return entry.state.is_read and stored.record.checked_unix_s > known.checked_unix_s
 

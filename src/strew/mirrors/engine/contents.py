@@ -193,7 +193,7 @@ class Contents:
         except (OperatorError, TooLargeError):
             raise
         except StrewError as error:
-            is_strict = self._host.settings.profile == "strict"
+            is_strict = self._host.is_strict()
             if fetch.is_reading or not (is_strict or isinstance(error, IntegrityError)):
                 raise
             if content.record is not None:

@@ -16,6 +16,7 @@ from strew.mirrors.coordination.coordinator import Coordinator
 from strew.mirrors.coordination.leases import CONTENTS_MAX, REPORT_S, Leases
 from strew.mirrors.engine.stored import StoredContents
 from strew.mirrors.host import Host
+from strew.tasks import until_beat_s
 
 BATCH_S = 0.05
 """Contents that are stored within this time are reported together."""
@@ -61,7 +62,7 @@ class Reports:
         end_s = self._now() + REPORT_S * random.uniform(0.5, 1.5)
         while not self._due.is_set() and self.coordinator.mark() == mark and self._now() < end_s:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(1.0):
+                async with asyncio.timeout(until_beat_s(1.0)):
                     await self._due.wait()
 
     def _next_batch(self) -> tuple[CompleteContent, ...]:

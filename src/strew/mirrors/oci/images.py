@@ -14,7 +14,7 @@ differ. For these this node asks the registry about each layer.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
@@ -165,15 +165,18 @@ class Images:
     be read, or another StrewError."""
 
     def __init__(
-        self, settings: Settings, contents: Contents, on_bytes: Callable[[int], None]
+        self,
+        settings: Settings,
+        contents: Contents,
+        on_bytes: Callable[[int], None],
+        is_strict: Callable[[], bool] = bool,
     ) -> None:
         self._settings = settings
         self._contents = contents
         self._now = asyncio.get_running_loop().time
         # in profile strict no other node has a say in what a tag stands for, or what is public
-        self._is_strict = settings.profile == "strict"
-        once = None if self._is_strict else contents.coordinator.once
-        self.registries = Registries(settings.mirror_upstream, on_bytes, once)
+        self._is_strict = is_strict
+        self.registries = Registries(settings.mirror_upstream, on_bytes, self._once)
         self._logins: Recent[Login | str] = Recent(REPOSITORIES_MAX)
         """A login, or the reason why there is none."""
         self._answers: Recent[Descriptor] = Recent(ADMITTED_MAX)
@@ -187,6 +190,11 @@ class Images:
         self._lookups = Lookups(contents)
         self._presence = Presence()
         self.lists = Lists(self._presence)
+
+    async def _once(self, key: str, ask: Callable[[], Awaitable[tuple[str, float]]]) -> str:
+        if self._is_strict():
+            return (await ask())[0]
+        return await self._contents.coordinator.once(key, ask)
 
     async def close(self) -> None:
         """End all requests."""
@@ -345,7 +353,7 @@ class Images:
         key = (name, rights.login.digest if rights.login and rights.is_personal else None)
         if not fresh_s:
             self._answers.expire(key)
-        if rights.is_personal or self._is_strict:
+        if rights.is_personal or self._is_strict():
             outlasts = not rights.is_personal
             return await self._answers.get(key, request, fresh_s, outlasts_outage=outlasts)
         try:

@@ -214,7 +214,7 @@ class Repositories:
         self.find_stored = find_stored
         host = URL(base).host or ""
         self.upstream = Upstream(Allowed((host, *HUB_HOSTS, *hosts), (host,)), on_bytes)
-        self._read_page = read_page or self._own_page
+        self._read_page = read_page or self.own_page
         self._pages: Recent[Page] = Recent(PAGES_KEPT_BYTES_MAX, lambda page: len(page.body) + 4096)
         self._infos: Recent[_Info] = Recent(REMEMBERED_MAX)
         self._accesses: Recent[_Access] = Recent(REMEMBERED_MAX)
@@ -252,7 +252,7 @@ class Repositories:
             url = self.api_url(repository, parts, query)
             location = Location(self.upstream, url, fixed=fixed, bytes_max=PAGE_BYTES_MAX)
             page = await (
-                self._own_page(replace(location, token=token))
+                self.own_page(replace(location, token=token))
                 if token
                 else self._read_page(location)
             )
@@ -267,7 +267,7 @@ class Repositories:
         below = "".join(f"/{quote(checked_path(part), safe='')}" for part in parts)
         return url_from(f"{self.base}/api/{repository.kind}/{repository.id}{below}?{query}")
 
-    async def _own_page(self, location: Location) -> Page:
+    async def own_page(self, location: Location) -> Page:
         """A page that this node reads itself. One for everybody is kept while the hub is away."""
         token = location.token
         fresh_s = FRESH_S if not location.fixed else ADMITTED_S if token else math.inf

@@ -10,13 +10,18 @@
 
 Neither the token's secret nor the fleet key is sent in the clear. Both sides know the verifier, an
 HMAC of the secret (strew.security.access.tokens): the issuer stores it, and the machine computes
-it. The secret has 256 random bits, so an eavesdropper cannot guess it. Another process cannot
-answer in the issuer's place, because it cannot encrypt. A recorded proof is useless, because the
-token is used up before the answer is sent. For the same reason each AES key encrypts once only, so
-GCM's nonce may be fixed (NIST SP 800-38D, section 8).
+it. The secret has at least 128 random bits, so an eavesdropper cannot guess it. Another process
+cannot answer in the issuer's place, because it cannot encrypt. A recorded proof is useless, because
+the issuer takes each challenge once. For the same reason each AES key encrypts once only, so GCM's
+nonce may be fixed (NIST SP 800-38D, section 8).
 
 The issuer stores nothing between the two requests: a challenge contains its time and the issuer's
 MAC. So nobody can fill the issuer's memory with open challenges.
+
+An *enrolment* is the same exchange, with a certificate request that the proof covers, and with the
+certificate in the answer. Many machines may have one token, so the answer is also signed by the
+tracker's authority, which the token pins. A member shows the fleet key in place of a token. A
+*renewal* has no secret in it: the request is signed by the key of the earlier certificate.
 """
 
 from __future__ import annotations
@@ -30,6 +35,9 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from strew.errors import DeniedError
+from strew.fleet_key import FleetKey
+from strew.limits.bounded import BoundedMap
+from strew.protocol.messages import ZoneText
 
 NONCE_BYTES = 32
 _RANDOM_BYTES = 16
@@ -45,9 +53,16 @@ WELCOME_BYTES_MAX = 64 << 10
 TRUST_MAX = 256
 """Maximum number of trust anchors in a welcome."""
 
+TAKEN_MAX = 50_000
+"""Challenges remembered after a right proof: more than a tracker answers within CHALLENGE_S."""
+
+MEMBER_ID = "0" * 16
+"""In place of a token's id, for the fleet key."""
+
 _GCM_NONCE = bytes(12)
 
 TokenId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{16}\Z", max_length=16)]
+Pem = Annotated[str, msgspec.Meta(max_length=4096)]
 Nonce = Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
 Challenge = Annotated[bytes, msgspec.Meta(min_length=CHALLENGE_BYTES, max_length=CHALLENGE_BYTES)]
 
@@ -80,11 +95,56 @@ class JoinAnswer(msgspec.Struct, frozen=True):
     sealed: Annotated[bytes, msgspec.Meta(max_length=WELCOME_BYTES_MAX)]
 
 
-class Welcome(msgspec.Struct, frozen=True):
-    """What a machine needs to join. `trust`: public keys of publishers, as text."""
+class Machine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """What a machine wants certified. `request` is PKCS #10 in PEM. `token` is the id of a join
+    token that a member has in its settings."""
+
+    node: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}\Z", max_length=32)]
+    zone: ZoneText
+    request: Pem
+    token: Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{16})?\Z", max_length=16)] = ""
+
+    @property
+    def covered(self) -> bytes:
+        """As the proof covers it."""
+        return f"{self.node} {self.zone} {self.token} {self.request}".encode()
+
+
+class EnrolRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Body of POST /api/v1/enrolments."""
+
+    join: JoinRequest
+    machine: Machine
+
+
+class EnrolAnswer(msgspec.Struct, frozen=True):
+    """The response: an encrypted Welcome, and the authority's signature of it."""
+
+    sealed: Annotated[bytes, msgspec.Meta(max_length=WELCOME_BYTES_MAX)]
+    signature: Annotated[bytes, msgspec.Meta(max_length=256)]
+
+
+class RenewRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Body of POST /api/v1/renewals: a certificate, and a request signed by its key."""
+
+    certificate: Pem
+    request: Pem
+
+
+class RenewAnswer(msgspec.Struct, frozen=True):
+    """The response: the next certificate, or the same while it is young."""
+
+    certificate: Pem
+
+
+class Welcome(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a machine needs to join. `trust`: public keys of publishers, as text. An enrolment also
+    gives the certificates of the authority and of the machine."""
 
     fleet_key: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
     trust: Annotated[tuple[str, ...], msgspec.Meta(max_length=TRUST_MAX)] = ()
+    authority: Pem = ""
+    certificate: Pem = ""
 
 
 _welcome_decoder = msgspec.json.Decoder(Welcome)
@@ -96,6 +156,7 @@ class Challenges:
 
     def __init__(self, key: bytes) -> None:
         self._key = key
+        self._taken: BoundedMap[bytes, None] = BoundedMap(TAKEN_MAX)
 
     def make(self, request: ChallengeRequest, now: float, random_bytes: bytes) -> bytes:
         """The challenge for a request. `random_bytes` are 16 random bytes, `now` is a monotonic
@@ -111,24 +172,49 @@ class Challenges:
             return False
         return 0 <= now - int.from_bytes(head[_RANDOM_BYTES:], "big") / 1000 + 0.001 <= CHALLENGE_S
 
+    def take(self, request: JoinRequest, now: float) -> bool:
+        """Whether a challenge holds and comes for the first time. Check the proof before."""
+        head = request.challenge[:_RANDOM_BYTES]
+        if head in self._taken or not self.holds(request, now):
+            return False
+        self._taken[head] = None
+        return True
+
     def _mark(self, head: bytes, token_id: str, nonce: bytes) -> bytes:
         return _mac(self._key, b"challenge", head, token_id.encode(), nonce)
 
 
-def prove(verifier: bytes, request: ChallengeRequest, challenge: bytes) -> JoinRequest:
-    """Make the second request."""
-    proof = _mac(verifier, b"proof", request.id.encode(), request.nonce, challenge)
+def member_verifier(key: FleetKey) -> bytes:
+    """What stands for a token's verifier if a member enrols with the fleet key."""
+    return key.proof(b"enrolment")
+
+
+def prove(
+    verifier: bytes, request: ChallengeRequest, challenge: bytes, covered: bytes = b""
+) -> JoinRequest:
+    """Make the second request. The proof also covers `covered`."""
+    proof = _proof(verifier, request.id, request.nonce, challenge, covered)
     return JoinRequest(request.id, request.nonce, challenge, proof)
 
 
-def proves(verifier: bytes, request: JoinRequest) -> bool:
+def proves(verifier: bytes, request: JoinRequest, covered: bytes = b"") -> bool:
     """Whether the sender has the token, in constant time."""
-    expected = _mac(verifier, b"proof", request.id.encode(), request.nonce, request.challenge)
+    expected = _proof(verifier, request.id, request.nonce, request.challenge, covered)
     return hmac.compare_digest(request.proof, expected)
 
 
+def _proof(verifier: bytes, token_id: str, nonce: bytes, challenge: bytes, covered: bytes) -> bytes:
+    more = (covered,) if covered else ()
+    return _mac(verifier, b"proof", token_id.encode(), nonce, challenge, *more)
+
+
+def statement_of(request: JoinRequest, sealed: bytes) -> bytes:
+    """What the authority signs of its answer to one request."""
+    return b"welcome" + request.nonce + request.challenge + sealed
+
+
 def seal(verifier: bytes, request: JoinRequest, welcome: Welcome) -> bytes:
-    """Encrypt the response. The token must be used up before, so that this happens once."""
+    """Encrypt the response. The challenge must be taken before, so that this happens once."""
     key, context = _key_of(verifier, request)
     return AESGCM(key).encrypt(_GCM_NONCE, msgspec.json.encode(welcome), context)
 

@@ -39,7 +39,7 @@ RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(("artifacts", "names", "nodes", "members", "machine", "node"), Rule()),
     "releases": Rule(),
     **dict.fromkeys(("transfers", "uploads", "events", "gossip-nodes", "gossip-names"), Rule()),
-    **dict.fromkeys(("metrics", "openapi", "targets"), Rule(cuts=False)),
+    **dict.fromkeys(("metrics", "openapi", "targets", "state", "certify-user"), Rule(cuts=False)),
     # one artifact or name
     **dict.fromkeys(("artifact", "manifest", "envelope", "contents", "files"), Rule("id")),
     **dict.fromkeys(("swarm", "board", "report", "gossip-swarm"), Rule("id")),
@@ -52,7 +52,9 @@ RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(("verify", "priority"), Rule("id", nameless=True)),
     "import": Rule("name", nameless=True, cuts=False),
     **dict.fromkeys(("publish", "notice", "check", "withdraw"), Rule("name", nameless=True)),
-    **dict.fromkeys(("tokens", "token-new", "token-revoke", "evict"), Rule(cuts=False)),
+    **dict.fromkeys(
+        ("tokens", "token-new", "token-revoke", "evict", "set-state"), Rule(cuts=False)
+    ),
 }
 """Rules by `op` of strew.security.access.routes."""
 

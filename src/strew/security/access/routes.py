@@ -27,8 +27,8 @@ class Pass(Enum):
     """The caller's address; see strew.mirrors. The Authorization header is meant for the source,
     not for strew."""
     JOIN = "join"
-    """A join token, which the handler checks; see strew.security.access.joining. Failed attempts
-    are limited."""
+    """A join token, the fleet key or the key of a certificate, which the handler checks; see
+    strew.security.access.joining. Failed attempts are limited."""
 
 
 Admits = frozenset[Role] | Pass
@@ -84,6 +84,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", f"{_V1}/session", "session", Pass.OPEN),
     Route("GET", "/healthz", "healthz", Pass.OPEN, uncounted=True),
     Route("GET", "/readyz", "readyz", Pass.OPEN, uncounted=True),
+    Route("GET", f"{_V1}/authority", "authority", Pass.OPEN),
     Route("GET", "/metrics", "metrics", READ),
     Route("GET", f"{_V1}/openapi.json", "openapi", READ),
     # information
@@ -104,6 +105,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", f"{_V1}/targets", "targets", READ),
     Route("GET", f"{_V1}/nodes/{{node}}", "machine", READ),
     Route("GET", f"{_V1}/events", "events", READ, held=True),
+    Route("GET", f"{_V1}/state", "state", READ),
     Route("GET", f"{_V1}/node", "node", READ),
     Route("GET", f"{_V1}/transfers", "transfers", READ),
     Route("GET", f"{_V1}/transfers/{{id}}", "transfer", READ),
@@ -131,6 +133,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", f"{_V1}/models", "import-model", NODE, held=True),
     Route("POST", f"{_V1}/probe", "probe", NODE),
     # for publishers
+    Route("POST", f"{_V1}/user-certificates", "certify-user", PUBLISH),
     Route("PUT", f"{_V1}/artifacts/{{id}}/manifest", "upload", PUBLISH),
     Route("PUT", f"{_V1}/uploads/{{id}}", "take", PUBLISH, scoped=True),
     Route("PUT", f"{_V1}/verifications/{{id}}", "verify", PUBLISH, held=True, scoped=True),
@@ -145,10 +148,16 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", f"{_V1}/tokens", "tokens", ADMIN),
     Route("POST", f"{_V1}/tokens", "token-new", ADMIN),
     Route("DELETE", f"{_V1}/tokens/{{token}}", "token-revoke", ADMIN),
+    Route("PUT", f"{_V1}/state", "set-state", ADMIN),
     Route("POST", f"{_V1}/evictions", "evict", ADMIN),
     Route("POST", f"{_V1}/join/challenge", "join-challenge", Pass.OPEN, uncounted=True),
     Route("POST", f"{_V1}/join", "join", Pass.JOIN, uncounted=True),
+    Route("POST", f"{_V1}/enrolments", "enrol", Pass.JOIN, uncounted=True),
+    Route("POST", f"{_V1}/renewals", "renew", Pass.JOIN),
 )
+
+PLAIN_WHEN_LOCKED: Final = frozenset(("healthz", "readyz", "authority"))
+"""Besides the mirrors, these answer without TLS in a locked fleet."""
 
 
 def route_of(op: str) -> Route:

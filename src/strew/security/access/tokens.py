@@ -1,10 +1,12 @@
 """Access tokens for users and programs: to publish, view, join a fleet, or manage tokens.
 
 A token is `id.secret`. The id is public: it identifies the record, and appears in logs and lists.
-The secret has 256 random bits. Only an HMAC of it is stored, the *verifier* (RFC 2104, keyed by the
-secret, over the id). Token holders sign requests with the verifier (strew.security.access.signing),
-so the records are secret too. Unlike the role tokens derived from the fleet key, which all members
-share, these tokens can be revoked, expire, and can be limited to some names.
+The secret has 256 random bits, or 128 and the *pin*, a digest of the tracker's authority by which
+the holder recognises the tracker (strew.security.certificates.authority). Only an HMAC of it is
+stored, the *verifier* (RFC 2104, keyed by the secret, over the id). Token holders sign requests
+with the verifier (strew.security.access.signing), so the records are secret too. Unlike the role
+tokens derived from the fleet key, which all members share, these tokens can be revoked, expire, and
+can be limited to some names.
 
 This module has no clock and no random generator: callers pass unix time as `now`, and random bytes.
 """
@@ -26,6 +28,7 @@ from strew.discovery.announce.patterns import parse_pattern
 from strew.errors import DeniedError, NotFoundError, UsageError, quoted
 from strew.fleet_key import Role
 from strew.protocol.publication import PATTERN_CHARS_MAX
+from strew.protocol.revocations import Spent
 
 TokenRole = Literal["publish", "admin", "read", "join"]
 
@@ -40,9 +43,22 @@ ID_BYTES = 8
 """Ids must be unique, not secret."""
 
 SECRET_BYTES = 32
-"""256 bits cannot be guessed, so wrong secrets need no rate limit."""
+
+PIN_BYTES = 16
+"""The end of the secret, if the token has a pin. The other 128 bits cannot be guessed either, so
+wrong secrets need no rate limit."""
+
+_PINNED = 0x40
+"""The 43 characters of a secret have two bits to spare. They are 01 if it has a pin, else 00."""
+
+USES_MAX = 100_000
 
 TOKEN_TEXT = re.compile(r"([0-9a-f]{16})\.([A-Za-z0-9_-]{43})\Z", re.ASCII)
+
+NAME_PATTERN: Final = r"^([A-Za-z0-9][A-Za-z0-9._@-]{0,31})?\Z"
+"""A token's name must fit into the history (strew.protocol.history_changes)."""
+
+TokenName = Annotated[str, msgspec.Meta(pattern=NAME_PATTERN, max_length=32)]
 
 HOUR_S = 3600.0
 DAY_S = 24 * HOUR_S
@@ -58,7 +74,8 @@ others for programs. Lower: they expire while in use; higher: a lost token stays
 
 LIFE_MAX_S = 366 * DAY_S
 JOIN_LIFE_MAX_S = 7 * DAY_S
-"""A join token reveals the fleet key, so it must not be valid for long."""
+"""A join token reveals the fleet key, so it must not be valid for long. One for many machines may
+last as long as other tokens, because it is built into their image."""
 
 TOKENS_MAX = 1000
 """Maximum number of records, each about 250 bytes. The whole file is written at each change; more
@@ -69,6 +86,8 @@ SCOPE_CHARS_MAX = PATTERN_CHARS_MAX + 2
 
 ENDED_KEPT_S = 7 * DAY_S
 """How long used, revoked and expired tokens are still listed."""
+
+BY_FLEET_KEY: Final = "fleet"
 
 _DOMAIN = b"strew token 1"
 
@@ -93,7 +112,7 @@ class Grant(msgspec.Struct, frozen=True):
     """What a credential allows. `by` is the id of a token, or `fleet` for the fleet key."""
 
     role: Role
-    by: str = "fleet"
+    by: str = BY_FLEET_KEY
     scope: str = ""
     only_downloads: bool = False
     """It is a tracker's token, shown to a node."""
@@ -115,14 +134,23 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     role: TokenRole
     verifier: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
     made_s: float
+    name: TokenName = ""
+    """What people call it, such as its holder. Several tokens may have one name."""
     made_by: Annotated[str, msgspec.Meta(max_length=16)] = ""
     """The admin token it was made with; empty for the owner's own, and with older releases."""
     expires_s: float = 0.0
     scope: Annotated[str, msgspec.Meta(max_length=SCOPE_CHARS_MAX)] = ""
     """Patterns of the names that it may publish or read."""
     revoked_s: float = 0.0
+    uses: int = 1
+    """How many machines a join token lets in."""
+    joined: int = 0
+    """How many it has let in."""
     used_s: float = 0.0
+    """When the last of them used it up."""
     used_from: Annotated[str, msgspec.Meta(max_length=64)] = ""
+    pinned: bool = False
+    """Whether it has a pin. Tokens of older releases have none."""
 
     def state(self, now: float) -> Literal["live", "used", "revoked", "expired"]:
         """Whether it is valid, or why not."""
@@ -163,9 +191,37 @@ def parse_scope(text: str) -> str:
     return scope
 
 
+def check_name(name: str) -> None:
+    """Raises UsageError, which does not repeat it, unless a token can have this name."""
+    if not re.match(NAME_PATTERN, name):
+        raise UsageError(
+            "the name of a token has at most 32 letters, digits and . _ @ -",
+            hint="begin it with a letter or digit, as in --name ci-web",
+        )
+
+
+def check_uses(role: TokenRole, uses: int) -> None:
+    """Raises UsageError unless a token of this role can have so many uses."""
+    if uses != 1 and role != "join":
+        raise UsageError(
+            f"tokens with role {role} can be used any number of times",
+            hint="use --uses with --role join",
+        )
+    if not 1 <= uses <= USES_MAX:
+        raise UsageError(f"--uses must be from 1 to {USES_MAX}, not {uses}")
+
+
 def id_of(token: str) -> str:
     """The public part."""
     return token.partition(".")[0]
+
+
+def pin_of(token: str) -> bytes:
+    """The pin in a token; empty if its issuer has no authority, or if it is no token."""
+    if not is_token(token):
+        return b""
+    raw = base64.urlsafe_b64decode(token.partition(".")[2] + "A")
+    return raw[SECRET_BYTES - PIN_BYTES : SECRET_BYTES] if raw[-1] == _PINNED else b""
 
 
 def verifier_of(token: str) -> bytes:
@@ -196,15 +252,18 @@ class Tokens:
         now: float,
         random_bytes: bytes,
         *,
+        name: str = "",
         scope: str = "",
         life_s: float | None = None,
         made_by: str = "",
+        uses: int = 1,
+        pin: bytes = b"",
     ) -> tuple[Record, str]:
         """Create a token. Returns its record and its text, which is stored nowhere.
 
         `random_bytes` are ID_BYTES + SECRET_BYTES bytes. With `life_s` of 0 it does not expire.
-        UsageError: invalid scope or lifetime. DeniedError: too many tokens, or the token in
-        `made_by` is not valid.
+        UsageError: invalid name, scope, lifetime or uses. DeniedError: too many tokens, or the
+        token in `made_by` is not valid.
         """
         assert len(random_bytes) == ID_BYTES + SECRET_BYTES
         if scope:
@@ -214,8 +273,10 @@ class Tokens:
                     hint="use --scope with --role publish or --role read",
                 )
             scope = parse_scope(scope)
+        check_name(name)
+        check_uses(role, uses)
         lasts_s = LIFE_S[role] if life_s is None else life_s
-        most_s = JOIN_LIFE_MAX_S if role == "join" else LIFE_MAX_S
+        most_s = JOIN_LIFE_MAX_S if role == "join" and uses == 1 else LIFE_MAX_S
         if not 0 <= lasts_s <= most_s:
             raise UsageError(
                 f"tokens with role {role} are valid for at most {most_s / DAY_S:.0f} days",
@@ -233,16 +294,22 @@ class Tokens:
                 hint="revoke some: 'strew token ls' lists them",
             )
         token_id = random_bytes[:ID_BYTES].hex()
-        secret = base64.urlsafe_b64encode(random_bytes[ID_BYTES:]).rstrip(b"=").decode()
-        text = f"{token_id}.{secret}"
+        assert len(pin) in (0, PIN_BYTES)
+        secret = random_bytes[ID_BYTES:]
+        if pin:
+            secret = secret[:-PIN_BYTES] + pin + bytes([_PINNED])
+        text = f"{token_id}.{base64.urlsafe_b64encode(secret)[:43].decode()}"
         record = Record(
             id=token_id,
             role=role,
             verifier=verifier_of(text),
             made_s=now,
+            name=name,
             made_by=made_by,
             expires_s=now + lasts_s if lasts_s else 0.0,
             scope=scope,
+            uses=uses,
+            pinned=bool(pin),
         )
         self._records[token_id] = record
         return record, text
@@ -295,11 +362,27 @@ class Tokens:
         return found
 
     def use(self, token_id: str, now: float, source: str) -> None:
-        """Mark a join token as used. It is no longer valid."""
+        """Count a machine that joined with a token. After the last one it is no longer valid."""
         record = self._records[token_id]
         assert record.role == "join" and record.state(now) == "live"
-        used = msgspec.structs.replace(record, used_s=now, used_from=source)
-        self._records[token_id] = used
+        joined = record.joined + 1
+        self._records[token_id] = msgspec.structs.replace(
+            record, joined=joined, used_s=now if joined >= record.uses else 0.0, used_from=source
+        )
+
+    def spend(self, token_id: str, spent: Spent, at_s: float, now: float) -> list[Record]:
+        """Take over what had happened to a token by `at_s`, and return the tokens that this
+        revokes. A revoked one takes along those that were made with it afterwards."""
+        record = self._records.get(token_id)
+        if record is None:
+            return []
+        if spent.is_revoked:
+            later = [made.id for made in self.made_with(token_id, now) if made.made_s > at_s]
+            return [self.revoke(token_id, at_s), *(self.revoke(made, now) for made in later)]
+        joined = max(record.joined, spent.joined)
+        used_s = record.used_s or (at_s if joined >= record.uses else 0.0)
+        self._records[token_id] = msgspec.structs.replace(record, joined=joined, used_s=used_s)
+        return []
 
     def forget(self, now: float) -> None:
         """Remove records that became invalid long ago. Those with which others were made are kept:

@@ -5,25 +5,32 @@ and renewed; those of users are not renewed. The file `evicted` lists evicted pe
 certificates are not renewed. The peer id is a digest of the authority's public key and the name, so
 a name always gets the same id, and there is no state to lose or copy.
 
+`strew serve` keeps an authority of its own in one file, and enrols machines with it
+(strew.security.certificates.issuing).
+
 All keys are P-256 with SHA-256 (FIPS 186-5). Signing takes 25 us, about the same as with Ed25519,
 but browsers do not support Ed25519 certificates.
 """
 
 import contextlib
 import datetime
+import hashlib
+import hmac
 import ipaddress
 import os
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from strew.errors import ConfigurationError, DeniedError, UsageError, quoted
+from strew.security.access.tokens import PIN_BYTES
 from strew.security.certificates.files import (
     private_bytes,
     public_bytes,
@@ -34,10 +41,13 @@ from strew.security.certificates.identity import (
     NODE_URI,
     USER_DIGITS,
     USER_URI,
+    Certified,
     digits_of,
     read_uri,
+    zone_uri,
 )
 from strew.security.certificates.parsing import UNREADABLE, certified_by
+from strew.store.system.private import make_private
 
 KEY_FILE = "ca.key"
 CERTIFICATE_FILE = "ca.pem"
@@ -47,6 +57,12 @@ EVICTED_FILE = "evicted"
 AUTHORITY_FOR_S = 3650 * 86_400.0
 """Lifetime of the root: ten years. Lower: every machine needs a new CA file sooner; higher: a key
 that leaked unnoticed is trusted for longer."""
+
+ALWAYS = (
+    datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC),
+    datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC),
+)
+"""The validity of a root without an end (RFC 5280, section 4.1.2.5)."""
 
 ISSUED_FOR_S = 7 * 86_400.0
 """Lifetime of certificates: a week. Lower: a machine that is off, or cannot renew, is excluded
@@ -69,6 +85,11 @@ HOSTS_MAX = 32
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 """Hosts in every node's certificate, for commands on the same machine."""
 
+PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
+
+_STATEMENT = b"strew statement 1\0"
+"""Precedes all that an authority signs besides certificates, which begin with another byte."""
+
 
 class Issued(msgspec.Struct, frozen=True):
     """A certificate, and its private key if the authority created it, both in PEM."""
@@ -80,7 +101,7 @@ class Issued(msgspec.Struct, frozen=True):
 
 
 class Authority:
-    """The certificate authority in a folder. Use `make`, `open` or `derived`."""
+    """The certificate authority in a folder. Use `make`, `open`, `in_file` or `derived`."""
 
     def __init__(
         self, key: ec.EllipticCurvePrivateKey, certificate: x509.Certificate, folder: Path
@@ -118,15 +139,32 @@ class Authority:
     @classmethod
     def open(cls, folder: Path) -> "Authority":
         """Load the authority in `folder`. Raises ConfigurationError if it is missing or damaged."""
-        key_path, path = folder / KEY_FILE, folder / CERTIFICATE_FILE
-        hint = f"make one with: strew key ca {folder}"
+        return cls._load(
+            folder / KEY_FILE, folder / CERTIFICATE_FILE, f"make one with: strew key ca {folder}"
+        )
+
+    @classmethod
+    def in_file(cls, path: Path, name: str) -> "Authority":
+        """The authority whose key and certificate are in one file, which is created if it is
+        missing. It never ends: nobody would replace it, and the clock may be wrong at a first
+        start. Raises ConfigurationError if it is damaged; DiskError."""
+        if not os.path.lexists(path):
+            key = ec.generate_private_key(ec.SECP256R1())
+            write_private(path, _key_pem(key) + pem_of(_root_certificate(key, name, None)))
+        make_private(path)  # Kubernetes opens the files of a volume to its group
+        return cls._load(path, path, "restore it from a copy")
+
+    @classmethod
+    def _load(cls, key_path: Path, path: Path, hint: str) -> "Authority":
+        folder = path.parent
         try:
             key = serialization.load_pem_private_key(private_bytes(key_path, hint), None)
             certificate = x509.load_pem_x509_certificate(public_bytes(path, hint))
         except UNREADABLE:
             raise ConfigurationError(
-                f"{str(folder)!r}: {KEY_FILE} or {CERTIFICATE_FILE} is damaged",
-                hint="restore both from a copy",
+                f"{str(folder)!r}: {' or '.join(dict.fromkeys((key_path.name, path.name)))} is "
+                "damaged",
+                hint="restore the authority from a copy",
             ) from None
         if not isinstance(key, ec.EllipticCurvePrivateKey) or (
             key.public_key() != certificate.public_key()
@@ -182,21 +220,48 @@ class Authority:
             certificate.not_valid_after_utc,
         )
 
+    def certify(
+        self,
+        certified: Certified,
+        public: PublicKey,
+        hosts: Iterable[str],
+        now: datetime.datetime,
+        for_s: float = ISSUED_FOR_S,
+    ) -> bytes:
+        """Issue a certificate, in PEM, that says `certified` of a key. Of `hosts`, those are left
+        out that a certificate cannot name. Raises UsageError if it has too many patterns."""
+        uris = [(NODE_URI if certified.is_node else USER_URI) + certified.digits]
+        uris += map(read_uri, certified.reads)
+        if certified.zone is not None:
+            uris.append(zone_uri(certified.zone))
+        if certified.enrolment is not None:
+            uris.append(certified.enrolment.uri)
+        if len(uris) > HOSTS_MAX:
+            raise UsageError(f"{len(uris)} names in one certificate, at most {HOSTS_MAX}")
+        names: list[x509.GeneralName] = list(map(x509.UniformResourceIdentifier, uris))
+        for host in dict.fromkeys(hosts):
+            with contextlib.suppress(UsageError):
+                names.append(_host(host))
+        subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, certified.digits)])
+        alternatives = x509.SubjectAlternativeName(names[:HOSTS_MAX])
+        return pem_of(self._sign(subject, public, alternatives, now, for_s))
+
+    def secret(self, label: bytes) -> bytes:
+        """32 bytes that only holders of this authority can compute."""
+        private = self._key.private_numbers().private_value.to_bytes(66, "big")
+        return hmac.digest(private, b"strew secret 1\0" + label, "sha256")
+
+    def sign(self, statement: bytes) -> bytes:
+        """A signature that `is_signed_by` checks."""
+        return self._key.sign(_STATEMENT + statement, ec.ECDSA(hashes.SHA256()))
+
     def renew(self, request: bytes, current: x509.Certificate, now: datetime.datetime) -> bytes:
         """Issue a certificate like `current` for the public key of a request (PKCS #10, PEM).
 
         The caller must have proved that it holds `current`. Names are taken from there, not from
         the request. Raises DeniedError or UsageError.
         """
-        try:
-            csr = x509.load_pem_x509_csr(request)
-            public = csr.public_key()
-            is_own = csr.is_signature_valid
-        except UNREADABLE:
-            raise UsageError("not a certificate request (PKCS #10, PEM)") from None
-        known = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
-        if not is_own or not isinstance(public, known):
-            raise UsageError("the certificate request is not signed by its own key")
+        public = key_in(request)
         if not self.issued(current):
             raise DeniedError(
                 "the certificate to renew is from another authority",
@@ -208,6 +273,8 @@ class Authority:
                 "certificates of users are not renewed",
                 hint="issue another: strew key issue --user",
             )
+        if certified.enrolment is not None:
+            raise DeniedError("an enrolled certificate is renewed only for its own key")
         if current.not_valid_before_utc.timestamp() <= self.evicted().get(certified.digits, 0.0):
             raise DeniedError(
                 f"{certified.digits} was evicted from this fleet",
@@ -254,7 +321,7 @@ class Authority:
     def _sign(
         self,
         subject: x509.Name,
-        public: rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey,
+        public: PublicKey,
         names: x509.SubjectAlternativeName,
         now: datetime.datetime,
         for_s: float,
@@ -298,8 +365,12 @@ class Authority:
 
 
 def _root_certificate(
-    key: ec.EllipticCurvePrivateKey, name: str, now: datetime.datetime
+    key: ec.EllipticCurvePrivateKey, name: str, now: datetime.datetime | None
 ) -> x509.Certificate:
+    since, until = ALWAYS
+    if now is not None:
+        since = now - datetime.timedelta(seconds=CLOCK_SKEW_S)
+        until = now + datetime.timedelta(seconds=AUTHORITY_FOR_S)
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, _common_name(name))])
     own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     return (
@@ -308,8 +379,8 @@ def _root_certificate(
         .issuer_name(subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - datetime.timedelta(seconds=CLOCK_SKEW_S))
-        .not_valid_after(now + datetime.timedelta(seconds=AUTHORITY_FOR_S))
+        .not_valid_before(since)
+        .not_valid_after(until)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_usage(signs_certificates=True), critical=True)
         .add_extension(own, critical=False)
@@ -329,6 +400,61 @@ def peer_of(authority: x509.Certificate, name: str, *, is_user: bool = False) ->
     if is_user:
         return digits_of(b"user", public, name.encode())[:USER_DIGITS]
     return digits_of(b"node", public, name.encode())
+
+
+def pin_of_authority(certificate: x509.Certificate) -> bytes:
+    """What tokens have of the authority with this certificate."""
+    return digest_of(certificate.public_key())
+
+
+def pinned_in(pem: bytes, pin: bytes) -> str | None:
+    """The one of these certificates that has a pin, in PEM."""
+    with contextlib.suppress(*UNREADABLE):
+        for certificate in x509.load_pem_x509_certificates(pem):
+            if pin_of_authority(certificate) == pin:
+                return pem_of(certificate).decode()
+    return None
+
+
+def digest_of(public: CertificatePublicKeyTypes) -> bytes:
+    """The beginning of the SHA-256 digest of a public key, as in RFC 7469, section 2.4."""
+    raw = public.public_bytes(
+        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
+    )
+    return hashlib.sha256(raw).digest()[:PIN_BYTES]
+
+
+def is_signed_by(authority: x509.Certificate, statement: bytes, signature: bytes) -> bool:
+    """Whether the authority with this certificate has signed a statement."""
+    public = authority.public_key()
+    if isinstance(public, ec.EllipticCurvePublicKey):
+        with contextlib.suppress(*UNREADABLE):
+            public.verify(signature, _STATEMENT + statement, ec.ECDSA(hashes.SHA256()))
+            return True
+    return False
+
+
+def pem_of(certificate: x509.Certificate) -> bytes:
+    """A certificate as it is written to files."""
+    return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def new_key() -> bytes:
+    """A private key in PEM."""
+    return _key_pem(ec.generate_private_key(ec.SECP256R1()))
+
+
+def key_in(request: bytes) -> PublicKey:
+    """The key that has signed a certificate request (PKCS #10, PEM). Raises UsageError."""
+    try:
+        csr = x509.load_pem_x509_csr(request)
+        public = csr.public_key()
+        is_own = csr.is_signature_valid
+    except UNREADABLE:
+        raise UsageError("not a certificate request (PKCS #10, PEM)") from None
+    if not is_own or not isinstance(public, PublicKey):
+        raise UsageError("the certificate request is not signed by its own key")
+    return public
 
 
 def request_of(key_pem: bytes) -> bytes:

@@ -5,14 +5,17 @@ trusted and stored like names, also by members with earlier versions. Nobody can
 which would replace the record.
 
 It applies to certificates issued up to its time. A peer with a newer certificate is accepted again,
-and after the old ones have expired the record has no effect.
+and after the old ones have expired the record has no effect. An enrolled machine is different: its
+certificates renew themselves, so its id ends for good, and it comes back with a new key and id.
 
 Certificates are checked after each TLS handshake. Existing connections of an evicted peer end with
 the next read or write.
 """
 
+import math
 import ssl
 import weakref
+from functools import cached_property
 from typing import NoReturn
 
 from cryptography import x509
@@ -20,7 +23,12 @@ from cryptography import x509
 from strew.content.reference import EVICTED_NAME
 from strew.errors import DeniedError
 from strew.protocol.publication import Publication, is_withdrawn
+from strew.security.certificates.identity import Certified
 from strew.security.certificates.parsing import UNREADABLE, certified_by
+
+CLOCKS_DIFFER_S = 10.0
+"""A machine that enrolled up to this long after its credential had ended is accepted: the trackers
+that noted the two times may be different ones."""
 
 
 class Evictions:
@@ -28,6 +36,10 @@ class Evictions:
 
     def __init__(self) -> None:
         self._until_s: dict[str, float] = {}
+        self._ended_s: dict[str, float] = {}
+        """When each token has ended; for the empty id, when the fleet was locked."""
+        self.newest_ms = 0
+        """The unix time of the newest eviction."""
         self._connections: weakref.WeakSet[EvictableConnection] = weakref.WeakSet()
 
     def add_record(self, record: Publication) -> bool:
@@ -38,34 +50,61 @@ class Evictions:
         if record.published_s <= self._until_s.get(peer, 0.0):
             return False
         self._until_s[peer] = record.published_s
+        self.newest_ms = max(self.newest_ms, int(record.published_s * 1000))
+        self._end_connections()
+        return True
+
+    def end_credential(self, token_id: str, at_s: float) -> None:
+        """A token was revoked; without an id, the fleet was locked. That ends the user
+        certificates of the token. It also ends those of machines that were let in with it later,
+        by a tracker that was restored from a backup."""
+        if at_s < self._ended_s.get(token_id, math.inf):
+            self._ended_s[token_id] = at_s
+            self._end_connections()
+
+    def _end_connections(self) -> None:
         for connection in [
             connection for connection in self._connections if self._rejects_peer(connection)
         ]:
             connection.end()
-        return True
+
+    def has(self, peer: str) -> bool:
+        """Whether a peer was ever evicted."""
+        return peer in self._until_s
 
     def rejects(self, certificate: x509.Certificate) -> bool:
-        """Whether a certificate was issued before its holder was evicted."""
-        try:
-            until_s = self._until_s.get(certified_by(certificate).digits, 0.0)
-        except DeniedError:
-            return False  # without an identity it is rejected elsewhere
-        return certificate.not_valid_before_utc.timestamp() <= until_s
+        """Whether a certificate has ended with an eviction, or with a credential."""
+        issued = _issued(certificate)
+        return issued is not None and self._rejects(*issued)
+
+    def _rejects(self, certified: Certified, since_s: float) -> bool:
+        enrolment = certified.enrolment
+        if enrolment is None:
+            return since_s <= self._until_s.get(certified.digits, -math.inf)
+        ended_s = self._ended_s.get(enrolment.token, math.inf)
+        last_s = enrolment.at_ms / 1000 - CLOCKS_DIFFER_S if certified.is_node else math.inf
+        return self.has(enrolment.holder) or ended_s < last_s
 
     def add_connection(self, connection: "EvictableConnection") -> None:
         """Add a connection after its handshake. Raises SSLCertVerificationError if the peer is
         evicted."""
-        if self._until_s and self._rejects_peer(connection):
+        if self._rejects_peer(connection):
             raise _refusal()
         self._connections.add(connection)
 
     def _rejects_peer(self, connection: "EvictableConnection") -> bool:
-        try:
-            return self.rejects(
-                x509.load_der_x509_certificate(connection.getpeercert(binary_form=True) or b"")
-            )
-        except UNREADABLE:
+        if not (self._until_s or self._ended_s):
             return False
+        return connection.issued is not None and self._rejects(*connection.issued)
+
+
+def _issued(certificate: x509.Certificate) -> tuple[Certified, float] | None:
+    """The identity in a certificate, and since when it is valid. One without an identity is
+    rejected elsewhere."""
+    try:
+        return certified_by(certificate), certificate.not_valid_before_utc.timestamp()
+    except DeniedError:
+        return None
 
 
 class Context(ssl.SSLContext):
@@ -81,6 +120,16 @@ class EvictableConnection(ssl.SSLObject):
         super().do_handshake()
         assert isinstance(self.context, Context)
         self.context.evictions.add_connection(self)
+
+    @cached_property
+    def issued(self) -> tuple[Certified, float] | None:
+        """Read once, as each eviction looks at all connections."""
+        try:
+            return _issued(
+                x509.load_der_x509_certificate(self.getpeercert(binary_form=True) or b"")
+            )
+        except UNREADABLE:
+            return None
 
     def end(self) -> None:
         """Make the next read or write fail. Replacing the methods avoids a check for each record of

@@ -8,6 +8,9 @@ then give to one machine only.
 
 URIs with `strew:read:` and a percent-encoded pattern limit which names the holder can read
 (strew.security.access.reading).
+
+A certificate that a tracker has issued by itself also has `strew:zone:` and the percent-encoded
+zone of its machine, and `strew:enrolled:` with its `Enrolment`.
 """
 
 import asyncio
@@ -27,6 +30,13 @@ CERTIFIED = "strew certified"
 NODE_URI = "strew:node:"
 USER_URI = "strew:user:"
 READ_URI = "strew:read:"
+ZONE_URI = "strew:zone:"
+ENROLLED_URI = "strew:enrolled:"
+
+NODE_HOST = "node.strew.internal"
+TRACKER_HOST = "tracker.strew.internal"
+"""Host names that stand for any address: of an enrolled machine, and of a tracker that has the key
+of the authority. No name server knows them."""
 
 NODE_DIGITS = 32
 """A whole node id: 128 bits."""
@@ -34,9 +44,29 @@ NODE_DIGITS = 32
 USER_DIGITS = 16
 """Half a node id: 64 bits for the user, and 64 to distinguish the user's commands."""
 
+COMMAND_DIGITS = 8
+"""The random start of the id of a command that shows its machine's certificate. The other 96 bits
+are a digest of that start and the machine's id, so no machine can reach the id of another."""
+
 EVICTED_BACK_S = 1.0
 """Evictions are dated back by this time, so that a certificate issued right afterwards is valid.
 Certificates begin before they are issued, so none is missed."""
+
+
+class Enrolment(msgspec.Struct, frozen=True):
+    """How a certificate was first earned. Renewals keep it, so they cannot undo an eviction."""
+
+    at_ms: int
+    """Unix time."""
+    holder: str
+    """The id of the node or token whose eviction ends the certificate."""
+    token: str = ""
+    """The id of the join token; empty if the fleet key was shown."""
+
+    @property
+    def uri(self) -> str:
+        """As it is written in the certificate."""
+        return f"{ENROLLED_URI}{self.at_ms}:{self.holder}:{self.token}"
 
 
 class Certified(msgspec.Struct, frozen=True):
@@ -45,6 +75,9 @@ class Certified(msgspec.Struct, frozen=True):
 
     digits: str
     reads: tuple[str, ...] = ()
+    zone: str | None = None
+    """None if the certificate says nothing about it."""
+    enrolment: Enrolment | None = None
 
     @property
     def is_node(self) -> bool:
@@ -53,7 +86,19 @@ class Certified(msgspec.Struct, frozen=True):
 
     def owns(self, peer: str) -> bool:
         """Whether the holder may use the node id `peer`."""
-        return len(peer) == NODE_DIGITS and peer.startswith(self.digits)
+        is_own = peer.startswith(self.digits) or peer == self._command_id(peer[:COMMAND_DIGITS])
+        return len(peer) == NODE_DIGITS and is_own
+
+    def command_id(self) -> PeerId:
+        """A node id for a command that shows this certificate, which differs from that of the node
+        itself."""
+        if not self.is_node:
+            return self.peer_id()
+        return self._command_id(secrets.token_hex(COMMAND_DIGITS // 2))
+
+    def _command_id(self, start: str) -> PeerId:
+        digest = digits_of(b"command", self.digits.encode(), start.encode(errors="replace"))
+        return PeerId(start + digest[COMMAND_DIGITS:])
 
     def peer_id(self) -> PeerId:
         """The node id to use. A user gets a random one each time."""
@@ -74,6 +119,12 @@ def certified_reads(transport: asyncio.BaseTransport | None) -> tuple[str, ...]:
     return certified.reads if isinstance(certified, Certified) else ()
 
 
+def certified_zone(transport: asyncio.BaseTransport | None) -> str | None:
+    """The zone in the certificate of a machine, which counts in place of the one that it claims."""
+    certified = transport.get_extra_info(CERTIFIED) if transport is not None else None
+    return certified.zone if isinstance(certified, Certified) and certified.is_node else None
+
+
 def require_certified(transport: asyncio.BaseTransport | None, peer: str) -> None:
     """Raises DeniedError if a connection's certificate does not belong to `peer`. Without TLS, as
     in profile lab, there is nothing to check."""
@@ -90,6 +141,11 @@ def reference_for(peer: str) -> str:
 def read_uri(pattern: str) -> str:
     """The URI in a certificate that allows its holder to read names matching a pattern."""
     return READ_URI + quote(pattern, safe=":/*!")
+
+
+def zone_uri(zone: str) -> str:
+    """The URI in a certificate with the zone of its machine, which may be empty."""
+    return ZONE_URI + quote(zone)
 
 
 def digits_of(label: bytes, *parts: bytes) -> str:

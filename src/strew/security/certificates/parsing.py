@@ -1,6 +1,7 @@
 """Reads the identity from an X.509 certificate; strew.security.certificates.identity says how it is
 written there. Only profile strict imports this module, as `cryptography.x509` is slow to load."""
 
+import re
 from urllib.parse import unquote
 
 from cryptography import x509
@@ -8,12 +9,15 @@ from cryptography.exceptions import InternalError, InvalidSignature, Unsupported
 
 from strew.errors import DeniedError
 from strew.security.certificates.identity import (
+    ENROLLED_URI,
     NODE_DIGITS,
     NODE_URI,
     READ_URI,
     USER_DIGITS,
     USER_URI,
+    ZONE_URI,
     Certified,
+    Enrolment,
     digits_of,
 )
 
@@ -31,6 +35,7 @@ UNREADABLE = (
 these classes have no common base but Exception."""
 
 _HEX = frozenset("0123456789abcdef")
+_ENROLLED = re.compile(ENROLLED_URI + r"([0-9]{1,16}):([0-9a-f]{16,32}):([0-9a-f]{16}|)")
 
 
 def certified_by(certificate: x509.Certificate) -> Certified:
@@ -48,7 +53,8 @@ def certified_by(certificate: x509.Certificate) -> Certified:
                 f"the certificate has an invalid peer id: {named[0][:80]!a}",
                 hint=f"{NODE_URI} takes {NODE_DIGITS} hex digits, {USER_URI} {USER_DIGITS}",
             )
-        return Certified(digits, reads)
+        zones = (unquote(uri.removeprefix(ZONE_URI)) for uri in uris if uri.startswith(ZONE_URI))
+        return Certified(digits, reads, next(zones, None), _enrolment_in(uris))
     if not list(certificate.subject):
         raise DeniedError(
             "the certificate has no identity: no strew URI and an empty subject",
@@ -63,6 +69,15 @@ def certified_by_der(der: bytes) -> Certified:
         return certified_by(x509.load_der_x509_certificate(der))
     except UNREADABLE as error:
         raise DeniedError(f"the certificate cannot be read: {error}") from None
+
+
+def _enrolment_in(uris: list[str]) -> Enrolment | None:
+    for uri in uris:
+        if match := _ENROLLED.fullmatch(uri):
+            return Enrolment(int(match[1]), match[2], match[3])
+        if uri.startswith(ENROLLED_URI):
+            raise DeniedError(f"the certificate has an invalid enrolment: {uri[:80]!a}")
+    return None
 
 
 def _uris(certificate: x509.Certificate) -> list[str]:

@@ -7,7 +7,9 @@ with anything.
 
 import ssl
 
+from strew.content.reference import Address
 from strew.errors import DeniedError, PeerError, UnavailableError
+from strew.security.access.tokens import id_of, is_token, pin_of
 
 _ALERTS = {
     "ALERT_UNKNOWN_CA": (
@@ -35,6 +37,14 @@ _ALERTS = {
 _PLAIN = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST", "PACKET_LENGTH_TOO_LONG")
 """Errors for data that is not a TLS record."""
 
+_NO_ISSUER = (19, 20)
+"""X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN and X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY."""
+
+NEEDS_TOKEN = (
+    "give a command --token, and a node a join token, from 'strew token new'; with hand-made "
+    "certificates give --profile strict with --tls-ca, --tls-cert and --tls-key"
+)
+
 
 def refusal(error: BaseException, whence: str) -> PeerError | None:
     """The error behind an exception from a connection, if TLS caused it. `whence` names the peer.
@@ -46,11 +56,53 @@ def refusal(error: BaseException, whence: str) -> PeerError | None:
         seen = getattr(seen, "certificate_error", seen)  # aiohttp's wrapper
         if isinstance(seen, ssl.SSLCertVerificationError):
             return _not_verified(seen, whence)
-        text = " ".join(map(str, seen.args)) if isinstance(seen, OSError) else ""
+        # not all arguments: one of aiohttp's names the context of a connection that was refused
+        parts = seen.args if isinstance(seen, OSError) else ()
+        text = " ".join(str(part) for part in parts if isinstance(part, str | OSError))
         if isinstance(seen, ssl.SSLError) or "SSL" in text:
             return _from_alert(text, whence)
         seen = seen.__cause__ or seen.__context__
     return None
+
+
+def is_of_unknown_authority(error: BaseException | None) -> bool:
+    """Whether the peer has shown the certificate of an authority that is not known here, as the
+    processes of a locked fleet do."""
+    error = getattr(error, "certificate_error", error)
+    return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code in _NO_ISSUER
+
+
+def is_refused_here(error: BaseException) -> bool:
+    """Whether the peer's certificate is of a known authority, but was evicted or is another's."""
+    error = getattr(error, "certificate_error", error)
+    return isinstance(error, ssl.SSLCertVerificationError) and error.verify_code == 0
+
+
+def not_certified(whence: str) -> DeniedError:
+    """The error of a caller that has only the fleet key of a locked fleet."""
+    return DeniedError(
+        f"{whence} is locked (profile strict): the fleet key is not enough", hint=NEEDS_TOKEN
+    )
+
+
+def not_pinned(address: Address) -> DeniedError:
+    """The error of a machine whose join token pins another process than the one that answered."""
+    return DeniedError(
+        f"{address} is not the tracker that made this join token",
+        hint="use the --join address that 'strew token new' printed",
+    )
+
+
+def without_pin(error: DeniedError, token: str, whence: str) -> DeniedError:
+    """The refusal of a locked fleet, with its real cause if that is a token without a pin."""
+    if error.hint != NEEDS_TOKEN or not is_token(token) or pin_of(token):
+        return error
+    return DeniedError(
+        f"{whence} is locked, and token {id_of(token)} cannot verify it: the token is of an "
+        "earlier version of strew or of a fleet with hand-made certificates, or its end is "
+        "mistyped",
+        hint="make a new one with 'strew token new', or give --tls-ca, --tls-cert and --tls-key",
+    )
 
 
 def _not_verified(error: ssl.SSLCertVerificationError, whence: str) -> PeerError:
@@ -59,6 +111,8 @@ def _not_verified(error: ssl.SSLCertVerificationError, whence: str) -> PeerError
     hint = "check that it belongs to this fleet and that its certificate is current"
     if "mismatch" in reason or "not valid for" in reason:
         hint = "issue its certificate with --host for this address"
+    elif "not yet valid" in reason or "has expired" in reason:
+        hint = "check the clocks of both machines, and that its certificate is current"
     return DeniedError(f"{whence}: its certificate was rejected: {reason}", hint=hint)
 
 

@@ -22,7 +22,7 @@ import msgspec
 
 from strew.content.digest import ArtifactId
 from strew.content.pattern import matches
-from strew.content.reference import EVICTED_NAME
+from strew.content.reference import RECORD_NAMES
 from strew.limits.bounded import BoundedMap
 from strew.protocol.name_index import rank
 from strew.protocol.publication import Publication, Signature, is_withdrawn
@@ -103,6 +103,11 @@ class Trust:
             if anchor.key.id not in self.revoked:
                 self._by_id.setdefault(anchor.key.id, []).append(anchor)
 
+    def distrust_members(self) -> None:
+        """From now on the fleet key signs nothing."""
+        self._member = None
+        self.change(self.anchors, self.revoked)
+
     # --- decisions -------------------------------------------------------------------------------
 
     def admits(self, publication: Publication) -> bool:
@@ -119,9 +124,9 @@ class Trust:
 
     def _refusal(self, publication: Publication, kind: str) -> Refusal | None:
         reference = publication.reference
-        if reference.startswith(f"{EVICTED_NAME}:") and not is_withdrawn(publication):
-            # it would replace the record that evicts a machine
-            return Refusal("untrusted", f"{reference} is reserved for evictions")
+        reserved_for = RECORD_NAMES.get(reference.partition(":")[0])
+        if reserved_for and not is_withdrawn(publication):  # it would replace the record
+            return Refusal("untrusted", f"{reference} is reserved for {reserved_for}")
         if not publication.signatures:
             return Refusal("unsigned", f"{reference} is not signed")
         if not self.signers(publication, kind):

@@ -30,7 +30,7 @@ from strew.errors import NotFoundError
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
 from strew.security.access.budgets import Budgets
-from strew.tasks import Tasks, Work, running
+from strew.tasks import Tasks, Work, next_beat, running
 from strew.telemetry.board import Board
 from strew.telemetry.progress import Facts
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
@@ -347,11 +347,8 @@ class Observer:
     # --- time passes -----------------------------------------------------------------------------
 
     async def _keep_updating(self) -> None:
-        now = asyncio.get_running_loop().time
         while True:
-            due_s = now() + TICK_S
-            await asyncio.sleep(TICK_S)
-            await self.update(now() - due_s)
+            await self.update(await next_beat(TICK_S))
 
     async def update(self, late_s: float = 0.0) -> None:
         """Read members, add points to the curves, find slow machines and set the interval of
@@ -405,18 +402,18 @@ class Observer:
 
     async def _keep_followers(self) -> None:
         while True:
-            await asyncio.sleep(MEMBERS_EVERY_S)
+            await next_beat(MEMBERS_EVERY_S)
             self._fleet.update_followers()
             await self._followers.keep()
 
     async def _keep_recordings(self, recordings: Recordings) -> None:
         while True:
-            await asyncio.sleep(TICK_S)
+            await next_beat(TICK_S)
             await recordings.save_finished(self._clock())
 
     async def _keep_sending(self) -> None:
         while True:
-            await asyncio.sleep(FRAME_EVERY_S)
+            await next_beat(FRAME_EVERY_S if self._kept else TICK_S)
             await self.send_changes()
 
     async def send_changes(self) -> None:

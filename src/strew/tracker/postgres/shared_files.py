@@ -20,6 +20,7 @@ from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.security.access.tokens import Record, Tokens
 from strew.security.audit import AuditLog
+from strew.security.certificates.holders import HOLDERS_FILE, Holder, Holders, holder_decoder
 from strew.security.vault import FORMAT_VERSION, TOKENS_FILE, Saved, Vault
 from strew.store.system.posix import write_whole
 from strew.store.system.private import make_private_folder
@@ -179,13 +180,46 @@ def _ended_as(record: Record, known: Record | None) -> Record:
     """A record of the database, unless the token has ended since."""
     if known is None or known.verifier != record.verifier:
         return record
-    is_older = (known.revoked_s and not record.revoked_s) or (known.used_s and not record.used_s)
-    return known if is_older else record
+    is_used_more = (known.joined, bool(known.used_s)) > (record.joined, bool(record.used_s))
+    revoked_s = record.revoked_s or known.revoked_s
+    return msgspec.structs.replace(known if is_used_more else record, revoked_s=revoked_s)
 
 
 def _was_revoked(known: dict[str, Record], record: Record) -> bool:
     before = known.get(record.id)
     return before is None or before.revoked_s > 0
+
+
+class SharedHolders(Holders):
+    """The enrolled machines of all trackers, one row for each. Raises DatabaseAwayError."""
+
+    def __init__(self, folder: Path, database: Database) -> None:
+        super().__init__(folder)
+        self._database = database
+
+    def get(self, node: str) -> Holder | None:
+        with self._database.transaction() as cursor:
+            content = stored_file(cursor, f"{HOLDERS_FILE}/{node}")
+        return holder_decoder.decode(content) if content is not None else super().get(node)
+
+    def claim(self, holder: Holder, *, replaces: bool = False) -> bool:
+        """A tracker that starts `replaces` its own row, and does without the database."""
+        name = f"{HOLDERS_FILE}/{holder.node}"
+        try:
+            with changing_files(self._database) as cursor:
+                content = stored_file(cursor, name)
+                if content is not None:
+                    if holder_decoder.decode(content).key != holder.key and not replaces:
+                        return False
+                    replaces = True
+                if not super().claim(holder, replaces=replaces):
+                    return False
+                store_file(cursor, name, msgspec.json.encode(holder))
+                return True
+        except DatabaseAwayError:
+            if not replaces:
+                raise
+            return super().claim(holder, replaces=True)
 
 
 class SharedAudit(AuditLog):

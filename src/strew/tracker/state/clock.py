@@ -7,13 +7,13 @@ process runs. So the clock follows the date, and leases are moved with it.
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import replace
 from typing import Final
 
 from strew import clocks
 from strew.discovery.announce.records import PutNode
 from strew.logs import Logger
+from strew.tasks import next_beat
 from strew.tracker.state.state import StateStore
 
 STEP_S: Final = 2.0
@@ -67,5 +67,5 @@ def follow(clock: SteadyClock, date_s: float, state: StateStore | None = None) -
 async def follow_system(clock: SteadyClock, state: StateStore | None = None) -> None:
     """Follow the system's date, until cancelled."""
     while True:
-        await asyncio.sleep(LOOK_EVERY_S)
+        await next_beat(LOOK_EVERY_S)
         follow(clock, clocks.unix_s(), state)

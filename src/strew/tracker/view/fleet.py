@@ -25,7 +25,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import CHUNKS_MAX, Manifest
 from strew.content.reference import Address
 from strew.discovery.announce.naming import newest_version
-from strew.discovery.announce.patterns import follower_of
+from strew.discovery.announce.patterns import follower_of, name_of
 from strew.discovery.announce.records import ArtifactFacts, NodeRecord
 from strew.discovery.gossip.membership import GONE, MEMBERS_MAX
 from strew.discovery.gossip.protocol import Held, Member
@@ -37,7 +37,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.name_index import NameIndex
 from strew.protocol.prefetches import is_too_old
 from strew.protocol.publication import Publication, is_withdrawn
-from strew.protocol.releases import Deployment
+from strew.protocol.releases import Deployment, is_pointer
 from strew.tasks import together
 from strew.telemetry.progress import Facts
 from strew.telemetry.recording import Recording
@@ -210,8 +210,12 @@ class FleetView:
         site = self.sites.map.site_of(node.id)
         if site == node.site == "":
             return node
-        round_trips_s = self.sites.round_trips_s(node.id)
-        return msgspec.structs.replace(node, site=site, round_trips_s=round_trips_s)
+        return msgspec.structs.replace(
+            node,
+            site=site,
+            round_trips_s=self.sites.round_trips_s(node.id),
+            site_rate_bytes_per_s=self.sites.rate_of(node.id),
+        )
 
     def _member_report(self, member: Member, now: float) -> NodeReport:
         assert self.gossip is not None
@@ -293,6 +297,9 @@ class FleetView:
         is_stored = self._state.has_complete(artifact) or (
             self.gossip is not None and self.gossip.is_stored(artifact)
         )
+        if self.gossip is not None and not names and self.index.was_withdrawn(artifact):
+            # other machines are deleting it, though they may still announce it
+            is_stored &= self.gossip.open_manifest(artifact) is not None
         return artifact_report(facts, names, is_stored=is_stored)
 
     def _artifact_facts(
@@ -359,6 +366,19 @@ class FleetView:
         itself. Raises NotFoundError if there is none."""
         known = self.index.get(reference) if draft else None
         return known or stand_in(reference) or self.resolve(reference)
+
+    def check_pointer(self, reference: str, artifact: ArtifactId) -> None:
+        """Raises NotFoundError if a name such as app:current would name a version that was removed.
+        All machines are deleting its files, also those that still announce them."""
+        index = self.index
+        if not is_pointer(reference) or index.has_artifact(artifact):
+            return
+        for record in index.of_name(name_of(reference)):
+            if record.artifact == artifact and not is_pointer(record.reference):
+                raise NotFoundError(
+                    f"{record.reference} was removed, so {reference} cannot name it",
+                    hint=f"push it again as {record.reference}",
+                )
 
     def is_named_by_gossip(self, artifact: ArtifactId) -> bool:
         """Whether the names of an artifact can differ from those published at this process."""

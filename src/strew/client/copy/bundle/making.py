@@ -50,7 +50,7 @@ _UNUSED: Final = re.compile(
 """Large parts of the standard library that neither strew nor its libraries import."""
 
 LEFT_OUT: Final = (
-    *("strew.dashboard", "strew.library", "strew.mirrors"),
+    *("strew.csi", "strew.dashboard", "strew.library", "strew.mirrors"),
     *("strew.cli.checks", "strew.cli.commands", "strew.cli.top", "strew.cli.views"),
 )
 """The packages of strew that a host does not use."""

@@ -1,13 +1,15 @@
 // One artifact: its files, its other versions, and how much they share.
 import { link } from "../live/route.js";
-import { useArtifact } from "../live/watching.js";
+import { useArtifact, useAsked } from "../live/watching.js";
 import { Copy, strew } from "../parts/copy.js";
 import * as format from "../parts/format.js";
 import { html, useState } from "../parts/html.js";
 import { Bar, Figure, Panel, Table, Trouble, Waiting } from "../parts/pieces.js";
 import { Awaited } from "./awaited.js";
+import { Changes } from "./changes.js";
 
 const FILES_SHOWN = 500;
+const CHANGES_MS = 5000;
 
 export function Artifact({ subject }) {
   const { value, error, isAwaited } = useArtifact(subject, (artifact) => `artifacts/${artifact}/contents`);
@@ -33,8 +35,15 @@ export function Artifact({ subject }) {
       <${Figure} name="Files" value=${format.count(value.entry_count)} note="with folders and links" />
     </dl></section>
     <${Versions} value=${value} />
+    ${[...new Set(value.references.map((reference) => reference.split(":")[0]))].map((name) => html`<${Authors} key=${name} name=${name} />`)}
     <${Files} value=${value} />
   </main>`;
+}
+
+// A token for some tags of a name may not read its history.
+function Authors({ name }) {
+  const { value } = useAsked(`histories/${name}?changes=1`, CHANGES_MS);
+  return value && html`<${Panel} title=${`Who changed ${name}`}><${Changes} name=${name} changes=${value.changes} /><//>`;
 }
 
 function Versions({ value }) {

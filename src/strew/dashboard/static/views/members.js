@@ -25,6 +25,7 @@ export function Members() {
       <${Copy} command=${strew("status")} path="nodes" />
     </header>
     <${Summary} machines=${machines} />
+    <${Limits} machines=${machines} />
     <${List} machines=${machines} count=${Math.max(value.member_count, machines.length)} own=${value.id} />
     <details class="panel">
       <summary>How this process finds the others</summary>
@@ -72,6 +73,32 @@ function Summary({ machines }) {
     ${fullest && html`<${Figure} name="Fullest disk" value=${format.percent(1 - part(fullest))} tone=${diskTone(fullest)} note=${`${format.size(fullest.free_bytes)} free`} />`}
     ${most && html`<${Figure} name="Version" value=${html`<${Version} version=${most[0]} />`} tone=${others.length ? "long warn" : "long"} note=${others.map(([version, many]) => `${version} on ${many}`).join(", ") || "everywhere"} />`}
   </dl></section>`;
+}
+
+// The lowest site-rate in a site holds for all its machines.
+function Limits({ machines }) {
+  const sites = new Map();
+  for (const machine of machines) {
+    const rate = machine.site_rate_bytes_per_s;
+    if (!machine.site || !rate) continue;
+    const known = sites.get(machine.site);
+    if (!known || rate < known.rate) sites.set(machine.site, { name: machine.site, rate, by: [machine] });
+    else if (rate === known.rate) known.by.push(machine);
+  }
+  if (!sites.size) return null;
+  const setBy = ({ by }) => html`<${MachineName} machine=${by[0]} />${by.length > 1 && html` <small>and ${format.count(by.length - 1)} more</small>`}`;
+  return html`<${Panel} title="Rate limits of sites" note="the lowest site-rate in a site holds">
+    <${Table}
+      label="rate limits of sites"
+      rows=${[...sites.values()].sort((a, b) => a.name.localeCompare(b.name))}
+      keyOf=${(site) => site.name}
+      columns=${[
+        ["Site", (site) => site.name, "named"],
+        ["Limit", (site) => format.rate(site.rate), "number"],
+        ["Set by", setBy, "label"],
+      ]}
+    />
+  <//>`;
 }
 
 function Gossip({ gossip, members }) {

@@ -6,6 +6,7 @@ import { Copy, strew } from "../parts/copy.js";
 import * as format from "../parts/format.js";
 import { html, useState } from "../parts/html.js";
 import { Bar, MachineName, Panel, State, Table, Trouble, Waiting } from "../parts/pieces.js";
+import { Changes } from "./changes.js";
 
 const LOOK_MS = 1000;
 const MACHINES_MS = 5000;
@@ -68,7 +69,7 @@ function History({ name }) {
   const { value, error } = useAsked(isOpen ? `histories/${name}?held=1` : "", MACHINES_MS);
   return html`<details class="on" onToggle=${(event) => setOpen(event.currentTarget.open)}>
     <summary>History</summary>
-    ${value ? html`<${Activations} name=${name} report=${value} />` : error && html`<p class="empty">${error.message}</p>`}
+    ${value ? html`<${Activations} name=${name} report=${value} /><${Changes} name=${name} changes=${value.changes} />` : error && html`<p class="empty">${error.message}</p>`}
   </details>`;
 }
 

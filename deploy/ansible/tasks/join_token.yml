@@ -1,0 +1,49 @@
+# Gives a join token to each node that needs a certificate: a new one, or one whose zone changes. A
+# node that has the fleet key gets its certificate by itself, until the fleet is locked. One token
+# serves all these machines, which use it up.
+
+- name: Look at what the node has
+  ansible.builtin.shell: |
+    test ! -e {{ strew_node_data }}/{{ strew_certificate_file }} || echo certificate
+    test ! -s /etc/strew/fleet.key || echo key
+    test ! -e {{ strew_token_file }} || echo token
+    grep -s '^zone = ' /etc/strew/node.toml || true
+  register: strew_node_has
+  changed_when: false
+  check_mode: false
+
+- name: Note whether the node needs a join token
+  vars:
+    has: "{{ strew_node_has.stdout_lines }}"
+    zone: "{{ strew_node_settings.zone | default(strew_zone) }}"
+    zone_lines: "{{ ['zone = ' ~ zone | to_json(ensure_ascii=False)] if zone else [] }}"
+  ansible.builtin.set_fact:
+    strew_needs_token: >-
+      {{ has | select('match', 'zone') | list != zone_lines
+         or not ('certificate' in has or ('key' in has and not strew_is_locked)) }}
+
+- name: Make a join token
+  vars:
+    uses: >-
+      {{ ansible_play_batch | map('extract', hostvars) | selectattr('strew_needs_token', 'defined')
+         | selectattr('strew_needs_token') | list | length }}
+  ansible.builtin.command: >-
+    strew token new --role join --name ansible --uses {{ uses }} --json {{ strew_as_owner }}
+  delegate_to: "{{ strew_serve_host }}"
+  run_once: true
+  register: strew_token
+  changed_when: false
+  no_log: true
+  when: uses | int > 0
+
+- name: Hand out the join token
+  ansible.builtin.copy:
+    content: "{{ 'a new token' if ansible_check_mode else (strew_token.stdout | from_json).token }}"
+    dest: "{{ strew_token_file }}"
+    owner: strew
+    group: strew
+    mode: "0600"
+  register: strew_secret_file
+  no_log: true
+  diff: false
+  when: strew_needs_token

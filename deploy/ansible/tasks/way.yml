@@ -1,0 +1,20 @@
+# Finds out where certificates come from, and whether the fleet is locked. A fleet that has a CA from
+# an earlier run keeps it, and a released strew has no other way.
+
+- name: Ask how the fleet gets its certificates
+  ansible.builtin.shell: |
+    if test -e {{ strew_tls }}/ca/ca.pem || ! strew lock --help 2>/dev/null | grep -q -e --dry-run
+    then echo hand-made
+    fi
+    cat {{ strew_serve_data }}/{{ strew_state_file }} 2>/dev/null || true
+  delegate_to: "{{ strew_serve_host }}"
+  run_once: true
+  register: strew_way
+  changed_when: false
+  check_mode: false
+
+- name: Check that a locked fleet keeps its profile
+  ansible.builtin.assert:
+    that: strew_is_strict or not strew_is_locked
+    fail_msg: The fleet is locked, which cannot be undone. Set strew_profile to strict.
+    quiet: true

@@ -1,0 +1,252 @@
+"""The state of the fleet as this process knows it, and the TLS that goes with that.
+
+    clear       links between nodes are plain; the state of a data folder of a released version
+    encrypted   everything has TLS, except with released versions; the state of a new data folder
+    locked      profile strict: a member is whoever has a certificate of the tracker's authority
+
+The state never moves back. It travels as a withdrawn name, as evictions do: `strew.fleet:encrypted`
+counts whoever signed it, as it takes nothing away. `strew.fleet:locked-KEY` needs a trusted
+signature. KEY is the tracker's public key, for nodes that have trusted all members until then.
+Every member could sign that, so the record also holds the authority's signature of its name, in the
+field for the file name.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import ssl
+from collections.abc import Callable
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, get_args
+
+from msgspec import structs
+
+from strew import clocks
+from strew.agent.trust.profile import lacks_certificate
+from strew.agent.trust.trusting import Trusting
+from strew.api.client.client import FleetTls
+from strew.api.client.negotiating import Negotiator
+from strew.content.reference import FLEET_NAME
+from strew.discovery.announce.naming import next_version
+from strew.errors import StrewError, UsageError
+from strew.fleet_key import FleetKey
+from strew.logs import Logger
+from strew.net.port import PortSecurity
+from strew.protocol.messages import PeerId
+from strew.protocol.publication import Publication, is_withdrawn
+from strew.protocol.revocations import spent_by
+from strew.security.certificates.files import public_bytes
+from strew.security.certificates.identity import EVICTED_BACK_S
+from strew.security.certificates.keyring import FleetState, Keyring
+from strew.security.certificates.own import files_in, has_enrolled, own_files
+from strew.security.fleet_state import keep_state, state_in
+from strew.security.trust.keys import KEY_BYTES, PublicKey
+
+if TYPE_CHECKING:
+    from strew.agent.trust.securing import Security
+    from strew.security.certificates.authority import Authority
+    from strew.security.certificates.eviction import Evictions
+
+ENCRYPTED = f"{FLEET_NAME}:encrypted"
+LOCKED = f"{FLEET_NAME}:locked-"
+
+AHEAD_MAX_S = 86_400.0
+"""How far the clock of the process that was told to encrypt may be ahead."""
+
+_ORDER: tuple[FleetState, ...] = get_args(FleetState)
+
+_log = Logger(__name__)
+
+
+class Protection:
+    """`hand_made` are certificates from the settings, with which a process is always locked.
+    `folder` is the data folder of a process that lasts. A command brings its `keyring`; a process
+    without a `key` has no TLS."""
+
+    def __init__(
+        self,
+        key: FleetKey | None,
+        trusting: Trusting,
+        hand_made: Security | None,
+        folder: Path | None,
+        keyring: Keyring | None,
+        *,
+        is_strict: bool,
+    ) -> None:
+        """Raises ConfigurationError if the saved state cannot be read, or if the process
+        `is_strict` by its settings and has never had a certificate; DiskError."""
+        self._trusting, self._hand_made, self._folder = trusting, hand_made, folder
+        self.on_change: list[Callable[[], None]] = []
+        """Called after the state has changed."""
+        self.on_evicted: Callable[[PeerId, float], None] = lambda peer, at_s: None
+        """Called with each peer that is evicted, and the unix time at which it was."""
+        self._has_authority = False
+        self.keyring = None
+        if hand_made is None and folder is not None:
+            self.keyring = Keyring(key, state_in(folder), new_context=self._evictable)
+            if is_strict and not has_enrolled(folder):
+                raise lacks_certificate()
+            self.reload()
+            if is_strict:
+                self.move_to("locked")
+        elif hand_made is None and key is not None:
+            self.keyring = keyring or Keyring(key)
+        if self.keyring is not None and self.keyring.is_locked:
+            trusting.distrust_members()
+
+    @property
+    def state(self) -> FleetState:
+        if self.keyring is not None:
+            return self.keyring.state
+        return "clear" if self._hand_made is None else "locked"
+
+    @property
+    def is_locked(self) -> bool:
+        return self.state == "locked"
+
+    @property
+    def is_certified(self) -> bool:
+        """Whether this process has a certificate of its own."""
+        return self.keyring.files is not None if self.keyring else self._hand_made is not None
+
+    @property
+    def for_port(self) -> PortSecurity | Keyring | None:
+        return self._hand_made or self.keyring
+
+    @cached_property
+    def for_clients(self) -> FleetTls | None:
+        return Negotiator(self.keyring) if self.keyring is not None else self._hand_made
+
+    @cached_property
+    def evictions(self) -> Evictions:
+        """The connections of this process end with the eviction of their peer."""
+        from strew.security.certificates.eviction import Evictions  # commands do without
+
+        return self._hand_made.evictions if self._hand_made is not None else Evictions()
+
+    def _evictable(self, protocol: int) -> ssl.SSLContext:
+        from strew.security.certificates.eviction import Context, EvictableConnection
+
+        context = Context(protocol)
+        context.evictions, context.sslobject_class = self.evictions, EvictableConnection
+        return context
+
+    def authority(self) -> bytes:
+        """The certificates by which a client can verify this process, in PEM."""
+        keyring = self.keyring
+        files = keyring.files if keyring else self._hand_made.files if self._hand_made else None
+        pem = public_bytes(files.ca, "") if files is not None else b""
+        if keyring is not None and keyring.takes_derived:
+            pem += ssl.DER_cert_to_PEM_cert(keyring.derived).encode()
+        return pem
+
+    # --- changes ---------------------------------------------------------------------------------
+
+    def lock_with(self, authority: Authority) -> None:
+        """This process is a tracker, and signs a lock with its authority."""
+
+        def endorse(record: Publication) -> Publication:
+            if not record.reference.startswith(LOCKED):
+                return record
+            signature = authority.sign(record.reference.encode())
+            return structs.replace(record, name=base64.b32encode(signature).decode())
+
+        self._has_authority, self._trusting.signatory.endorse = True, endorse
+
+    def is_false_lock(self, record: Publication) -> bool:
+        """Whether a record claims a lock without the signature of the authority that this process
+        has enrolled with. It is not passed on, as it could take the place of the true one."""
+        if not record.reference.startswith(LOCKED) or self.is_locked or self._folder is None:
+            return False
+        from cryptography import x509  # commands do without
+
+        from strew.security.certificates.authority import is_signed_by
+        from strew.security.certificates.parsing import UNREADABLE
+
+        try:
+            signature = base64.b32decode(record.name)
+            authority = x509.load_pem_x509_certificate(files_in(self._folder).ca.read_bytes())
+        except (OSError, *UNREADABLE):
+            return True
+        return not is_signed_by(authority, record.reference.encode(), signature)
+
+    def reload(self) -> None:
+        """Use the certificate in the data folder for new connections, if it is valid."""
+        if self.keyring and self._folder and (files := own_files(self._folder)) is not None:
+            self.keyring.use(files)
+
+    def on_withdrawal(self, record: Publication) -> None:
+        """Handle a trusted record that withdraws a name: some of these evict a peer."""
+        if not (self._folder or self._hand_made):
+            return
+        if record.reference.startswith(LOCKED):
+            self.evictions.end_credential("", record.published_s)
+        elif spent_by(record).is_revoked:
+            self.evictions.end_credential(record.reference.partition(":")[2], record.published_s)
+        elif self.evictions.add_record(record):
+            peer = PeerId(record.reference.partition(":")[2])
+            _log.warning("evicted", peer=peer)
+            self.on_evicted(peer, record.published_s + EVICTED_BACK_S)
+
+    def needs_no_trust(self, record: Publication) -> bool:
+        """Whether to pass a record on, whoever signed it: nodes without a tracker may trust only
+        keys that none of them has. Its version must not push those of later names ahead."""
+        if record.reference != ENCRYPTED or not is_withdrawn(record) or self.is_locked:
+            return False
+        return record.version <= next_version(0, clocks.unix_s() + AHEAD_MAX_S)
+
+    def on_record(self, record: Publication, *, is_trusted: bool) -> None:
+        """A name has arrived. A change follows after this turn of the event loop, because the node
+        is in the middle of an event."""
+        if not (record.reference.startswith(FLEET_NAME) and is_withdrawn(record)):
+            return
+        loop = asyncio.get_running_loop()
+        if record.reference == ENCRYPTED:
+            loop.call_soon(self._follow, "encrypted", None)
+        elif is_trusted and (signer := _signer_in(record.reference)) is not None:
+            loop.call_soon(self._follow, "locked", signer)
+
+    def _follow(self, state: FleetState, signer: PublicKey | None) -> None:
+        try:
+            self._move_to(state, signer)
+        except StrewError as error:  # the record is among the saved names, too
+            _log.error("cannot save the state of the fleet", state=state, reason=error.message)
+
+    def move_to(self, state: FleetState, signer: PublicKey | None = None) -> None:
+        """Take a later state. Raises UsageError if nobody would follow a lock by `signer`, and
+        another StrewError if the state holds only until the process ends."""
+        if signer is not None and not (self._has_authority or self.is_locked):
+            raise UsageError(
+                "only a tracker with an authority can lock its fleet",
+                hint="run this at the first tracker",
+            )
+        self._move_to(state, signer)
+
+    def _move_to(self, state: FleetState, signer: PublicKey | None) -> None:
+        keyring, folder = self.keyring, self._folder
+        if keyring is None or folder is None or _ORDER.index(state) <= _ORDER.index(self.state):
+            return
+        keyring.move_to(state)
+        _log.info("the state of the fleet has changed", state=state)
+        try:
+            if state == "locked":
+                self._trusting.distrust_members(signer)
+            keep_state(folder, state)
+        finally:
+            for changed in self.on_change:
+                changed()
+
+
+def locked_by(signer: PublicKey) -> str:
+    """The name to withdraw in order to lock a fleet."""
+    return LOCKED + signer.raw.hex()
+
+
+def _signer_in(reference: str) -> PublicKey | None:
+    try:
+        raw = bytes.fromhex(reference.removeprefix(LOCKED))
+    except ValueError:
+        return None
+    return PublicKey(raw) if len(raw) == KEY_BYTES else None

@@ -1,0 +1,216 @@
+"""Keeps the tokens of a tracker and the fleet's records of them alike (strew.protocol.revocations).
+
+What the tracker has revoked or used becomes a record. A record that says more than the tracker
+knows comes from before a restored backup, and is applied. A tracker cannot tell a restored data
+folder from its own. So at each start it asks some machines for their records, and requests with
+tokens or that publish wait for that. A request that takes access away is answered only when some
+machines have its records.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Never
+
+from strew.agent.driver import Driver
+from strew.agent.fleet.known_names import KnownNames, run_checks
+from strew.api.client.client import Clients
+from strew.content.reference import Address
+from strew.errors import StrewError
+from strew.logs import Logger
+from strew.node import Remembered
+from strew.protocol.name_index import rank
+from strew.protocol.publication import Admits, Publication
+from strew.protocol.revocations import Spent, reference_for, spent_by, takes_access
+from strew.security.access.tokens import Record
+from strew.security.trust.keys import KeyId
+from strew.security.trust.policy import Trust
+from strew.security.vault import Vault
+from strew.tasks import Tasks, in_thread
+
+if TYPE_CHECKING:
+    from strew.tracker.service import Tracker
+
+ASKED_MAX, ANSWERS_ENOUGH = 8, 2
+"""Machines that are asked at once, and the answers after which the others are not waited for. One
+machine may have missed a record. Gossip brings what these two have missed too."""
+
+ASKED_WITHIN_S = 3.0
+"""Longest wait for them. It must stay well below the 10 s for which a command waits."""
+
+LOOK_EVERY_S = 1.0
+
+ASK_AGAIN_S = 0.1
+"""The pause before a machine that lacks a new record is asked again."""
+
+COUNTED_EVERY_S = 30.0
+"""Shortest interval between two records of a join token that has uses left. Lower: each machine
+that joins causes a record on all others; higher: a restored backup may give more uses back."""
+
+_log = Logger(__name__)
+
+
+class Revocations:
+    """For a `tracker` and its `vault`. `member` is the key that every holder of the fleet key has,
+    which cannot end a token. Until `run` has asked the fleet, the tracker's gate holds tokens."""
+
+    def __init__(
+        self,
+        tracker: Tracker,
+        vault: Vault,
+        driver: Driver,
+        names: KnownNames,
+        clients: Clients,
+        *,
+        admits: Admits,
+        trust: Trust,
+        member: KeyId,
+    ) -> None:
+        self._tracker = tracker
+        self._vault = vault
+        self._driver = driver
+        self._names = names
+        self._clients = clients
+        self._admits = admits
+        self._trust = trust
+        self._member = member
+        self._alike: tuple[int, list[Record]] | None = None
+        """The revision of the names, and the tokens, when nothing was left to do."""
+        self._comparing = asyncio.Lock()
+        tracker.gate.knows_revocations.clear()
+        tracker.gate.spread = self._spread
+
+    async def run(self, seeds: Sequence[Address]) -> Never:
+        """Ask the fleet, and then compare until cancelled. `seeds` are further members to ask."""
+        gate = self._tracker.gate
+        try:
+            if not gate.knows_revocations.is_set():
+                await self._ask_fleet(seeds)
+                with contextlib.suppress(StrewError):  # the next comparison reports it
+                    await self._apply_records()
+        finally:
+            gate.knows_revocations.set()
+        await run_checks(self._compare, asyncio.Event(), LOOK_EVERY_S)
+
+    # --- at the start ----------------------------------------------------------------------------
+
+    async def _ask_fleet(self, seeds: Sequence[Address]) -> None:
+        known = self._tracker.fleet.away(returning=True)
+        random.shuffle(known)
+        known.sort(key=lambda node: node.away_s)  # first those that were here last
+        addresses = [*seeds, *(Address(node.host, node.port) for node in known)][:ASKED_MAX]
+        answers = await _ask_some(self._ask, addresses)
+        if known and not answers:
+            _log.info("no machine has answered yet: revocations are those of the data folder")
+
+    async def _ask(self, address: Address) -> bool:
+        """Take over the records of a machine. Returns whether it has answered with them."""
+        try:
+            records = await self._clients.at(address).access_records()
+        except StrewError as error:
+            _log.debug("cannot ask for revocations", node=str(address), reason=error.message)
+            return False
+        for record in filter(takes_access, records):
+            known = self._names.index().get(record.reference)
+            if (known is None or rank(known) < rank(record)) and self._admits(record):
+                self._names.add(record)
+                self._driver.tell(Remembered(record, ()))
+                await asyncio.sleep(0)
+        return all(map(takes_access, records))  # a released version lists its names instead
+
+    # --- before an answer ------------------------------------------------------------------------
+
+    async def _spread(self, references: Sequence[str]) -> None:
+        """Write the records of ended tokens, and wait until some machines have those with these
+        references. Raises StrewError if they cannot be saved."""
+        await self._compare()
+        records = [record for record in map(self._names.index().get, references) if record]
+        fleet = self._tracker.fleet
+        others = [Address(node.host, node.port) for node in fleet.nodes() if node.id != fleet.own]
+        asked = random.sample(others, min(len(others), ASKED_MAX))
+        if records and asked and not await _ask_some(partial(self._gets, records), asked):
+            _log.warning("no machine has confirmed a revocation yet: make a new backup")
+
+    async def _gets(self, records: list[Publication], address: Address) -> bool:
+        """Wait until a machine has these records. False if it cannot tell."""
+        with contextlib.suppress(StrewError):
+            while True:
+                known = await self._clients.at(address).access_records()
+                ranks = {record.reference: rank(record) for record in known}
+                if all(r.reference in ranks and ranks[r.reference] >= rank(r) for r in records):
+                    return True
+                if not all(map(takes_access, known)):
+                    break
+                await asyncio.sleep(ASK_AGAIN_S)
+        return False
+
+    # --- comparing -------------------------------------------------------------------------------
+
+    async def _compare(self) -> None:
+        """Raises StrewError if a token or a record cannot be saved."""
+        async with self._comparing:
+            state = self._names.index().revision, self._vault.records()
+            if state != self._alike:
+                await self._apply_records()
+                if await self._write_records():
+                    self._alike = state
+
+    def _record_of(self, token: Record) -> Publication | None:
+        record = self._names.index().get(reference_for(token.id))
+        is_valid = record is not None and set(self._trust.signers(record)) - {self._member}
+        return record if is_valid else None
+
+    async def _apply_records(self) -> None:
+        gate, vault = self._tracker.gate, self._vault
+        for token in vault.records():
+            record = self._record_of(token)
+            if record is None or not (spent := spent_by(record)).exceeds(_spent_of(token)):
+                continue
+            revoked = await in_thread(vault.spend, token.id, spent, record.published_s)
+            _log.warning("the fleet knows more of a token", token=token.id, state=spent.text())
+            for ended in revoked:
+                gate.end_streams(ended.id)
+                if gate.guard.audit is not None:
+                    gate.guard.audit.write("token-revoked", "fleet", id=ended.id, made=ended.role)
+            gate.tokens_changed()
+            if revoked and not token.expires_s:
+                await in_thread(vault.own_admin_token)
+
+    async def _write_records(self) -> bool:
+        """Returns whether all are written."""
+        now_s, is_complete = self._vault.now(), True
+        for token in self._vault.records():
+            record, spent = self._record_of(token), _spent_of(token)
+            is_expired = 0 < token.expires_s <= now_s
+            if is_expired or not spent.exceeds(spent_by(record) if record else Spent()):
+                continue
+            age_s = abs(now_s - record.published_s) if record is not None else COUNTED_EVERY_S
+            if token.state(now_s) == "live" and age_s < COUNTED_EVERY_S:
+                is_complete = False
+            else:
+                await self._tracker.withdraw(reference_for(token.id), text=spent.text())
+        return is_complete
+
+
+async def _ask_some(
+    ask: Callable[[Address], Coroutine[None, None, bool]], addresses: list[Address]
+) -> int:
+    """Ask all at once, until enough have said yes or the time is over. Returns how many have."""
+    answers = 0
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(ASKED_WITHIN_S), Tasks() as tasks:
+            asking = [tasks.submit(ask(address)) for address in addresses]
+            for has_answered in asyncio.as_completed(asking):
+                answers += await has_answered
+                if answers == ANSWERS_ENOUGH:
+                    break
+    return answers
+
+
+def _spent_of(token: Record) -> Spent:
+    """Released versions did not count the one use of a join token."""
+    return Spent(token.revoked_s > 0, token.joined or int(token.used_s > 0))

@@ -1,0 +1,120 @@
+"""Turns the *shared key* of a locked fleet, from which the key of datagrams and the salt of read
+tokens follow. Until the lock, and with hand-made certificates, the fleet key is in its place.
+
+A tracker with the authority derives it from the time of the newest eviction. So trackers agree
+without talking, and one that was restored from a backup has the right key once it hears of the
+evictions again. Other processes get it with the read tokens of that tracker
+(strew.agent.fleet.known_tokens), which only a valid certificate can ask for.
+
+The old and the new key overlap. With S as the time over which the nodes spread their requests:
+
+    0        a process gets the new key, and accepts it
+    S + 1 s  it sends with it: all others have it by now
+    2S + 4 s it no longer accepts the old one: all others send with the new one by now
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from strew.agent.driver import Driver
+from strew.agent.fleet.known_names import KnownNames
+from strew.agent.fleet.known_tokens import KnownTokens
+from strew.agent.trust.protection import LOCKED, Protection
+from strew.api.client.client import NodeClient
+from strew.content.reference import EVICTED_NAME
+from strew.discovery.announce.protocol import spread_of
+from strew.fleet_key import FleetKey
+from strew.net.sealing import Seal
+from strew.node import Remembered
+from strew.protocol.publication import Publication
+from strew.security.access.node_tokens import REASONS_MAX, SharedKey
+
+if TYPE_CHECKING:
+    from strew.security.certificates.issuing import Issuer
+
+SEND_AFTER_S = 1.0
+"""Lower: a node that is slow to get the key misses datagrams; higher: an evicted machine reads them
+for longer."""
+
+OLD_FOR_S = 3.0
+"""Lower: such a node is not heard for a moment; higher: an evicted machine is heard for longer."""
+
+ASK_EVERY_S = 1.0
+"""How often a tracker without the authority looks whether it needs a new key."""
+
+
+class Turning:
+    """For one lasting process. `on_key` are called with each new key."""
+
+    def __init__(
+        self,
+        driver: Driver,
+        protection: Protection,
+        names: KnownNames,
+        seal: Seal,
+        fleet_size: Callable[[], int],
+    ) -> None:
+        self._driver = driver
+        self._protection = protection
+        self._names = names
+        self._seal = seal
+        self._fleet_size = fleet_size
+        self._issuer: Issuer | None = None
+        self._is_due = False
+        self.shared: SharedKey | None = None
+        self.on_key: list[Callable[[SharedKey], None]] = []
+
+    def take(self, shared: SharedKey, *, at_once: bool = False) -> None:
+        """Begin to use a key. `at_once` is for the start of a process."""
+        self.shared, key = shared, FleetKey(shared.secret)
+        self._seal.accept(key)
+        if at_once:
+            self._seal.send_with(key)
+            self._seal.drop_before(key)
+        else:
+            spread_s, later = spread_of(self._fleet_size()), asyncio.get_running_loop().call_later
+            later(spread_s + SEND_AFTER_S, self._seal.send_with, key)
+            later(2 * spread_s + SEND_AFTER_S + OLD_FOR_S, self._seal.drop_before, key)
+        for record in shared.reasons:  # their rumour may have had a key that this process lacked
+            if self._names.by_gossip().get(record.reference) != record:
+                self._driver.tell(Remembered(record, ()))
+        for told in self.on_key:
+            told(shared)
+
+    def make_with(self, issuer: Issuer) -> None:
+        """Have this tracker make the keys. Call it once the saved evictions are known."""
+        self._issuer = issuer
+        self._make(at_once=True)
+
+    def review(self) -> None:
+        """The fleet was locked, or a peer evicted. Many that come together make one key."""
+        if self._issuer is not None and not self._is_due:
+            self._is_due = True
+            asyncio.get_running_loop().call_soon(self._make)
+
+    def _make(self, at_once: bool = False) -> None:
+        self._is_due, issuer = False, self._issuer
+        assert issuer is not None
+        if self._protection.is_locked and self._is_behind():
+            number = self._protection.evictions.newest_ms
+            secret = issuer.authority.secret(b"shared key %d" % number)
+            self.take(SharedKey(issuer.pin, number, secret, self._reasons()), at_once=at_once)
+
+    def _is_behind(self) -> bool:
+        return self.shared is None or self.shared.number < self._protection.evictions.newest_ms
+
+    def _reasons(self) -> tuple[Publication, ...]:
+        records = self._names.by_gossip().records()
+        found = [r for r in records if r.reference.startswith((f"{EVICTED_NAME}:", LOCKED))]
+        return tuple(sorted(found, key=lambda record: record.published_s)[-REASONS_MAX:])
+
+    async def ask(self, known: KnownTokens, trackers: list[NodeClient]) -> None:
+        """For a tracker without the authority, which listens to no other. Runs until cancelled."""
+        while True:
+            if self._protection.is_locked and self._is_behind():
+                for tracker in trackers:
+                    known.heard(tracker, "newer")
+            await asyncio.sleep(ASK_EVERY_S)

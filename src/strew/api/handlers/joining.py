@@ -1,0 +1,222 @@
+"""Lets machines in: the fleet key for a join token, and certificates
+(strew.security.access.joining)."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING
+
+import msgspec
+from aiohttp import hdrs, web
+
+from strew import clocks
+from strew.api.formats.problem import HttpRefusal
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import Gate, Handler, source_of
+from strew.api.server.responses import json_response
+from strew.discovery.announce.protocol import decoded
+from strew.errors import DeniedError, NotFoundError, ProtocolError, UnavailableError
+from strew.fleet_key import FleetKey
+from strew.logs import Logger
+from strew.security.access.budgets import Budgets
+from strew.security.access.joining import (
+    MEMBER_ID,
+    ChallengeAnswer,
+    ChallengeRequest,
+    Challenges,
+    EnrolAnswer,
+    EnrolRequest,
+    JoinAnswer,
+    JoinRequest,
+    RenewAnswer,
+    RenewRequest,
+    Welcome,
+    member_verifier,
+    proves,
+    seal,
+    statement_of,
+)
+from strew.security.access.tokens import Record
+from strew.security.vault import Vault
+from strew.tasks import in_thread
+
+if TYPE_CHECKING:
+    from strew.security.certificates.issuing import Issuer
+
+REQUEST_BYTES_MAX = 8192
+"""Largest body here: a certificate and a request for the next have 2 kB."""
+
+JOINS_PER_MINUTE = 5
+"""Failed join attempts from one address. A valid token is never refused for them, whatever else
+comes from that address. Lower: a typing error locks a person out; higher: more lines in the audit
+log, and nothing else, as tokens are not guessed."""
+
+Anchors = Callable[[], tuple[str, ...]]
+"""The public keys of publishers that a joining machine is to trust, as text."""
+
+_ANOTHER = "create another: 'strew token new --role join'"
+
+_log = Logger(__name__)
+_challenge_decoder = msgspec.json.Decoder(ChallengeRequest)
+_join_decoder = msgspec.json.Decoder(JoinRequest)
+_enrol_decoder = msgspec.json.Decoder(EnrolRequest)
+_renew_decoder = msgspec.json.Decoder(RenewRequest)
+
+
+class JoinHandlers:
+    """The handlers of a process that keeps tokens. With an `issuer` it also enrols machines, and
+    takes the fleet key for that until `is_locked`. `is_elsewhere` tells whether a node id is in use
+    at another address than the source of a request."""
+
+    def __init__(
+        self,
+        gate: Gate,
+        key: FleetKey,
+        vault: Vault,
+        anchors: Anchors = tuple,
+        issuer: Issuer | None = None,
+        *,
+        is_locked: Callable[[], bool] = lambda: True,
+        is_elsewhere: Callable[[str, str, str], bool] = lambda node, source, reached: False,
+    ) -> None:
+        self._gate = gate
+        self._key = key
+        self._vault = vault
+        self._anchors = anchors
+        self._issuer = issuer
+        self._is_locked = is_locked
+        self._is_elsewhere = is_elsewhere
+        self._challenges = Challenges(secrets.token_bytes(32))
+        self._attempts = Budgets(JOINS_PER_MINUTE / 60, JOINS_PER_MINUTE)
+
+    def handlers(self) -> Mapping[str, Handler]:
+        """By op of strew.security.access.routes."""
+        return {
+            "join-challenge": self._challenge,
+            "join": self._limited(self._join),
+            "enrol": self._limited(self._enrol),
+            "renew": self._renew,
+        }
+
+    def _own_issuer(self) -> Issuer:
+        if self._issuer is None:
+            raise NotFoundError(
+                "this process has no authority", hint="give the first tracker in --join"
+            )
+        return self._issuer
+
+    def _limited(self, handler: Handler) -> Handler:
+        """The handler, with another refusal once too many attempts have failed."""
+
+        async def handle(request: web.Request) -> web.StreamResponse:
+            try:
+                return await handler(request)
+            except (DeniedError, ProtocolError, HttpRefusal):
+                wait_s = self._attempts.take(source_of(request), clocks.monotonic_s())
+                if not wait_s:
+                    raise
+            raise HttpRefusal(
+                429,
+                UnavailableError.code,
+                f"more than {JOINS_PER_MINUTE} failed join attempts per minute",
+                "check the token, and wait for the time in Retry-After",
+                {hdrs.RETRY_AFTER: str(max(1, round(wait_s)))},
+            )
+
+        return handle
+
+    async def _challenge(self, request: web.Request) -> web.Response:
+        body = await body_of(request, REQUEST_BYTES_MAX)
+        joining = decoded(body, _challenge_decoder, "request to join")
+        record = self._vault.record(joining.id)
+        if joining.id != MEMBER_ID and (record is None or record.role != "join"):
+            self._gate.count_wrong(request)
+        challenge = self._challenges.make(joining, clocks.monotonic_s(), secrets.token_bytes(16))
+        return json_response(ChallengeAnswer(challenge))
+
+    async def _join(self, request: web.Request) -> web.Response:
+        said = decoded(await body_of(request, REQUEST_BYTES_MAX), _join_decoder, "request to join")
+        record = self._token_of(said)
+        await self._use(request, record)
+        welcome = Welcome(self._key.text, self._anchors())
+        return json_response(JoinAnswer(seal(record.verifier, said, welcome)))
+
+    async def _enrol(self, request: web.Request) -> web.Response:
+        from strew.security.certificates.authority import key_in
+
+        issuer, source = self._own_issuer(), source_of(request)
+        body = await body_of(request, REQUEST_BYTES_MAX)
+        asked = decoded(body, _enrol_decoder, "request to enrol")
+        said, machine = asked.join, asked.machine
+        if said.id == MEMBER_ID:
+            verifier = member_verifier(self._key)
+            self._check_member(verifier, asked)
+            public = key_in(machine.request.encode())
+            is_new = await in_thread(issuer.holders.get, machine.node) is None
+            reached = request.get_extra_info("sockname") or ("",)
+            if is_new and self._is_elsewhere(machine.node, source, reached[0]):
+                raise DeniedError(f"the node id {machine.node} is in use at another address")
+            holder = await in_thread(
+                issuer.member, public, machine.node, machine.zone, machine.token
+            )
+        else:
+            record = self._token_of(said, machine.covered)
+            verifier, public = record.verifier, key_in(machine.request.encode())
+            holder = await in_thread(issuer.newcomer, public, machine.node, machine.zone, said.id)
+            is_repeated = await in_thread(issuer.holders.get, holder.node) == holder
+            if not is_repeated or record.revoked_s or 0 < record.expires_s <= self._vault.now():
+                await self._use(request, record)  # else only the answer was lost
+        certificate = await in_thread(issuer.enrol, holder, public, source)
+        self._gate.note(request, "certificate", node=holder.node, zone=holder.zone, id=holder.token)
+        welcome = Welcome(
+            self._key.text, self._anchors(), issuer.pem.decode(), certificate.decode()
+        )
+        sealed = seal(verifier, said, welcome)
+        return json_response(EnrolAnswer(sealed, issuer.authority.sign(statement_of(said, sealed))))
+
+    async def _renew(self, request: web.Request) -> web.Response:
+        issuer = self._own_issuer()
+        body = await body_of(request, REQUEST_BYTES_MAX)
+        asked = decoded(body, _renew_decoder, "request to renew")
+        current = asked.certificate.encode()
+        certified, renewed = await in_thread(
+            issuer.renew, current, asked.request.encode(), source_of(request)
+        )
+        if renewed != current:
+            self._gate.note(request, "certificate", node=certified.digits)
+        return json_response(RenewAnswer(renewed.decode()))
+
+    def _token_of(self, said: JoinRequest, covered: bytes = b"") -> Record:
+        """The join token that a request proves. Raises DeniedError."""
+        record = self._vault.record(said.id)
+        verifier = record.verifier if record is not None else secrets.token_bytes(32)
+        is_proved = proves(verifier, said, covered)
+        if not (is_proved and record and self._challenges.take(said, clocks.monotonic_s())):
+            raise DeniedError("unknown join token", hint=_ANOTHER)
+        if record.role != "join":
+            raise DeniedError(
+                f"{record.id} is no join token, but one to {record.role}", hint=_ANOTHER
+            )
+        return record
+
+    def _check_member(self, verifier: bytes, asked: EnrolRequest) -> None:
+        """Raises DeniedError unless the request proves the fleet key, and that is enough."""
+        is_proved = proves(verifier, asked.join, asked.machine.covered)
+        if not (is_proved and self._challenges.take(asked.join, clocks.monotonic_s())):
+            raise DeniedError("this process has another fleet key")
+        if self._is_locked():
+            raise DeniedError(
+                "this fleet is locked, so the fleet key earns no certificate",
+                hint="start this node with a join token: 'strew token new --role join'",
+            )
+
+    async def _use(self, request: web.Request, record: Record) -> None:
+        """Count a use of a join token. Raises DeniedError, with the reason, if it has ended."""
+        source = source_of(request)
+        if not await in_thread(self._vault.use, record.id, source):
+            state = (self._vault.record(record.id) or record).state(self._vault.now())
+            reason = {"used": "is used up", "revoked": "was revoked"}.get(state, "has expired")
+            raise DeniedError(f"join token {record.id} {reason}", hint=_ANOTHER)
+        self._gate.note(request, "join", id=record.id)
+        _log.info("a node joined with a token", source=source, token=record.id)

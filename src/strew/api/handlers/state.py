@@ -1,0 +1,77 @@
+"""Whether the fleet is clear, encrypted or locked, and the authority that its clients verify."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+import msgspec
+from aiohttp import web
+
+from strew.api.formats.values import PEM, StateReport, StateRequest
+from strew.api.server.bodies import body_of
+from strew.api.server.gate import Gate, Handler, shown_by
+from strew.api.server.responses import json_response
+from strew.discovery.announce.protocol import decoded
+from strew.errors import UsageError
+from strew.security.access.tokens import Record
+
+REQUEST_BYTES_MAX = 4096
+
+_request_decoder = msgspec.json.Decoder(StateRequest)
+
+
+class States(Protocol):
+    """Implemented by strew.agent.trust.locking."""
+
+    def report(self) -> StateReport:
+        """The present state."""
+
+    async def change(self, request: StateRequest) -> StateReport:
+        """Move the fleet to a later state, unless that would shut something out."""
+
+    def authority(self) -> bytes:
+        """The certificates by which a client can verify this process, in PEM."""
+
+    async def certify(self, token: Record, request: bytes) -> bytes:
+        """A user's certificate for the holder of a token."""
+
+
+class StateHandlers:
+    """The handlers of a process that lasts."""
+
+    def __init__(self, states: States, gate: Gate) -> None:
+        self._states = states
+        self._gate = gate
+
+    def handlers(self) -> dict[str, Handler]:
+        """By op of strew.security.access.routes."""
+        return {
+            "state": self._state,
+            "set-state": self._change,
+            "authority": self._authority,
+            "certify-user": self._certify,
+        }
+
+    async def _state(self, _request: web.Request) -> web.Response:
+        return json_response(self._states.report())
+
+    async def _change(self, request: web.Request) -> web.Response:
+        body = await body_of(request, REQUEST_BYTES_MAX)
+        before = self._states.report().state
+        report = await self._states.change(decoded(body, _request_decoder, "request for a state"))
+        if report.state != before:
+            self._gate.note(request, "state", state=report.state, shut_out=len(report.shut_out))
+        return json_response(report)
+
+    async def _certify(self, request: web.Request) -> web.Response:
+        """A command is a node while it transfers, and so needs a certificate in a locked fleet."""
+        body, vault = await body_of(request, REQUEST_BYTES_MAX), self._gate.guard.vault
+        token = vault.record(shown_by()) if vault is not None else None
+        if token is None:
+            raise UsageError("only a token earns a certificate, not the fleet key")
+        certificate = await self._states.certify(token, body)
+        self._gate.note(request, "certificate", node=token.id)
+        return web.Response(body=certificate, content_type=PEM)
+
+    async def _authority(self, _request: web.Request) -> web.Response:
+        return web.Response(body=self._states.authority(), content_type=PEM)

@@ -1,0 +1,172 @@
+"""The TLS of a command: what it verifies others with, and its certificate in a locked fleet.
+
+That is the certificate of a process on this machine, if the command can read its data folder.
+Otherwise the tracker issues one for the command's token.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import aiohttp
+
+from strew import clocks
+from strew.agent.trust.profile import lacks_certificate, security_for
+from strew.api.client.client import FleetTls, NodeClient
+from strew.api.client.negotiating import Negotiator
+from strew.client.machine.data_folders import (
+    folders_joined_by,
+    folders_listening_at,
+    is_local,
+    listening_processes,
+)
+from strew.client.machine.key_lookup import KEY_FILE, read_key
+from strew.content.reference import Address
+from strew.errors import ConfigurationError
+from strew.fleet_key import FleetKey
+from strew.net.paths import small_socket
+from strew.security.access.tokens import id_of, pin_of
+from strew.security.certificates.files import write_private
+from strew.security.certificates.identity import Certified
+from strew.security.certificates.keyring import Keyring
+from strew.security.certificates.own import files_in, has_enrolled
+from strew.security.fleet_state import state_in
+from strew.settings.settings import Settings
+from strew.tasks import in_thread
+
+if TYPE_CHECKING:
+    from strew.security.certificates.credentials import TlsFiles
+
+ID_FILE = "node.id"
+"""See strew.agent.data_folder, which takes long to import."""
+
+REUSED_S = 86_400.0
+"""How long commands use the certificate of a token. It lasts a week, or as long as the token."""
+
+
+def tls_for(
+    settings: Settings,
+    key: FleetKey | None,
+    token: str,
+    *addresses: Address,
+    are_trackers: bool = True,
+) -> FleetTls | None:
+    """How a command connects to the fleet at these addresses. None if it has nothing to verify a
+    server with. Unless they `are_trackers`, the pin of the token holds only for those of --at, as
+    a node may not have enrolled. Raises ConfigurationError if hand-made certificates are not
+    valid."""
+    if (hand_made := security_for(settings)) is not None:
+        return hand_made
+    keyring = keyring_for(settings, key, token, *addresses)
+    checked = [address for address in addresses if not is_local(address)]
+    pinned = [address for address in checked if are_trackers or address in settings.at]
+    return (
+        Negotiator(keyring, addresses, checked, pinned)
+        if key is not None or keyring.pin or keyring.holder
+        else None
+    )
+
+
+def keyring_for(
+    settings: Settings, key: FleetKey | None, token: str, *addresses: Address
+) -> Keyring:
+    """The keyring of a command. A command that has once met the lock takes no derived certificate
+    any more."""
+    is_locked, pin = settings.profile == "strict", pin_of(token)
+    folder = _enrolled_folder(settings, key, addresses) if key is not None or is_locked else None
+    if folder is not None:
+        state = "locked" if is_locked else state_in(folder)
+        own = partial(_of_machine, folder)
+        holder = Certified((folder / ID_FILE).read_text().strip())
+        return Keyring(
+            key,
+            "locked" if state == "locked" else "encrypted",
+            pin=b"" if state == "locked" else pin,
+            holder=holder,
+            certify=own,
+            recheck=partial(_ask_about_machine, folder),
+        )
+    if is_locked and not pin and settings.tls_cert is None:
+        raise lacks_certificate()
+    if not pin or settings.data is None:
+        return Keyring(key, "locked" if is_locked else "encrypted", pin=pin)
+    is_locked = is_locked or _file_of(settings.data, token).exists()
+    return Keyring(
+        key,
+        "locked" if is_locked else "encrypted",
+        pin=pin,
+        holder=Certified(id_of(token)),
+        certify=partial(_of_token, settings.data, token, addresses) if key is not None else None,
+        recheck=partial(_of_token, settings.data, token, addresses, reused_s=0.0),
+    )
+
+
+def _enrolled_folder(
+    settings: Settings, key: FleetKey | None, addresses: tuple[Address, ...]
+) -> Path | None:
+    """The data folder of a process of this fleet that has a certificate."""
+    named = [folder for address in addresses for folder in folders_listening_at(address)[:1]]
+    named += [folder for address in addresses for folder in folders_joined_by(address)]
+    named += [settings.data] if settings.data is not None else []
+    for folder in (*named, *(folder for folder, _ in listening_processes())):
+        with suppress(ConfigurationError):
+            if has_enrolled(folder) and os.access(folder / ID_FILE, os.R_OK):
+                kept = read_key(folder / KEY_FILE)
+                if folder in named if None in (kept, key) else kept == key:
+                    return folder
+    return None
+
+
+async def _of_machine(folder: Path, _address: Address) -> TlsFiles:
+    return files_in(folder)
+
+
+async def _ask_about_machine(folder: Path, address: Address) -> None:
+    """Raises DeniedError if the machine was evicted. Keeping a new certificate is left to its
+    node."""
+    from strew.api.client.enrolling import without_certificate
+    from strew.security.access.joining import RenewRequest
+    from strew.security.certificates.authority import request_of
+
+    files = files_in(folder)
+    asked = RenewRequest(files.certificate.read_text(), request_of(files.key.read_bytes()).decode())
+    async with without_certificate(address) as client:
+        await client.renew(asked)
+
+
+def _file_of(data: Path, token: str) -> Path:
+    """It has the key, its certificate and the authority, so that they are replaced together."""
+    from strew.client.machine.state_folder import state_folder
+
+    return (state_folder(data) or data) / "certificates" / f"{id_of(token)}.pem"
+
+
+async def _of_token(
+    data: Path,
+    token: str,
+    trackers: tuple[Address, ...],
+    address: Address,
+    reused_s: float = REUSED_S,
+) -> TlsFiles:
+    """The certificate for a token. Raises StrewError."""
+    from strew.security.certificates.authority import new_key, request_of
+    from strew.security.certificates.credentials import TlsFiles
+
+    path = _file_of(data, token)
+    with suppress(OSError):
+        if 0 <= clocks.unix_s() - path.stat().st_mtime < reused_s:
+            return TlsFiles(path, path, path)
+    keyring, key = Keyring(None, "locked", pin=pin_of(token)), new_key()
+    tracker = address if address in trackers or not trackers else trackers[0]
+    connector = aiohttp.TCPConnector(socket_factory=small_socket)
+    async with aiohttp.ClientSession(connector=connector) as session:
+        client = NodeClient(
+            session, tracker, None, token, tls=Negotiator(keyring, [tracker], [tracker])
+        )
+        certificate = await client.user_certificate(request_of(key))
+    await in_thread(write_private, path, key + certificate + keyring.authority.encode())
+    return TlsFiles(path, path, path)

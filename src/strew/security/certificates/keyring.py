@@ -1,0 +1,216 @@
+"""The TLS contexts of a process or command that has no hand-made certificate.
+
+It may have two identities: the one that follows from the fleet key
+(strew.security.certificates.derived), and its own, from the tracker's authority.
+
+    state      as a server it shows                  as a client it accepts
+    unlocked   the derived one if asked for it,      both
+               else its own
+    locked     its own, and asks for the client's    only certificates of the authority
+
+So the server decides, and a client need not know whether the fleet is locked. Contexts are made
+when they are first used.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Awaitable, Callable
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, Literal
+
+from strew.content.reference import Address
+from strew.errors import ConfigurationError, DeniedError, StrewError
+from strew.fleet_key import FleetKey
+from strew.protocol.addresses import parse_ip
+from strew.security.certificates import derived
+from strew.security.certificates.identity import TRACKER_HOST, Certified
+
+if TYPE_CHECKING:
+    from strew.security.certificates.credentials import TlsFiles
+
+FleetState = Literal["clear", "encrypted", "locked"]
+"""It only moves on in this order. In a clear fleet, links between nodes are plain."""
+
+Certify = Callable[[Address], Awaitable["TlsFiles | None"]]
+"""Gets a command its certificate for the locked fleet at an address. Raises StrewError."""
+
+
+class _NamedConnection(ssl.SSLObject):
+    host = ""
+
+    def do_handshake(self) -> None:
+        super().do_handshake()
+        shown: Any = self.getpeercert()
+        names = {_canonical(name) for _, name in shown.get("subjectAltName", ())}
+        if names and names.isdisjoint((TRACKER_HOST, _canonical(self.host))):
+            reason = "it belongs to a node at another address; name a node by its IP address"
+            error = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, reason)
+            error.verify_code, error.verify_message = 0, reason
+            raise error
+
+
+def _canonical(host: str) -> str:
+    return str(parse_ip(host.strip()) or host.lower())
+
+
+class Keyring:
+    """Without a `key`, only certificates of the authority are accepted. `pin` identifies that
+    authority (strew.security.access.tokens). `holder` is whose certificate `certify` will give.
+    `recheck` asks the tracker about that holder, and raises its refusal."""
+
+    def __init__(
+        self,
+        key: FleetKey | None,
+        state: FleetState = "encrypted",
+        *,
+        pin: bytes = b"",
+        holder: Certified | None = None,
+        certify: Certify | None = None,
+        recheck: Callable[[Address], Awaitable[object]] | None = None,
+        new_context: Callable[[int], ssl.SSLContext] = ssl.SSLContext,
+    ) -> None:
+        self.key, self.state, self.pin, self.holder = key, state, pin, holder
+        self.files: TlsFiles | None = None
+        """The own certificate."""
+        self.authority = ""
+        """The certificate of the pinned authority in PEM, once it is known."""
+        self.vouched = ""
+        """Further certificates in PEM that a process of that authority has named."""
+        self._certify, self._recheck = certify, recheck
+        self._new_context = new_context
+        self._own: ssl.SSLContext | None = None
+        self._client: ssl.SSLContext | None = None
+        self._named: dict[tuple[str, bool], tuple[ssl.SSLContext, ssl.SSLContext]] = {}
+        """By host: the client context at that time, and the one that checks the host."""
+
+    @property
+    def is_locked(self) -> bool:
+        return self.state == "locked"
+
+    @property
+    def takes_derived(self) -> bool:
+        """Whether the fleet key is enough for a server to prove itself."""
+        return self.key is not None and not self.is_locked
+
+    @cached_property
+    def pins_authority(self) -> bool:
+        """Whether the pin tells more of a server than the fleet key does."""
+        return bool(self.pin) and (self.key is None or self.pin != derived.pin_of_derived(self.key))
+
+    @cached_property
+    def derived(self) -> bytes:
+        """The derived certificate in DER; empty without a key."""
+        return derived.certificate_of(self.key) if self.key is not None else b""
+
+    def move_to(self, state: FleetState) -> None:
+        """Use the contexts of another state for new connections."""
+        self.state, self._client = state, None
+
+    def use(self, files: TlsFiles) -> None:
+        """Take an own certificate. Raises ConfigurationError, and changes nothing, if the files do
+        not fit together."""
+        own = self._context(ssl.PROTOCOL_TLS_SERVER, files)
+        own.verify_mode = ssl.CERT_OPTIONAL  # the gate admits tokens without a certificate
+        self._own, self._client, self.files = own, self._client_context(files), files
+
+    def trust(self, authority: str) -> None:
+        """Accept the certificates of the authority that has the pin."""
+        self.authority, self._client = authority, None
+
+    def trust_too(self, vouched: str) -> None:
+        """Accept these certificates as well, except at an address that a person has named. Raises
+        SSLError if they cannot be read."""
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_verify_locations(cadata=vouched or "none")
+        self.vouched, self._client = vouched, None
+
+    async def certify(self, address: Address) -> bool:
+        """The process at an address is locked. Returns whether there is an own certificate, which
+        a command gets now. Connections from before the lock have not shown it, so there is a new
+        client context. Raises StrewError."""
+        files = self.files
+        if files is None and self._certify is not None:
+            files = await self._certify(address)
+        if files is not None:
+            self.use(files)
+        return files is not None
+
+    async def recheck(self, address: Address) -> None:
+        """The process at an address has closed a connection without a word. Raises DeniedError if
+        the reason is that the own certificate has ended."""
+        if self.files is not None and self._recheck is not None:
+            try:
+                await self._recheck(address)
+            except DeniedError:
+                raise
+            except (StrewError, OSError):
+                pass  # no answer says nothing about the certificate
+
+    # --- contexts --------------------------------------------------------------------------------
+
+    @property
+    def server(self) -> ssl.SSLContext | None:
+        """For accepted connections; None if it is locked and has no certificate."""
+        return self._own if self.is_locked else self._unlocked_server
+
+    @property
+    def client(self) -> ssl.SSLContext:
+        """For connections to any process of the fleet. Addresses are not compared."""
+        if self._client is None:
+            self._client = self._client_context(self.files)
+            if self.vouched:
+                self._client.load_verify_locations(cadata=self.vouched)
+        return self._client
+
+    def client_for(self, host: str, *, is_pinned: bool = False) -> ssl.SSLContext:
+        """For an address that a person has named. A certificate of the authority must be that of a
+        tracker, or have been issued for that address, so that no node can answer in their place.
+        If it `is_pinned`, the derived certificate is refused."""
+        if self._named.get((host, is_pinned), (None,))[0] is not self.client:
+            context = self._client_context(self.files, is_pinned=is_pinned)
+            context.sslobject_class = type("Named", (_NamedConnection,), {"host": host})
+            self._named[host, is_pinned] = self.client, context
+        return self._named[host, is_pinned][1]
+
+    @property
+    def server_name(self) -> str | None:
+        """What a client asks for."""
+        is_pinned = self.authority and derived.is_derived(ssl.PEM_cert_to_DER_cert(self.authority))
+        return derived.DERIVED_HOST if self.takes_derived or is_pinned else None
+
+    @cached_property
+    def _unlocked_server(self) -> ssl.SSLContext:
+        def choose(connection: ssl.SSLObject, name: str | None, _: object) -> None:
+            if name != derived.DERIVED_HOST and self._own is not None:
+                connection.context = self._own  # this changes the certificate, and nothing else
+
+        assert self.key is not None
+        context = self._context(ssl.PROTOCOL_TLS_SERVER, None)
+        derived.load_into(context, self.key)
+        context.sni_callback = choose
+        return context
+
+    def _client_context(self, files: TlsFiles | None, *, is_pinned: bool = False) -> ssl.SSLContext:
+        context = self._context(ssl.PROTOCOL_TLS_CLIENT, files)
+        if self.takes_derived and not is_pinned:
+            context.load_verify_locations(cadata=self.derived)
+        if self.authority:
+            context.load_verify_locations(cadata=self.authority)
+        return context
+
+    def _context(self, protocol: int, files: TlsFiles | None) -> ssl.SSLContext:
+        context = self._new_context(protocol)
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+        context.check_hostname = False
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+        if protocol == ssl.PROTOCOL_TLS_SERVER:
+            context.num_tickets = 0
+        if files is not None:
+            try:
+                context.load_verify_locations(cafile=files.ca)
+                context.load_cert_chain(files.certificate, files.key)
+            except OSError as error:
+                raise ConfigurationError(
+                    f"cannot load the certificate {str(files.certificate)!r}: {error}"
+                ) from None
+        return context

@@ -1,0 +1,153 @@
+"""Sealed frames: their bytes, what a change on the way does, and which form two nodes agree on."""
+
+import asyncio
+import random
+
+import pytest
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from msgspec import structs
+
+from strew.net import sealed_slices
+from strew.net.port import Identity
+from strew.net.sealed_slices import Secrets, SliceOpener, SliceSealer
+from strew.protocol.codec import (
+    PAYLOAD_IN_TLS,
+    PAYLOAD_PLAIN,
+    PAYLOAD_SEALED,
+    SLICE_BYTES_MAX,
+    TYPE_BREAK,
+    TYPE_CHUNK,
+    ChunkHeader,
+    pack_chunk_header,
+)
+from tests.net.ends import HIGH, LOW, Station, StoredChunk, header, until
+from tests.net.test_receiving import Reader, slice_of
+from tests.security.certificates.issued import Issuer
+
+SECRET = Secrets.of(b"d" * 32, b"l" * 32, dialled=True).sending
+
+
+def sealed(stream, piece_bytes=1 << 20):
+    sealer, out, found = SliceSealer(SECRET), memoryview(bytearray(2 * len(stream) + 99)), b""
+    for start in range(0, len(stream), piece_bytes):
+        found += out[: sealer.seal(memoryview(stream)[start : start + piece_bytes], out)]
+    return found
+
+
+def test_the_bytes_are_those_that_the_protocol_describes(monkeypatch):
+    monkeypatch.setattr(sealed_slices, "BYTES_PER_KEY", 70)
+    frames = [slice_of(n, b"abc") for n in range(3)]
+    secret, expected = b"dialler" + b"d" * 32 + b"l" * 32, b""
+    for of_one_key in (frames[:2], frames[2:]):
+        derived = HKDF(hashes.SHA256(), 48, None, b"strew slices").derive(secret)
+        secret, key = derived[:32], AESGCM(derived[32:])
+        records = [part for frame in of_one_key for part in (frame[:32], frame[32:])]
+        for number, record in enumerate(records):
+            expected += key.encrypt(number.to_bytes(12), record, None)
+    assert sealed(b"".join(frames)) == expected
+
+
+def test_each_direction_has_its_own_secret_even_with_equal_nonces():
+    dialler, listener = (Secrets.of(b"n", b"n", dialled=dialled) for dialled in (True, False))
+    assert dialler.sending == listener.receiving != listener.sending == dialler.receiving
+
+
+@pytest.mark.parametrize("seed", range(20))
+async def test_slices_arrive_however_both_sides_cut_the_stream(seed, monkeypatch):
+    monkeypatch.setattr(sealed_slices, "BYTES_PER_KEY", 500)
+    rng = random.Random(seed)
+    chunks = [rng.randbytes(rng.choice((1, 15, 16, 48, 700))) for _ in range(12)]
+    broken = pack_chunk_header(ChunkHeader(TYPE_BREAK, 7, 99, 0, 2, 0, 0, 0))
+    stream = slice_of(99, b"x", total=2) + broken
+    stream += b"".join(slice_of(n, chunk) for n, chunk in enumerate(chunks))
+    reader = Reader(opener=SliceOpener(SECRET))
+    reader.sink.unwanted = {3, 4, 99}
+    reader.comes(sealed(stream, rng.randint(1, 90)), rng.choice((1, 7, 50, 9999)))
+    assert reader.sink.slices == [(n, 0, c) for n, c in enumerate(chunks) if n not in (3, 4)]
+    assert (reader.sink.broken, reader.sink.lost) == ([99], [])
+
+
+async def test_any_changed_byte_ends_the_connection_before_its_slice_is_used():
+    wire = sealed(slice_of(1, b"payload"))
+    for place in range(len(wire)):
+        changed = bytearray(wire)
+        changed[place] ^= 1
+        reader = Reader(opener=SliceOpener(SECRET))
+        reader.comes(bytes(changed))
+        assert (reader.sink.slices, reader.pool.in_use) == ([], 0)
+        assert "changed on the way" in reader.sink.lost[0]
+
+
+async def test_a_repeated_frame_ends_the_connection():
+    reader = Reader(opener=SliceOpener(SECRET))
+    reader.comes(2 * sealed(slice_of(1, b"payload")))
+    assert (len(reader.sink.slices), len(reader.sink.lost)) == (1, 1)
+
+
+async def test_a_run_that_a_limit_makes_slow_is_decrypted_in_parts():
+    data = random.Random(1).randbytes(400_000)
+    head = ChunkHeader(TYPE_CHUNK, 7, 1, 0, len(data), 0, 0, len(data), 0, 3)
+    reader = Reader(rate=100_000, opener=SliceOpener(SECRET))
+    reader.comes(sealed(pack_chunk_header(head) + data))
+    while reader.waiting:
+        reader.clock += 1.0
+        reader.receiver.resume()
+        reader.comes(b"")
+    reader.receiver.stop()
+    assert len(reader.sink.slices) > 1
+    assert b"".join(part for _, _, part in reader.sink.slices) == data
+
+
+@pytest.mark.parametrize(
+    ("dialler", "listener", "is_readable"),
+    [
+        (PAYLOAD_SEALED, PAYLOAD_SEALED, False),
+        (PAYLOAD_PLAIN, PAYLOAD_SEALED, False),
+        (PAYLOAD_SEALED, PAYLOAD_PLAIN, False),
+        (PAYLOAD_IN_TLS, PAYLOAD_PLAIN, False),
+        (PAYLOAD_SEALED, PAYLOAD_IN_TLS, False),
+        (PAYLOAD_PLAIN, PAYLOAD_PLAIN, True),
+    ],
+)
+async def test_payload_is_plain_only_if_both_sides_allow_it(
+    dialler, listener, is_readable, tmp_path
+):
+    issuer, stations, wire = Issuer(tmp_path), [], bytearray()
+    for name, form in ((LOW, dialler), (HIGH, listener)):
+        identity = Identity(name, takes_plain_payload=form == PAYLOAD_PLAIN)
+        station = await Station(name, identity=identity, credentials=issuer.named(name)).listen()
+        if form == PAYLOAD_IN_TLS:  # as a released version
+            hello = station.port._hello
+            station.port._hello = lambda *words, hello=hello: structs.replace(
+                hello(*words), payload=PAYLOAD_IN_TLS
+            )
+        stations.append(station)
+    low, high = stations
+
+    async def copy(reader, writer):
+        try:
+            while piece := await reader.read(1 << 20):
+                wire.extend(piece)
+                writer.write(piece)
+        finally:
+            writer.close()
+
+    async def relay(reader, writer):
+        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", high.port.port)
+        await asyncio.gather(
+            copy(reader, far_writer), copy(far_reader, writer), return_exceptions=True
+        )
+
+    data = b"secret weights " * (SLICE_BYTES_MAX // 10)
+    async with await asyncio.start_server(relay, "127.0.0.1", 0) as server:
+        await low.port.dial(*server.sockets[0].getsockname())
+        low.link.send_chunk(header(1, len(data)), lambda: StoredChunk(data, cuts=(5, 70_000)))
+        await until(lambda: high.owner.up)
+        high.link.send_chunk(header(2, len(data)), lambda: StoredChunk(data))
+        await until(lambda: low.owner.chunks and high.owner.chunks)
+        for station in stations:
+            await station.port.close()
+    assert (high.owner.chunks, low.owner.chunks) == ({1: data}, {2: data})
+    assert (b"secret weights" in wire) == is_readable

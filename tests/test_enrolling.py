@@ -1,0 +1,409 @@
+"""Machines get, renew and lose certificates of their own. All processes start from strew's entry
+point, in the virtual world."""
+
+import json
+import shlex
+import shutil
+import signal
+import socket
+import time
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from strew.agent.fleet.known_tokens import READERS_FILE, Saved
+from strew.discovery.dht import krpc
+from strew.fleet_key import FleetKey
+from strew.net.datagram import Label
+from strew.net.sealing import Seal
+from strew.security.certificates.holding import Holding
+from strew.security.certificates.identity import Certified
+from tests.virtual.machines import Site
+from tests.virtual.processes import Process
+from tests.virtual.world import World
+
+pytestmark = pytest.mark.virtual
+
+TRACKER = "10.1.0.1:7300"
+DAY_S = 86_400.0
+
+
+class Computer:
+    """A machine with one service. `lines` has all that its processes print."""
+
+    def __init__(self, world: World, name: str, number: int) -> None:
+        self.world = world
+        self.machine = world.add_machine(name, f"10.1.0.{number}", Site("one"))
+        self.data, self.into = self.machine.folder / "data", self.machine.folder / "srv"
+        self.env = {"HOME": str(self.machine.folder), "TMPDIR": str(self.machine.folder)}
+        self.lines: list[str] = []
+        self.service: Process | None = None
+
+    def start(self, *words: str, **env: str) -> Process:
+        process = self.world.start_strew(self.machine, words, self.env | env, self.machine.folder)
+        process.stdout.on_line = process.stderr.on_line = self._note
+        return process
+
+    def _note(self, line: str) -> None:
+        self.lines.append(line)
+        self.world.scheduler.record(line.encode())
+
+    def run(self, *words: str, code: int = 0, **env: str) -> str:
+        before = len(self.lines)
+        ended = self.start(*words, **env).wait(120)
+        said = "\n".join(self.lines[before:])
+        assert ended == code, said
+        return said
+
+    def serve(self, *more: str, **env: str) -> None:
+        words = ("serve", "--listen=0.0.0.0:7300", f"--data={self.data}", *more)
+        self.service = self.start(*words, **env)
+        time.sleep(1)
+
+    def node_words(self, *more: str) -> tuple[str, ...]:
+        where = (f"--data={self.data}", f"--into={self.into}", "--listen=0.0.0.0:7301")
+        return ("node", f"--join={TRACKER}", "--follow=*", *where, *more)
+
+    def node(self, *more: str, **env: str) -> None:
+        self.service = self.start(*self.node_words(*more), **env)
+        time.sleep(4)
+        assert self.service.is_alive, self.lines
+
+    def stop(self) -> None:
+        assert self.service is not None
+        self.service.send_signal(signal.SIGTERM)
+        self.service.wait(60)
+
+    def admin(self, *words: str, code: int = 0) -> str:
+        return self.run(*words, f"--data={self.data}", code=code)
+
+    def result(self, *words: str) -> dict[str, Any]:
+        lines = self.admin(*words, "--json").splitlines()
+        return dict(json.loads([line for line in lines if line.startswith("{")][-1]))
+
+    def token(self, *more: str, role: str = "join") -> str:
+        return str(self.result("token", "new", f"--role={role}", *more)["token"])
+
+    @property
+    def key(self) -> str:
+        return (self.data / "fleet.key").read_text().strip()
+
+    @property
+    def certified(self) -> Certified:
+        holding = Holding(self.data)
+        assert holding.certified is not None and holding.is_valid(), self.lines
+        return holding.certified
+
+    def said(self, text: str) -> bool:
+        return any(text in line for line in self.lines)
+
+
+@pytest.fixture
+def computers(virtual: World) -> list[Computer]:
+    return [Computer(virtual, f"m{number}", number) for number in range(1, 6)]
+
+
+def files_of(folder: Path) -> dict[str, bytes]:
+    return {name: (folder / name).read_bytes() for name in ("tokens.json", "enrolled.jsonl")}
+
+
+def test_a_token_lets_in_as_many_machines_as_it_has_uses(computers: list[Computer]) -> None:
+    tracker, one, two, three, _ = computers
+    tracker.serve()
+    token = tracker.token("--uses=2", "--for=300d")
+    one.node("--zone=eu/fra", STREW_JOIN_TOKEN=token)
+    one.stop()
+    one.node("--zone=eu/fra", STREW_JOIN_TOKEN=token)
+    two.node(STREW_JOIN_TOKEN=token)
+    assert (one.certified.zone, two.certified.zone) == ("eu/fra", "")
+    assert one.certified.digits != two.certified.digits and one.key == tracker.key
+    assert (one.data / "node.id").read_text().strip() == one.certified.digits
+    assert "used (2 of 2 uses)" in tracker.admin("token", "ls")
+
+    expired = tracker.token("--for=1s")
+    time.sleep(2)
+    wrong = token[:20] + ("A" if token[20] != "A" else "B") + token[21:]
+    before = files_of(tracker.data)
+    for shown, reason in ((token, "is used up"), (expired, "has expired"), (wrong, "unknown")):
+        assert reason in three.run(*three.node_words(), code=6, STREW_JOIN_TOKEN=shown)
+    assert files_of(tracker.data) == before
+    assert Holding(three.data).certificate is None and not (three.data / "fleet.key").exists()
+
+
+def test_a_machine_whose_answer_was_lost_asks_again_with_the_same_token(
+    computers: list[Computer],
+) -> None:
+    tracker, one, *_ = computers
+    tracker.serve()
+    token = tracker.token()
+    one.node(STREW_JOIN_TOKEN=token)
+    first = one.certified
+    one.stop()
+    for name in ("tls/own.pem", "fleet.key", "node.id"):
+        (one.data / name).unlink()
+    assert "is used up" in one.run(*one.node_words("--zone=b"), code=6, STREW_JOIN_TOKEN=token)
+    one.node(STREW_JOIN_TOKEN=token)
+    assert one.certified == first
+
+
+@pytest.mark.parametrize("poser", ["serve", "node"])
+def test_a_holder_of_a_token_cannot_pose_as_its_tracker(
+    computers: list[Computer], poser: str
+) -> None:
+    tracker, one, *_ = computers
+    tracker.serve()
+    token = tracker.token("--uses=5")
+    tracker.stop()
+    (tracker.data / "authority.key").unlink()  # what is left, each holder could make up
+    tracker.start(poser, "--listen=0.0.0.0:7300", f"--data={tracker.data}")
+    time.sleep(1)
+    said = one.run(*one.node_words(), code=6, STREW_JOIN_TOKEN=token)
+    assert "is not the tracker that made this join token" in said
+    assert not (one.data / "fleet.key").exists()
+
+
+def test_a_node_with_the_fleet_key_enrols_with_its_id_and_no_other_key_gets_that(
+    computers: list[Computer],
+) -> None:
+    tracker, one, two, *_ = computers
+    tracker.serve()
+    one.data.mkdir(mode=0o700)
+    (one.data / "node.id").write_text("ab" * 16)
+    one.node(STREW_FLEET_KEY=tracker.key)
+    assert one.certified.digits == "ab" * 16
+    one.stop()
+    tracker.stop()
+    tracker.serve()
+    two.data.mkdir(mode=0o700)
+    shutil.copy(one.data / "node.id", two.data)
+    two.node(STREW_FLEET_KEY=tracker.key)
+    assert Holding(two.data).certificate is None and two.said("belongs to another key")
+
+
+def test_nodes_enrol_again_if_an_open_fleet_has_lost_its_authority(
+    computers: list[Computer],
+) -> None:
+    tracker, one, *_ = computers
+    tracker.serve()
+    one.node(STREW_FLEET_KEY=tracker.key)
+    tracker.stop()
+    for name in ("authority.key", "enrolled.jsonl"):
+        (tracker.data / name).unlink()
+    tracker.serve()
+    time.sleep(20)
+    assert (one.data / "tls/ca.pem").read_text() == (tracker.data / "tls/ca.pem").read_text()
+    assert tracker.token()
+
+
+# --- locked fleets --------------------------------------------------------------------------------
+
+
+def push(sender: Computer, tag: int, *receivers: Computer, **env: str) -> None:
+    """Publish a version, which must reach these machines."""
+    (sender.machine.folder / "app").write_text(f"version {tag}")
+    sender.run("push", "app", f"app:{tag}", "--wait", f"--at={TRACKER}", **env)
+    for receiver in receivers:
+        assert (receiver.into / "app").read_text() == f"version {tag}", receiver.lines
+
+
+def shared_key(node: Computer) -> FleetKey:
+    saved = msgspec.json.decode((node.data / READERS_FILE).read_bytes(), type=Saved)
+    assert saved.shared is not None
+    return FleetKey(saved.shared.secret)
+
+
+def hears(key: FleetKey, node: Computer) -> bool:
+    """Whether a node answers a datagram with this key."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        udp.settimeout(0.5)
+        ping = krpc.encode(krpc.Ping(b"aa", sender=krpc.NodeId(1), read_only=True))
+        udp.sendto(Seal(key).seal(Label.DHT, ping), (node.machine.host, 7301))
+        try:
+            return bool(udp.recv(2000))
+        except TimeoutError:
+            return False
+
+
+def locked(computers: list[Computer]) -> str:
+    """Lock a tracker and three nodes, which have joined with the token that is returned."""
+    tracker, *nodes, _ = computers
+    tracker.serve()
+    token = tracker.token("--uses=9")
+    for node in nodes:
+        node.node(STREW_JOIN_TOKEN=token)
+    tracker.admin("lock")
+    time.sleep(6)
+    return token
+
+
+def test_the_command_that_a_token_prints_works_in_profile_strict(computers: list[Computer]) -> None:
+    tracker, one, two, *_ = computers
+    tracker.serve("--profile=strict")
+    printed = tracker.admin("token", "new", "--role=join", f"--at={TRACKER}")
+    [line] = [line for line in printed.splitlines() if "STREW_JOIN_TOKEN" in line]
+    variable, _, *words = shlex.split(line.replace("DIR", str(one.into)))
+    one.start(*words, STREW_JOIN_TOKEN=variable.partition("=")[2])
+    time.sleep(4)
+    push(tracker, 1, one, STREW_TOKEN=tracker.token(role="publish"))
+    two.start(*two.node_words(), STREW_FLEET_KEY=tracker.key)
+    time.sleep(10)
+    assert Holding(two.data).certificate is None and not (two.into / "app").exists()
+
+
+def test_hand_made_and_enrolled_certificates_of_one_authority_share_a_fleet(
+    computers: list[Computer],
+) -> None:
+    tracker, by_hand, by_token, *_ = computers
+    folder, own = tracker.machine.folder / "ca", by_hand.machine.folder
+    tracker.run("key", "ca", str(folder))
+    tracker.serve("--profile=strict", f"--tls-issuer={folder}", "--allow-host=10.1.0.1")
+    by_hand.run("key", "issue", "own", f"--ca={folder}", f"--host={by_hand.machine.host}")
+    token = tracker.token("--uses=2")
+    [certificate] = [*own.rglob("own.pem"), *folder.rglob("own.pem")]
+    files = (f"--tls-cert={certificate}", f"--tls-key={certificate.with_suffix('.key')}")
+    by_hand.node("--profile=strict", f"--tls-ca={folder}/ca.pem", *files, STREW_JOIN_TOKEN=token)
+    by_token.node(STREW_JOIN_TOKEN=token)
+    push(tracker, 1, by_hand, by_token)
+    assert shared_key(by_hand) == shared_key(by_token)
+
+
+def test_certificates_renew_themselves_also_after_a_month(computers: list[Computer]) -> None:
+    tracker, sleeper, off, gone, _ = computers
+    locked(computers)
+    before = off.certified
+    for node in (off, gone):
+        node.stop()
+    tracker.admin("evict", gone.machine.host)
+    for machine in tracker.world.network.machines.values():
+        machine.skip(31 * DAY_S)
+    time.sleep(10)
+    off.node()
+    assert off.certified == before and sleeper.certified and tracker.certified
+    push(tracker, 1, sleeper, off)
+    assert "was evicted" in gone.run(*gone.node_words(), code=6)
+
+
+def test_an_eviction_ends_all_that_a_machine_has_and_stops_nobody_else(
+    computers: list[Computer],
+) -> None:
+    tracker, one, two, gone, pod = computers
+    token = locked(computers)
+    reader = tracker.token("--scope=app:*", role="read")
+    push(tracker, 1, one, two, gone)
+    old, peer = shared_key(gone), gone.certified.digits
+    assert hears(old, one) and not hears(FleetKey.parse(tracker.key), one)
+    assert tracker.result("evict", gone.machine.host)["revoked"] == [token[:16]]
+    push(tracker, 2, one, two)
+    time.sleep(4.5)
+    assert (gone.into / "app").read_text() == "version 1" and shared_key(gone) == old
+    assert not hears(old, one) and not hears(old, two) and hears(shared_key(one), two)
+    pod.run(
+        "get", "app:2", f"--at={TRACKER}", f"--from={one.machine.host}:7301", STREW_TOKEN=reader
+    )
+    time.sleep(60)
+    for node in (one, two):
+        members = node.run("status", f"--at={node.machine.host}:7301", "--json")
+        assert peer not in members and one.certified.digits in members
+        assert not node.said("suspect") and not node.said("no UDP")
+
+    assert gone.said("was evicted from this fleet")
+    gone.stop()
+    said = gone.run(*gone.node_words(), code=6, STREW_JOIN_TOKEN=token)
+    assert "was evicted" in said and "was revoked" in said
+    gone.node(STREW_JOIN_TOKEN=tracker.token())
+    assert gone.certified.digits != peer
+    push(tracker, 3, one, two, gone)
+
+
+def test_a_laptop_is_evicted_by_its_token_once_the_fleet_is_locked(
+    computers: list[Computer],
+) -> None:
+    tracker, one, *_, laptop = computers
+    tracker.serve()
+    one.node(STREW_JOIN_TOKEN=tracker.token())
+    token = tracker.token("--name=alice", role="publish")
+    laptop.env |= {"STREW_FLEET_KEY": tracker.key, "STREW_TOKEN": token}
+    assert "strew lock" in tracker.admin("evict", "alice", code=3)
+    tracker.admin("lock")
+    time.sleep(6)
+    push(laptop, 1, one)
+    old = shared_key(one)
+    tracker.admin("evict", "alice")
+    time.sleep(5)
+    assert not hears(old, one)
+    for address in (TRACKER, f"{one.machine.host}:7301"):
+        assert laptop.start("ls", f"--at={address}").wait(60) != 0
+    laptop.env["STREW_TOKEN"] = tracker.token("--name=bob", role="publish")
+    push(laptop, 2, one)
+    tracker.admin("token", "revoke", laptop.env["STREW_TOKEN"][:16])
+    time.sleep(5)
+    assert laptop.start("ls", f"--at={one.machine.host}:7301").wait(60) != 0
+    push(tracker, 3, one)
+
+
+@pytest.mark.parametrize("before_lock", [False, True])
+def test_an_eviction_survives_a_restored_backup(
+    computers: list[Computer], before_lock: bool
+) -> None:
+    tracker, one, gone, *_ = computers
+    tracker.serve()
+    token = tracker.token("--uses=9")
+    for node in (one, gone):
+        node.node(STREW_JOIN_TOKEN=token)
+    if not before_lock:
+        tracker.admin("lock")
+    tracker.stop()
+    backup = shutil.copytree(tracker.data, tracker.data.with_name("backup"))
+    tracker.serve()
+    time.sleep(5)
+    tracker.admin("lock", "--force")
+    tracker.admin("evict", gone.machine.host)
+    time.sleep(5)
+    for computer in (tracker, gone):
+        computer.stop()
+    shutil.rmtree(tracker.data)
+    shutil.copytree(backup, tracker.data)
+    time.sleep(30)
+    key = shared_key(one)
+    tracker.lines.clear()
+    tracker.serve()
+    time.sleep(20)
+    assert tracker.said("evicted") and shared_key(one) == key
+    assert "was evicted" in gone.run(*gone.node_words(), code=6, STREW_JOIN_TOKEN=token)
+    push(tracker, 1, one)
+
+
+def test_a_machine_moves_to_another_zone_only_with_a_new_token(computers: list[Computer]) -> None:
+    tracker, one, *_ = computers
+    tracker.serve()
+    one.node("--zone=eu", STREW_FLEET_KEY=tracker.key)
+    peer = one.certified.digits
+    one.stop()
+    one.node("--zone=us", STREW_FLEET_KEY=tracker.key)
+    tracker.admin("lock")
+    time.sleep(1)
+    one.stop()
+    one.node("--zone=asia", STREW_FLEET_KEY=tracker.key)
+    assert one.certified.zone == "us" and one.said("believe the zone in this node's certificate")
+    one.stop()
+    one.node("--zone=asia", STREW_JOIN_TOKEN=tracker.token())
+    assert (one.certified.digits, one.certified.zone) == (peer, "asia")
+
+
+def test_a_second_tracker_enrols_at_the_first_and_gets_the_shared_key(
+    computers: list[Computer],
+) -> None:
+    tracker, second, one, gone, _ = computers
+    tracker.serve()
+    signer = tracker.data / "publisher.key"
+    second.serve(f"--join={TRACKER}", f"--sign-with={signer}", STREW_FLEET_KEY=tracker.key)
+    token = tracker.token("--uses=2")  # as that of a released node, it is not used for enrolling
+    for node in (one, gone):
+        node.node(STREW_FLEET_KEY=tracker.key, STREW_JOIN_TOKEN=token)
+    assert second.certified and not (second.data / "authority.key").exists()
+    tracker.admin("lock")
+    assert tracker.result("evict", gone.machine.host)["revoked"] == [token[:16]]
+    time.sleep(6)
+    assert shared_key(second) == shared_key(one)
