@@ -80,15 +80,21 @@ def listed(patterns: Iterable[str], source: Path) -> list[Path]:
 
 def check_source(path: Path) -> None:
     """Raises CompileError for code that mypyc translates wrongly without a word. It drops the
-    keywords of a class, which would change how a message is encoded, and it may evaluate the bounds
-    of a slice twice."""
+    keywords of a class, which would change how a message is encoded. It lets all threads share the
+    attributes of a thread-local class, and it may evaluate the bounds of a slice twice."""
     for node in ast.walk(ast.parse(path.read_bytes())):
         if isinstance(node, ast.ClassDef) and node.keywords:
             raise CompileError(f"{path} cannot be compiled: the class {node.name} has keywords")
+        if isinstance(node, ast.ClassDef) and any(map(_is_thread_local, node.bases)):
+            raise CompileError(f"{path} cannot be compiled: the class {node.name} is thread-local")
         if isinstance(node, ast.Slice) and any(map(_may_have_effects, ast.walk(node))):
             raise CompileError(
                 f"{path} cannot be compiled: a slice in line {node.lineno} calls a function"
             )
+
+
+def _is_thread_local(base: ast.expr) -> bool:
+    return ast.unparse(base) in ("threading.local", "local")
 
 
 def _may_have_effects(node: ast.AST) -> bool:

@@ -40,6 +40,11 @@ def test_a_module_with_messages_is_refused() -> None:
     check_source(ROOT / "src/strew/swarm/swarm.py")
 
 
+def test_buffers_that_threads_would_share_are_refused() -> None:
+    with pytest.raises(CompileError, match="the class _Scratch is thread-local"):
+        check_source(ROOT / "src/strew/net/scratch.py")
+
+
 def test_a_call_that_would_be_made_twice_is_refused(tmp_path: Path) -> None:
     (tmp_path / "a.py").write_text("a = b[: max(0, len(b) - 1)]\nb = b[write(b) :]\n")
     with pytest.raises(CompileError, match="a slice in line 2 calls a function"):

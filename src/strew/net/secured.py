@@ -14,11 +14,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-import threading
 from collections.abc import Callable
 from typing import Any, NamedTuple, cast
 
 from strew.errors import DeniedError, StrewError, UnavailableError
+from strew.net.scratch import scratch
 from strew.net.sealed_slices import Secrets
 from strew.security.certificates.identity import CERTIFIED, Certified
 from strew.security.certificates.refusals import refusal
@@ -34,24 +34,11 @@ LINGER_S = 1.0
 """How long a refused connection is still read. If it were closed with unread data, the kernel would
 send a reset, which may overtake the alert."""
 
-NETWORK_BYTES = 256 << 10
-"""Read from the network at once. Lower: more calls (at 64 KiB a fifth slower)."""
-
 RECORD_BYTES_MAX = 16 << 10
 """Maximum plaintext of one record (RFC 8446, section 5.1)."""
 
 BUFFERED_BYTES_MAX = RECORD_BYTES_MAX + 512
 """Bytes that TLS may have read and cannot decrypt yet: most of a record (RFC 8446, section 5.2)."""
-
-
-class _Network(threading.local):
-    """One read buffer for each thread."""
-
-    def __init__(self) -> None:
-        self.buffer = memoryview(bytearray(NETWORK_BYTES))
-
-
-_network = _Network()
 
 
 class PayloadTerms(NamedTuple):
@@ -119,11 +106,11 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         self._continue_handshake()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return _network.buffer
+        return scratch.received
 
     def buffer_updated(self, nbytes: int) -> None:
         if self._refused is None:
-            self.feed(_network.buffer[:nbytes])
+            self.feed(scratch.received[:nbytes])
 
     def feed(self, data: bytes | memoryview) -> None:
         """Process data from the network."""

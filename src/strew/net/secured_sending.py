@@ -10,33 +10,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import mmap
 import os
 import socket
-import threading
 from collections import deque
 from collections.abc import Callable
 
 from strew.net.limits import Buckets
+from strew.net.scratch import PIECE_BYTES, scratch
 from strew.net.sealed_slices import SliceSealer
 from strew.net.secured import SecuredTransport
 from strew.net.sending import ChunkSender
 from strew.protocol.codec import ChunkHeader
-
-WRITE_BYTES = 256 << 10
-"""Payload encrypted at once. Lower: more calls per byte; higher: longer iterations of the event
-loop, and more memory for each connection whose socket is full."""
-
-
-class _Buffers(threading.local):
-    """All connections of a thread share these, with room for headers and tags."""
-
-    def __init__(self) -> None:
-        self.plain = memoryview(mmap.mmap(-1, WRITE_BYTES + mmap.PAGESIZE, mmap.MAP_PRIVATE))
-        self.sealed = memoryview(mmap.mmap(-1, WRITE_BYTES + mmap.PAGESIZE, mmap.MAP_PRIVATE))
-
-
-_buffers = _Buffers()
 
 
 class SecuredChunkSender(ChunkSender):
@@ -72,10 +56,10 @@ class SecuredChunkSender(ChunkSender):
 
     def _move(self, header: ChunkHeader, fd: int, offset: int, wanted: int) -> int:
         self._flush()
-        view = _buffers.plain
+        view = scratch.plain
         head_bytes = len(self._pending)
         view[:head_bytes] = self._pending
-        end = head_bytes + min(wanted, WRITE_BYTES)
+        end = head_bytes + min(wanted, PIECE_BYTES)
         try:
             count = os.preadv(fd, (view[head_bytes:end],), offset)
         except OSError:
@@ -90,8 +74,8 @@ class SecuredChunkSender(ChunkSender):
 
     def _send_bytes(self, data: bytes) -> int:
         self._flush()
-        self._write(memoryview(data)[:WRITE_BYTES])
-        return min(len(data), WRITE_BYTES)
+        self._write(memoryview(data)[:PIECE_BYTES])
+        return min(len(data), PIECE_BYTES)
 
     def _write(self, data: memoryview) -> None:
         """Encrypt and send. What the socket does not take is kept for the next `_flush`."""
@@ -100,8 +84,8 @@ class SecuredChunkSender(ChunkSender):
             with contextlib.suppress(BlockingIOError):
                 self._flush()
             return
-        sealed_bytes = self._cipher.seal(data, _buffers.sealed)
-        rest = _buffers.sealed[:sealed_bytes]
+        sealed_bytes = self._cipher.seal(data, scratch.sealed)
+        rest = scratch.sealed[:sealed_bytes]
         with contextlib.suppress(BlockingIOError):
             sent_bytes = self.socket.send(rest)
             rest = rest[sent_bytes:]

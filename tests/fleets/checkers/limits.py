@@ -3,7 +3,7 @@ measured at the sockets."""
 
 from collections.abc import Hashable
 
-from strew.net.secured import NETWORK_BYTES
+from strew.net.scratch import PIECE_BYTES
 from strew.settings.quantity import parse_size
 from tests.fleets.fleet import SOURCE_HOST, Fleet
 from tests.virtual.network import Endpoint
@@ -11,7 +11,7 @@ from tests.virtual.network import Endpoint
 MARGIN = 1.15
 BURST_BYTES = 300_000
 """What may pass beyond a limit: messages, which it does not count, and what a buffer holds. With
-TLS, each connection also reads NETWORK_BYTES ahead."""
+TLS, each connection also reads PIECE_BYTES ahead."""
 
 
 class Limits:
@@ -51,7 +51,7 @@ class Limits:
         self._excess[name, whose] = excess_bytes, now
         shape = self._fleet.shape
         reads_ahead = shape.is_strict and name == "rate-down"
-        ahead_bytes = NETWORK_BYTES * shape.nodes * reads_ahead
+        ahead_bytes = PIECE_BYTES * shape.nodes * reads_ahead
         if excess_bytes > BURST_BYTES + ahead_bytes and self._fleet.records.is_calm(now, now):
             self._excess[name, whose] = 0.0, now
             about = (

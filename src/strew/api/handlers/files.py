@@ -48,8 +48,8 @@ from strew.content.manifest import Manifest
 from strew.errors import NotFoundError, StrewError, UnavailableError, UsageError
 from strew.fleet_key import FleetKey
 from strew.net.limits import ByteRate
+from strew.net.scratch import PIECE_BYTES
 from strew.net.secured import SecuredTransport
-from strew.net.secured_sending import WRITE_BYTES
 from strew.protocol.addresses import is_same_machine
 from strew.store.cache.records import KeptRecord
 from strew.store.disk import DiskStore
@@ -262,7 +262,7 @@ class FileHandlers:
         """Send a hole of a sparse file."""
         while length > 0:
             await _turn(self._uplink)
-            part = min(length, WRITE_BYTES)
+            part = min(length, PIECE_BYTES)
             async with _unless_stalled(request):
                 await response.write(bytes(part))
             self._uplink.take(part)
@@ -356,7 +356,7 @@ async def _send_part(
 ) -> int:
     """Some bytes of a file, by the kernel alone or, to be encrypted, by way of here."""
     if isinstance(transport, SecuredTransport):
-        data = os.pread(fd, min(count, WRITE_BYTES), offset)
+        data = os.pread(fd, min(count, PIECE_BYTES), offset)
         await response.write(data)
         return len(data)
     with os.fdopen(os.dup(fd), "rb", buffering=0) as file:

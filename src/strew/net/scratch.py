@@ -1,0 +1,30 @@
+"""The buffers in which the connections of one thread encrypt and decrypt.
+
+This module must not be compiled: all threads would share the attributes of a compiled class.
+"""
+
+from __future__ import annotations
+
+import mmap
+import threading
+
+PIECE_BYTES = 256 << 10
+"""Encrypted, or read from the network, at once. Lower: more calls (at 64 KiB a fifth slower).
+Higher: longer iterations of the event loop, and more memory for each connection whose socket is
+full."""
+
+
+class _Scratch(threading.local):
+    """What a buffer holds is valid only until its thread turns to another connection."""
+
+    def __init__(self) -> None:
+        self.received = _memory(PIECE_BYTES)
+        self.plain = _memory(PIECE_BYTES + mmap.PAGESIZE)  # with room for headers and tags
+        self.sealed = _memory(PIECE_BYTES + mmap.PAGESIZE)
+
+
+def _memory(size_bytes: int) -> memoryview:
+    return memoryview(mmap.mmap(-1, size_bytes, mmap.MAP_PRIVATE))
+
+
+scratch = _Scratch()
