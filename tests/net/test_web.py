@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import resource
 import socket
+import tracemalloc
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import aiohttp
 import pytest
@@ -221,26 +221,22 @@ async def test_an_answer_that_nobody_reads_is_given_up(monkeypatch: pytest.Monke
         writer.close()
 
 
-async def test_half_read_answers_end_in_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Fifty readers who take none of 8 MiB each, again and again."""
+async def test_half_read_answers_give_their_memory_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ten readers take one byte of 8 MiB each, and keep their connections."""
     monkeypatch.setattr(web, "UNREAD_WITHIN_S", 0.05)
-    async with served() as server:
-        before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        for _ in range(4):
-            kept = []
-            for _ in range(50):
-                sock = socket.socket()
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-                sock.setblocking(False)
-                loop = asyncio.get_running_loop()
-                await loop.sock_connect(sock, ("127.0.0.1", server.port))
-                await loop.sock_sendall(sock, b"GET /large HTTP/1.1\r\nHost: localhost\r\n\r\n")
-                kept.append(sock)
-            await until(lambda: len(server.station.port.clients) == 0)
-            for sock in kept:
-                sock.close()
-        grown_kib = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before
-        assert grown_kib < 50 * 2 * (len(ANSWER) >> 10), "not four times fifty answers"
+    loop = asyncio.get_running_loop()
+    async with served() as server, AsyncExitStack() as stack:
+        tracemalloc.start()
+        stack.callback(tracemalloc.stop)
+        for _ in range(10):
+            sock = stack.enter_context(socket.socket())
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            sock.setblocking(False)
+            await loop.sock_connect(sock, ("127.0.0.1", server.port))
+            await loop.sock_sendall(sock, b"GET /large HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert await loop.sock_recv(sock, 1) == b"H"
+        await until(lambda: len(server.station.port.clients) == 0)
+        await until(lambda: tracemalloc.get_traced_memory()[0] < len(ANSWER) // 2)
 
 
 async def test_a_slow_reader_is_served_to_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
