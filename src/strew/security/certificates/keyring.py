@@ -35,6 +35,11 @@ FleetState = Literal["clear", "encrypted", "locked"]
 Certify = Callable[[Address], Awaitable["TlsFiles | None"]]
 """Gets a command its certificate for the locked fleet at an address. Raises StrewError."""
 
+KEY_EXCHANGE, POST_QUANTUM_SINCE = "prime256v1", (3, 5)
+"""Clients offer P-256, which every server has (RFC 8446, section 9.1) and which is as strong as the
+certificates. Some systems prefer P-384, with which a handshake takes five times the processor time.
+From this version on OpenSSL chooses, so that its post-quantum key exchange is not lost."""
+
 
 class _NamedConnection(ssl.SSLObject):
     host = ""
@@ -205,6 +210,8 @@ class Keyring:
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         if protocol == ssl.PROTOCOL_TLS_SERVER:
             context.num_tickets = 0
+        elif ssl.OPENSSL_VERSION_INFO < POST_QUANTUM_SINCE:
+            context.set_ecdh_curve(KEY_EXCHANGE)
         if files is not None:
             try:
                 context.load_verify_locations(cafile=files.ca)
