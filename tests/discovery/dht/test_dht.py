@@ -201,6 +201,16 @@ def test_the_sender_of_a_query_is_added_after_it_answered() -> None:
     assert play.receive(B.address, Ping(b"ac", sender=B.id)) == [Answer(b"ac", ME)]
 
 
+def test_two_nodes_whose_answers_are_late_stop_pinging_each_other() -> None:
+    play, pings = Play(), 0
+    while len(play.receive(B.address, Ping(b"aa", sender=B.id))) == 2 and pings < 10:
+        pings += 1
+        play.wait(TIMEOUT_S + 0.1)
+    assert pings <= 2
+    play.wait(UPKEEP_S)
+    assert len(play.receive(B.address, Ping(b"aa", sender=B.id))) == 2
+
+
 def test_read_only_nodes_are_in_no_table() -> None:
     play = Play()
     query = Ping(b"aa", sender=B.id, read_only=True)

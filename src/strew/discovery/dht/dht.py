@@ -89,6 +89,9 @@ starts with a thousand artifacts must not flood the few nodes that it knows."""
 NEWCOMERS_PENDING_MAX = 64
 """With this many queries in flight, unknown senders are not pinged."""
 
+GREETED_MAX = 1024
+"""Unknown senders that are remembered as pinged."""
+
 FOUND_MAX = 1000
 """Providers reported for one search: as many as a node stores for a key."""
 
@@ -177,6 +180,9 @@ class Dht:
         self._read_only = read_only
         self._seeds = [seed for seed in seeds if reachable(*seed)][:SEEDS_MAX]
         self._named: BoundedMap[Address, None] = BoundedMap(NAMED_MAX)
+        self._greeted: BoundedMap[Address, None] = BoundedMap(GREETED_MAX)
+        """Unknown senders that were pinged since the last upkeep. Two nodes whose answers come too
+        late would otherwise answer each ping with a ping, without end."""
         self._table = RoutingTable(me, now)
         self._providers = Providers(rng)
         self._publishing = Publishing(rng)
@@ -268,8 +274,9 @@ class Dht:
             not query.read_only
             and len(self._queries) < NEWCOMERS_PENDING_MAX
             and self._table.would_add(query.sender)
-            and not self._queries.awaits(address)
+            and not (self._queries.awaits(address) or address in self._greeted)
         ):
+            self._greeted[address] = None
             transaction = self._queries.open(address, None, now)
             ping = Ping(transaction, sender=self._me)
         extra_bytes = len(krpc.encode(ping)) if ping else 0
@@ -386,6 +393,7 @@ class Dht:
 
     def _upkeep(self, now: float) -> None:
         self._upkeep_s = now + UPKEEP_S
+        self._greeted.clear()
         for contact in self._table.questionable(now, UPKEEP_PINGS_MAX):
             self._ping(contact.address, contact, now)
         if not self._joined:
