@@ -100,10 +100,10 @@ class Level:
         }
 
     def check(self) -> None:
-        """Compare the last two days with the fourth. One alone may have been measured while a TLS
-        connection was open, which has a buffer of 256 KiB."""
+        """Compare the last day with the fourth. Memory must also have grown the day before, as one
+        day may be measured while a TLS connection is open, which has a buffer of 256 KiB."""
         for (machine, what), last in self._days[-1].items():
-            least = min(last, self._days[-2][machine, what])
+            least = min(last, self._days[-2][machine, what]) if what == "memory" else last
             if least > self._days[3][machine, what] + self._slack[what]:
                 text = f"the {what} of {machine} grew: {[day[machine, what] for day in self._days]}"
                 if (machine, what) in self._parts[-1]:
