@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ssl
 from collections.abc import AsyncIterator, Callable
 
 import aiohttp
@@ -16,6 +17,7 @@ from strew.api.client.negotiating import Negotiator
 from strew.content.reference import Address
 from strew.errors import DeniedError, StrewError, UnavailableError
 from strew.fleet_key import FleetKey
+from strew.net.port import DIAL_S
 from strew.net.secured import FIRST_BYTE
 from strew.protocol.messages import PeerId
 from strew.security.certificates import derived
@@ -144,3 +146,31 @@ async def test_another_fleet_key_is_named_as_the_cause() -> None:
             await low.dial(high)
         with pytest.raises(DeniedError, match="different fleet key"):
             await greet(high.port.port, Keyring(KEY))
+
+
+@pytest.mark.virtual
+async def test_a_dial_goes_on_while_a_busy_peer_does_its_handshakes() -> None:
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, late_s: float):
+        with contextlib.suppress(OSError), contextlib.closing(writer):
+            while data := await reader.read(1 << 16):
+                await asyncio.sleep(late_s)
+                writer.write(data)
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        answers, onward = await asyncio.open_connection("127.0.0.1", high.port.port)
+        await asyncio.gather(copy(reader, onward, 0), copy(answers, writer, 0.8 * DIAL_S))
+
+    async with (
+        station(LOW, "encrypted") as low,
+        station(HIGH, "encrypted") as high,
+        await asyncio.start_server(relay, "127.0.0.1", 0) as server,
+    ):
+        assert (await low.port.dial(*server.sockets[0].getsockname())).is_secured
+
+
+def test_a_client_offers_p256_unless_openssl_has_a_post_quantum_exchange() -> None:
+    sent = ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        Keyring(KEY).client.wrap_bio(ssl.MemoryBIO(), sent).do_handshake()
+    only_p256 = bytes.fromhex("000a 0004 0002 0017")  # supported_groups (RFC 8446, 4.2.7)
+    assert (only_p256 in sent.read()) == (ssl.OPENSSL_VERSION_INFO < (3, 5))

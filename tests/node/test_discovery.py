@@ -26,10 +26,10 @@ from strew.node import (
     TrustChanged,
     Withdrawn,
 )
-from strew.node.dialling import MESH_AFTER_S, MESH_MEMBERS_MAX, MESH_OTHER_DIALS_S
+from strew.node.dialling import MESH_AFTER_S, MESH_DIALS_MAX, MESH_MEMBERS_MAX, MESH_OTHER_DIALS_S
 from strew.node.discovery import FEW_NEIGHBOURS
 from strew.node.mesh import SAMPLED, SUCCESSORS
-from strew.node.participation import PLAN_WITHIN_S
+from strew.node.participation import PLAN_WITHIN_S, PLANNED_NEIGHBOURS
 from strew.node.peers import INDIRECT_FAILURES_MAX
 from strew.node.pending import PEERS_WITHIN_S
 from strew.node.sources import FIND_EVERY_S, SAMPLE, PeerSources
@@ -291,6 +291,26 @@ def test_a_link_of_the_mesh_that_ended_is_made_again() -> None:
     link(play, higher(1))
     play.do(LinkLost(higher(1).id, "gone"))
     assert dialled(play.wait(5.0)) == {"10.1.0.1"}
+
+
+def test_the_mesh_dials_a_few_members_at_a_time() -> None:
+    play, members = Play(), list(map(higher, range(20)))
+    for other in members:
+        play.receive(other)
+    met = dialled(play.wait(MESH_AFTER_S + 1.5))
+    assert len(met) == MESH_DIALS_MAX
+    first = next(other for other in members if other.host in met)
+    play.do(LinkUp(first.id, first.host, first.port, "", True))
+    assert len(dialled(play.do(DialDone(first.host, first.port, first.id))) - met) == 1
+
+
+def test_a_node_dials_few_peers_until_it_is_clear_that_no_plan_comes() -> None:
+    play = Play()
+    for other in map(higher, range(20)):
+        play.receive(other)
+    first = dialled(play.names(higher(0)) + play.opens() + play.wait(PLAN_WITHIN_S - 0.1))
+    assert len(first) == PLANNED_NEIGHBOURS
+    assert len(first | dialled(play.wait(1.5))) == 20
 
 
 def test_a_mesh_has_no_more_links_than_a_swarm_has_neighbours() -> None:

@@ -24,7 +24,6 @@ from strew.node.dialling import (
 from strew.node.discovery import EARLY_JOINS_MAX, Discovery
 from strew.node.node import DIALLED_MAX, LINKS_MAX, Node
 from strew.node.participation import (
-    PLAN_WITHIN_S,
     PLANNED_NEIGHBOURS,
     STARVED_AFTER_S,
     Participation,
@@ -240,7 +239,6 @@ def test_a_dial_that_fails_is_made_again_later() -> None:
 def test_dials_at_once_are_bounded_and_the_others_follow() -> None:
     play = Play(neighbours=1000)
     play.opens()
-    play.wait(PLAN_WITHIN_S)
     crowd = [Peer(PeerId(f"{n:032x}"), f"10.1.{n // 200}.{n % 200 + 1}", 1) for n in range(100)]
     first = dialled(play.handed(*crowd) + play.wait(0.5))
     assert len(first) == DIALS_MAX
@@ -249,13 +247,11 @@ def test_dials_at_once_are_bounded_and_the_others_follow() -> None:
     assert len(dialled(play.wait(2.0))) == DIALS_MAX
 
 
-def test_a_node_dials_few_peers_until_it_is_clear_that_no_plan_comes() -> None:
+def test_without_a_mesh_a_node_waits_for_no_plan_before_it_dials() -> None:
     play = Play()
     play.opens()
     crowd = [Peer(PeerId(f"{n:032x}"), f"10.1.0.{n}", 1) for n in range(1, 25)]
-    first = dialled(play.handed(*crowd) + play.wait(PLAN_WITHIN_S - 0.1))
-    assert len(first) == PLANNED_NEIGHBOURS
-    assert len(first + dialled(play.wait(1.5))) == len(crowd)
+    assert len(dialled(play.handed(*crowd) + play.wait(0.5))) == len(crowd)
 
 
 def test_a_node_with_enough_neighbours_dials_no_more() -> None:
@@ -306,7 +302,6 @@ def test_machines_of_a_plan_are_dialled_despite_enough_neighbours() -> None:
 
 def test_machines_of_a_plan_are_dialled_beyond_the_limit_of_dials() -> None:
     play = with_origin(neighbours=1000)
-    play.wait(PLAN_WITHIN_S)
     crowd = [Peer(PeerId(f"{n:032x}"), f"10.1.0.{n}", 1) for n in range(1, 2 * DIALS_MAX)]
     assert len(dialled(play.handed(*crowd) + play.wait(0.9))) == DIALS_MAX
     assert set(dialled_for_plan(play, [peer(7), peer(8)])) == {"10.0.0.7", "10.0.0.8"}

@@ -69,7 +69,9 @@ from strew.security.certificates.refusals import is_of_unknown_authority, not_ce
 from strew.tasks import Tasks, until_beat_s
 
 DIAL_S = 5.0
-"""Timeout for a dial, with both handshakes. The kernel's timeout for lost SYNs is over a minute."""
+"""Timeout for a dial that gets no answer. The kernel's timeout for lost SYNs is over a minute. Once
+the peer has done its part of TLS, the dial gets HANDSHAKE_S more: another one would give a busy
+peer that work again."""
 
 DIAL_ROUND_TRIPS = 8
 """A dial that has reached its peer gets so many round trips more: TCP, TLS and the handshake take
@@ -379,13 +381,13 @@ class Port:
         began_s = loop.time()
         timeout = asyncio.timeout_at(began_s + DIAL_S)
 
-        def reached(rtt_s: float) -> None:
+        def allow(more_s: float) -> None:
             if not (future.done() or timeout.expired()):
-                timeout.reschedule(began_s + DIAL_S + DIAL_ROUND_TRIPS * rtt_s)
+                timeout.reschedule(max(timeout.when() or 0.0, began_s + DIAL_S + more_s))
 
         async with Tasks() as tasks:
             for channel in ("control", "data"):
-                tasks.start(self._dial_one(host, port, session, channel, future, reached, is_tls))
+                tasks.start(self._dial_one(host, port, session, channel, future, allow, is_tls))
             try:
                 async with timeout:
                     return await future
@@ -409,11 +411,11 @@ class Port:
         session: str,
         channel: str,
         future: asyncio.Future[PeerLink],
-        reached: Callable[[float], None],
+        allow: Callable[[float], None],
         is_tls: bool,
     ) -> None:
-        """Open one connection of a link. If that fails, `future` gets the error. `reached` gets the
-        round trip as soon as TCP has connected."""
+        """Open one connection of a link. If that fails, `future` gets the error. `allow` gets the
+        time that the dial has earned beyond DIAL_S."""
         hello = self._hello(session, channel, secrets.token_bytes(32))
 
         def failed(error: StrewError) -> None:
@@ -436,8 +438,9 @@ class Port:
             secured = None
             if is_tls:
                 protocol = secured = self._secured(protocol)
+                secured.on_open = partial(allow, HANDSHAKE_S)
             sock = await connected(host, port, socket_for)
-            reached(min_rtt_s(sock))
+            allow(DIAL_ROUND_TRIPS * min_rtt_s(sock))
             transport, _ = await loop.create_connection(lambda: protocol, sock=sock)
             future.add_done_callback(partial(_close_if_failed, secured or transport))
         except (ValueError, OverflowError):  # addresses come from other nodes

@@ -81,6 +81,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         self._certified: Certified | None = None
         self.is_open = False
         """Whether the handshake is complete."""
+        self.on_open: Callable[[], None] = lambda: None
         self.failure: ssl.SSLError | None = None
         """Why the handshake failed, as TLS says it."""
         self._timer: asyncio.TimerHandle | None = None
@@ -178,6 +179,7 @@ class SecuredTransport(asyncio.Transport, asyncio.BufferedProtocol):
         if self._timer is not None:
             self._timer.cancel()
         self.is_open = True
+        self.on_open()
         self._flush()
         self._protocol.connection_made(self)
         self._pump()

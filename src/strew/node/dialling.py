@@ -36,14 +36,18 @@ EXPECTED_DIALS_MAX = 4
 MESH = -1
 """Stands for a swarm's key where there is none: links made before there is anything to fetch."""
 
-MESH_MEMBERS_MAX = 64
+MESH_MEMBERS_MAX = NEIGHBOURS_DEFAULT
 """In a fleet of up to this many other members all are linked, so that a publication finds its
-links. Higher: idle links that plans do not use."""
+links. With more members, a node would keep many idle links and still lack those of its plan."""
 
 MESH_AFTER_S, MESH_OTHER_DIALS_S = 2.0, 4.0
 """When the node with the lower id dials for the mesh, and when the other one does. Lower: if
 something is published right after the fleet's start, both dial, and one of the two links ends with
 a chunk on it."""
+
+MESH_DIALS_MAX = 4
+"""Dials under way at once for the mesh. Higher: when a busy fleet starts, the handshakes delay each
+other until all time out. Lower: members that cannot be reached delay the links to the others."""
 
 FORWARDED_AFTER_S = 3.0
 """When a tracker's own node is dialled at the address at which the tracker answers, if no link to
@@ -138,6 +142,7 @@ class Dialler:
     def dial_ended(self, event: DialDone | DialFailed, now: float) -> None:
         address = (event.host, event.port)
         self._dialling.discard(address)
+        self.book.resume(MESH, now)
         if isinstance(event, DialDone):
             self.book.reached(address, event.peer)
         else:
@@ -155,9 +160,10 @@ class Dialler:
         if missing <= 0 and not self._lacks_planned(key, part):
             self.looking.discard(key)
             return [], []
-        if part is not None and part.relies_on_plan(now):
+        has_mesh = bool(self.book.known.get(MESH))  # or only these dials connect a site
+        if part is not None and has_mesh and part.relies_on_plan(now):
             missing = min(missing, PLANNED_NEIGHBOURS - len(part.swarm.neighbours))
-        room = missing - len(self._dialling)
+        room = (min(missing, MESH_DIALS_MAX) if key == MESH else missing) - len(self._dialling)
         dials: list[Dial] = []
         found: list[PeerId] = []
         due = self.book.due(key, now)

@@ -291,6 +291,10 @@ class Discovery:
         """The random members to which a node of a large fleet keeps links."""
         return [member.id for member in self._mesh.sample] if self._mesh is not None else []
 
+    def keeps_link(self, peer: PeerId) -> bool:
+        """Whether a node of a large fleet would dial this peer again if their link ended."""
+        return self._mesh is not None and peer in self._mesh
+
     def dial_sources(self, part: Participation, now: float) -> list[Action]:
         """Connect to the named sources of a swarm."""
         self._dialler.opened(part.swarm.key, tuple(part.sources), now)

@@ -326,7 +326,7 @@ class Node:
         if len(links) <= IDLE_LINKS_MAX:
             return
         busy = {peer for peer, link in links.items() if link.since_s > now - IDLE_AFTER_S}
-        busy.update(self._discovery.sample)
+        busy.update(filter(self._discovery.keeps_link, links))
         for part in self.participations.values():
             if part.opened_s > now - IDLE_AFTER_S:  # these may be about to answer
                 busy.update(part.joined)

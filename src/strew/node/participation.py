@@ -135,8 +135,9 @@ class Participation:
         return any(n.publishes and not n.have.complete for n in neighbours)
 
     def relies_on_plan(self, now: float) -> bool:
-        """Whether a plan brings this node its chunks, or may soon do so."""
-        if self.origin or self.is_starved(now):
+        """Whether a plan brings this node its chunks, or may soon do so. A plan connects only its
+        own site: with few other links, sites would not find their gateways and each other."""
+        if self.origin or self.swarm.spans_sites or self.is_starved(now):
             return False
         return self.swarm.is_pushed_to or now < self.opened_s + PLAN_WITHIN_S
 

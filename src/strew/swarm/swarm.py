@@ -332,6 +332,11 @@ class Swarm:
         """Whether this node has a place in the plan of another one."""
         return self._planning.has_plan and not (self._state.origin or self._routes.left_out)
 
+    @property
+    def spans_sites(self) -> bool:
+        """Whether this node knows that machines of another site take part."""
+        return bool(self._state.far or self._planning.election.gateway.node)
+
     def needs(self, peer: PeerId) -> bool:
         """Whether something is missing here that no reliable neighbour but this peer has."""
         state = self._state

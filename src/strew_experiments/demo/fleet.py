@@ -37,7 +37,8 @@ START_WITHIN_S = 30.0
 START_EACH_S = 2.0
 """Timeout of the start. A process takes half a second of one core, and more on slow machines."""
 
-LOOK_EVERY_S = 0.05
+LOOK_EVERY_S = 0.02
+"""For each machine that is waited for: the answers grow with the fleet, and take its processors."""
 
 _STREAMS = re.compile(r"^strew_tracker_event_streams ([0-9.]+)$", re.MULTILINE)
 
@@ -223,19 +224,19 @@ async def until_tracker_knows(
         known = await tracker.nodes()
         if len(known) >= members and await _streams(session, tracker, key) >= members:
             return
-        await asyncio.sleep(LOOK_EVERY_S)
+        await asyncio.sleep(LOOK_EVERY_S * members)
 
 
 async def until_node_knows(node: NodeClient, members: int) -> None:
     """Wait until a node knows this many members, itself included."""
     while len(await node.nodes()) < members:
-        await asyncio.sleep(LOOK_EVERY_S)
+        await asyncio.sleep(LOOK_EVERY_S * members)
 
 
 async def until_node_has_links(node: NodeClient, links: int) -> None:
     """Wait until a node has this many links. In a small fleet nodes keep links to each other."""
     while (await node.node()).links < links:
-        await asyncio.sleep(LOOK_EVERY_S)
+        await asyncio.sleep(LOOK_EVERY_S * links)
 
 
 async def _streams(session: aiohttp.ClientSession, tracker: NodeClient, key: FleetKey) -> float:

@@ -165,7 +165,7 @@ class _Fleet:
         else:
             members = len(clients) + (self._tracker is not None)
             await together(until_node_knows(client, members) for client in clients)
-        if len(clients) < MESH_MEMBERS_MAX:
+        if len(clients) <= MESH_MEMBERS_MAX:
             await self._until_linked(hosts)
         else:
             await self._until_settled()
