@@ -152,6 +152,9 @@ def test_the_chart_passes_helms_own_check() -> None:
         {"node": {"follow": ["a b"]}},
         {"node": {"settings": {"rate-upp": "1M"}}},
         {"node": {"settings": {"store-limit": "lots"}}},
+        {"node": {"settings": {"rate-up": "fast"}}},
+        {"node": {"settings": {"mirror": ["hf", "docker"]}}},
+        {"serve": {"settings": {"keep": 0}}},
         {"volumes": {"namespaces": {"shop": ["hf://org/model"]}}},
         {"node": {"resources": {"limit": {"memory": "1Gi"}}}},
         {"node": {"resources": {"limits": {"memory": "1GB"}}}},
@@ -179,16 +182,6 @@ def test_settings_and_variables_are_those_of_strew() -> None:
     known = {setting.variable for setting in KEYS.values()} | {"STREW_CONFIG", "STREW_ZONE"}
     text = json.dumps(list(rendered(EVERYTHING).values()))
     assert set(re.findall(r"\bSTREW_[A-Z_]+", text)) <= known
-
-
-def test_the_schema_has_the_settings_of_strew() -> None:
-    """After a new setting, add its key to `definitions` in values.schema.json."""
-    schema = json.loads((CHART / "values.schema.json").read_text())
-    of_chart = {"listen", "data", "into", "fleet-key", "zone", "join", "follow", "profile"}
-    keys = {
-        key for it in KEYS.values() if it.key not in of_chart for key in (it.key, *it.earlier_keys)
-    }
-    assert set(schema["definitions"]["settings"]["propertyNames"]["enum"]) == keys
 
 
 def test_the_key_is_the_given_one_or_a_secret_of_the_users_or_made_in_the_cluster() -> None:
