@@ -208,11 +208,21 @@ async def test_each_peer_gets_the_shortest_form_that_it_takes(node, receiver):
         (node.link(), "compressed"),
         (node.link(SLOW, unknown), "compressed"),
         (node.link(SLOW, node.old), "patch"),
-        (node.link(SLOW, node.old, refused=[0]), "whole"),
+        (node.link(SLOW, node.old, refused=[0]), "compressed"),
+        (node.link(refused=[0]), "whole"),
         (node.link(takes_records=False), "whole"),
     ):
         assert await node.forms(link, 0) == [form]
     assert len(node.tasks) == 2
+
+
+async def test_a_refused_patch_is_followed_by_a_compressed_record(node, receiver):
+    assert await node.forms(node.link(SLOW, node.old), 0) == ["patch"]
+    receiver.packs.offer(node.manifest, [node.old])
+    receiver.packs.refuse(node.swarm, 0, is_patch=True)
+    link = node.link(SLOW, node.old, refused=[0])
+    assert await node.forms(link, 0, 1) == ["compressed", "patch"]
+    assert receiver.unpacking.put(node.manifest, 0, link.payloads[0])
 
 
 async def test_no_patch_is_made_against_a_base_with_other_content(node):

@@ -54,8 +54,12 @@ class RecordMaker:
 
     def kept(self, swarm: int, index: int, bases: Sequence[OfferedBase]) -> KeptRecord | None:
         """The best record of a chunk that a machine with these bases can decode."""
-        keys = (*(base.key for base in bases), 0)
-        found = (self._packs.records.find(RecordKey(swarm, index, key)) for key in keys)
+        patch = self.patch(swarm, index, bases)
+        return patch or self._packs.records.find(RecordKey(swarm, index, 0))
+
+    def patch(self, swarm: int, index: int, bases: Sequence[OfferedBase]) -> KeptRecord | None:
+        """The kept patch of a chunk against the first of these bases that has one."""
+        found = (self._packs.records.find(RecordKey(swarm, index, base.key)) for base in bases)
         return next(filter(None, found), None)
 
     def is_settled(self, swarm: int, index: int, bases: Sequence[OfferedBase]) -> bool:

@@ -137,7 +137,7 @@ class Packs:
         self._tell(pack, list(pack.told))
 
     def refuse(self, swarm: int, index: int, *, is_patch: bool) -> bool:
-        """A record did not give its chunk, so ask for that chunk as it is. Returns False if the
+        """A record did not give its chunk, so ask for it in a simpler form. Returns False if the
         sender is to blame. It never is for a patch: the cause may be this machine's base."""
         pack = self.by_swarm.get(swarm)
         if pack is None or (is_patch and not pack.takes_patches):

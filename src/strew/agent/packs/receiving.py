@@ -50,7 +50,7 @@ class Unpacking:
             pack.came_packed.add(index)
 
     def refuse(self, swarm: int, index: int, error: UnfitRecordError) -> bool:
-        """Ask for a chunk as it is. Returns False if the sender of its record is to blame."""
+        """Ask for a chunk in a simpler form. Returns False if its sender is to blame."""
         return self._packs.refuse(swarm, index, is_patch=error.is_patch)
 
     def _read_base(self, swarm: int, source: BaseRange) -> Dictionary:

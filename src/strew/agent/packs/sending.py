@@ -25,7 +25,7 @@ from strew.net.limits import ByteRate
 from strew.net.peer import PeerLink
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import ChunkNotSent, SendChunk
-from strew.protocol.packing import Form, Unpacks
+from strew.protocol.packing import Form, OfferedBase, Unpacks
 from strew.store.disk import DiskStore
 
 PROBES_MAX = 2
@@ -124,6 +124,13 @@ class PackedSending:
     def _taken_by(self, link: PeerLink, swarm: int) -> Unpacks | None:
         return None if self._maker.is_never(swarm) else self._packs.taken_by(link, swarm)
 
+    def _bases_for(self, taken: Unpacks, index: int) -> tuple[OfferedBase, ...] | None:
+        """The bases that the record of a chunk may use; None if it gets no record. A refused chunk
+        takes the next simpler form: compressed after a patch, and otherwise as it is."""
+        if index not in taken.refused:
+            return taken.bases
+        return () if self._maker.patch(taken.swarm, index, taken.bases) is not None else None
+
     def _rate_of(self, link: PeerLink, taken: Unpacks) -> float | None:
         """The rate by which the effort is chosen; None if it is not known yet."""
         if self._maker.is_always(taken.swarm):
@@ -154,16 +161,15 @@ class PackedSending:
         ):
             return True
         taken = self._taken_by(link, swarm)
-        if taken is None or index in taken.refused:
-            return True
-        if self._maker.is_settled(swarm, index, taken.bases):
+        bases = self._bases_for(taken, index) if taken is not None else None
+        if taken is None or bases is None or self._maker.is_settled(swarm, index, bases):
             return True
         rate = self._rate_of(link, taken)
         effort = self._speeds.effort_at(rate)
         if rate is not None and effort is None:
             return True
         if effort is not None:
-            entry.making = self._maker.making_of(entry.manifest, index, taken.bases, effort)
+            entry.making = self._maker.making_of(entry.manifest, index, bases, effort)
             entry.making.add_done_callback(lambda _: self._advance(link, swarm))
             return True
         probes = self._probes.setdefault(link, set())
@@ -186,11 +192,12 @@ class PackedSending:
         pack = self._packs.by_swarm.get(swarm)
         form, record = pack.forms[index] if pack is not None else 0, None
         taken = self._taken_by(link, swarm) if form else None
-        if taken is None or entry.is_probe or index in taken.refused:
+        bases = self._bases_for(taken, index) if taken is not None else None
+        if taken is None or bases is None or entry.is_probe:
             form = 0
-        if pack is not None and taken is not None and form & Form.RECORD:
+        elif pack is not None and form & Form.RECORD:
             if index in pack.came_packed or self._speeds.effort_at(self._rate_of(link, taken)):
-                record = self._maker.kept(swarm, index, taken.bases)
+                record = self._maker.kept(swarm, index, bases)
             if record is None:
                 form = 0  # the peer may find it worth packing
         total = manifest.wire_length(index) if record is None else record.length_bytes

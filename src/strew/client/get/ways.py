@@ -62,7 +62,7 @@ the whole artifact send more twice; higher: a neighbour that has left delays the
 
 FIT_SHARE_MIN = 0.9
 """Peers are offered a base only if patches should fit this share of the chunks. They cannot be told
-for which chunks to use it, and they send a chunk as it is if its patch did not fit."""
+for which chunks to use it, so a chunk whose patch does not fit travels twice."""
 
 Show = Callable[["Transfer"], None]
 """Shows the progress of a transfer. Raises the error of one that cannot go on."""
