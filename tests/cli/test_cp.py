@@ -222,6 +222,28 @@ def test_only_the_parts_remain_after_a_signal(hosts: Hosts, number: int) -> None
 
 
 @pytest.mark.long
+def test_gc_deletes_the_parts_of_a_killed_host(hosts: Hosts) -> None:
+    hosts.program("strew", f'#!/bin/sh\necho $$ > pid\nexec {sys.executable} -m strew "$@"\n')
+    home = hosts.folder / "hosts/slow"
+    running = Running("cp", "m", "slow:new/folder", *hosts.flags, env=hosts.env, cwd=hosts.folder)
+    try:
+        until(lambda: any(claimed(hosts)), "the download")
+        os.kill(int((home / "pid").read_text()), signal.SIGKILL)
+    finally:
+        running.stop()
+    there = environment(home, TMPDIR=str(hosts.folder / "tmp"))
+    assert "part of an interrupted download" in run("gc", env=there, cwd=hosts.folder).out
+    assert os.listdir(home / "new/folder") == []
+
+
+@pytest.mark.long
+def test_a_copy_may_bring_the_folders_above_the_data_folder(hosts: Hosts) -> None:
+    (hosts.folder / "m/.local/share").mkdir(parents=True)
+    assert hosts.cp("m/.local", "a:").code == 0
+    assert hosts.files("a") == [".local", ".local/share"]
+
+
+@pytest.mark.long
 def test_the_deadline_names_the_hosts_that_lack_it(hosts: Hosts) -> None:
     done = hosts.cp("m", "mute:", "--deadline", "3s", "--json")
     assert done.code == 10 and "it is missing on mute" in done.final["hint"]

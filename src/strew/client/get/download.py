@@ -13,7 +13,12 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from strew.client.get.download_folder import download_folder, place_for, turn_at
+from strew.client.get.download_folder import (
+    download_folder,
+    place_for,
+    turn_at,
+    without_new_folders,
+)
 from strew.client.get.ways import POLL_S, Way
 from strew.client.loading import without_collection
 from strew.client.output.listener import Listener, TransferState
@@ -22,6 +27,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.errors import InUseError, StrewError
 from strew.store.merge.rules import MERGING, Merged, MergeRules
+from strew.store.system.mounts import is_below
 from strew.store.system.posix import as_disk_errors
 from strew.tasks import Tasks, in_thread, stoppable, uninterrupted
 
@@ -65,8 +71,8 @@ class Job:
     stays: bool = False
     """Whether it serves the artifact afterwards."""
     keeps_state: bool = True
-    """Whether its store, its lock and its record are in the data folder. If not, no data folder is
-    created."""
+    """Whether its store, its lock and its record are in the data folder. If not, a data folder that
+    it creates stays only while it lists an unfinished download."""
     trusts_records: bool = False
     """Whether the unchanged files of an earlier download are taken without reading them."""
 
@@ -79,7 +85,6 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
     DiskError."""
     with without_collection():
         from strew.client.get.predecessor import predecessor_of
-        from strew.client.machine.unfinished import list_unfinished
         from strew.store.disk import DiskStore
         from strew.store.merge.store import MergingStore
 
@@ -107,8 +112,8 @@ async def download(job: Job, out: Listener) -> AsyncIterator[Downloaded]:
             else MergingStore(folder, at, job.rules, settings.keep_free)
         )
         try:
-            if job.keeps_state and settings.data is not None and at is not None:
-                await in_thread(list_unfinished, settings.data, at.anchor)
+            if settings.data is not None and at is not None:
+                await _list_for_gc(job, settings.data, at, stack)
             base = None
             if isinstance(store, MergingStore) and not manifest.is_provisional:
                 survey = await stoppable(partial(store.compare, manifest))
@@ -157,6 +162,17 @@ def target_of(job: Job) -> Place:
     assert job.target is not None
     with as_disk_errors("prepare", job.target):
         return Place.of(job.target, is_tree=job.way.manifest.is_tree)
+
+
+async def _list_for_gc(job: Job, data: Path, at: Place, stack: AsyncExitStack) -> None:
+    """List a target, so that `strew gc` finds its parts after a kill. `_close` ends that."""
+    from strew.client.machine.unfinished import list_unfinished
+
+    if not job.keeps_state:
+        if is_below(await in_thread(os.path.realpath, data), at.root):
+            return  # the list would be taken for a user's file in the target
+        stack.enter_context(without_new_folders(data, always=True))
+    await in_thread(list_unfinished, data, at.anchor)
 
 
 async def _close(store: DiskStore, data: Path | None, at: Place | None) -> None:

@@ -87,6 +87,22 @@ def download_folder(
     _clear(place.parent)
 
 
+@contextmanager
+def without_new_folders(path: Path, *, always: bool = False) -> Iterator[None]:
+    """After a failure, or `always`, remove the empty folders that were made on the way to a
+    path."""
+    path = path.absolute()
+    missing = [folder for folder in (path, *path.parents) if not os.path.lexists(folder)]
+    try:
+        yield
+        if not always:
+            missing = []
+    finally:
+        for folder in missing:
+            with contextlib.suppress(OSError):
+                folder.rmdir()
+
+
 def _clear(folder: Path) -> None:
     """Delete the stores of downloads that nobody resumed, with what they left beside the target."""
     from strew.store.disk import DiskStore

@@ -1,8 +1,8 @@
 """Finds an artifact and the path for it, and downloads it there."""
 
 import os
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -13,6 +13,7 @@ from strew.client.access import Access
 from strew.client.chunks.reader import chunk_reader
 from strew.client.connection import Deadline, Found
 from strew.client.get.download import Downloaded, Job, download, found_at_target, recorded_at
+from strew.client.get.download_folder import without_new_folders
 from strew.client.get.ways import ModelWay, TicketWay, TokenWay, Way
 from strew.client.machine.state_folder import short_digest
 from strew.client.output.listener import Listener
@@ -89,7 +90,7 @@ async def getting(request: Get, settings: Settings, out: Listener) -> AsyncItera
     if request.hf_cache and not request.is_model:
         raise UsageError("--hf-cache is for models: strew get hf://org/model --hf-cache")
     async with AsyncExitStack() as running:
-        running.enter_context(_without_new_folders(request.output))
+        running.enter_context(without_new_folders(expanded(request.output or ".")))
         if is_ticket(request.reference):
             from strew.client.tickets.fleet import joined
 
@@ -120,7 +121,7 @@ async def getting_by(way: Way, request: Get, out: Listener) -> AsyncIterator[Got
     """Like `getting`, for what was found already."""
     found, access = way.found, way.access
     async with AsyncExitStack() as running:
-        running.enter_context(_without_new_folders(request.output))
+        running.enter_context(without_new_folders(expanded(request.output or ".")))
         target = _target(request, way.manifest)
         if request.selection and not request.is_model:  # the tracker selects those of a model
             from strew.client.get.excerpts import narrowed
@@ -216,20 +217,6 @@ def _rules_for(request: Get, found: Found) -> MergeRules:
         replaces=request.replace,
         selection=selection or request.rules.selection,
     )
-
-
-@contextmanager
-def _without_new_folders(output: str | None) -> Iterator[None]:
-    """After a failure, remove the empty folders that were made on the way to the target."""
-    path = expanded(output or ".").absolute()
-    missing = [folder for folder in (path, *path.parents) if not os.path.lexists(folder)]
-    try:
-        yield
-    except BaseException:
-        for folder in missing:
-            with suppress(OSError):
-                folder.rmdir()
-        raise
 
 
 async def _begin_model(model: Import, request: Get, out: Listener) -> Manifest:
