@@ -129,3 +129,17 @@ def test_an_earlier_download_is_confirmed_without_a_tracker_unless_it_is_known_t
             assert (fleet.call("rm", "app:1").code, fleet.call("get", "app:1").code) == (0, 3)
         serve.running.kill()
         assert fleet.call("get", "app:1").code == (5 if is_removed else 0)
+
+
+@pytest.mark.virtual
+def test_a_source_that_lacks_the_version_costs_nothing_of_the_rate(tmp_path: Path) -> None:
+    with Members(tmp_path) as fleet:
+        serve = fleet.tracker("serve")
+        node = fleet.member("node", by=[serve.at])
+        fleet.publish(make_file(tmp_path / "app", 2_000_000), "app:1", serve)
+        new = ("token", "new", "--role=read", "--scope=app:*", "--at", serve.at)
+        token = fleet.call(*new, "--data", str(serve.data)).final["token"]
+        (pod := tmp_path / "pod").mkdir()
+        outsider = Outsider(fleet, serve, node, {"app:*": token})
+        words = ("--rate-down", "100kB", "--from", f"{node.at},{serve.at}")
+        assert 18 < outsider.get(pod, "app:1", *words, scope="app:*").final["seconds"] < 21

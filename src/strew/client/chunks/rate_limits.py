@@ -44,7 +44,7 @@ class Limit:
             self.bucket.take(size_bytes - credit_bytes)
 
     def give_back(self, saved_bytes: int) -> None:
-        """Packing has kept so many of the bytes that were paid for off the link."""
+        """Packing or a refusal has kept so many of the bytes that were paid for off the link."""
         size_bytes = max(0, saved_bytes - HEADERS_BYTES)
         debt_bytes = math.ceil(self.bucket.wait_s() * (self.bucket.rate_bytes_per_s or 0.0))
         self.bucket.take(-min(size_bytes, debt_bytes))

@@ -286,7 +286,14 @@ class ChunkReader:
         rates = (self._link_rate(address), *(limit.bucket.rate_bytes_per_s for limit in limits))
         terms = self._unpacker.terms(index, min(filter(None, rates), default=None), refusals)
         requested_s = clocks.monotonic_s()
-        payload = await self._requests[address].chunk(self._client_at(address), index, token, terms)
+        node = self._client_at(address)
+        try:
+            payload = await self._requests[address].chunk(node, index, token, terms)
+        except StrewError as error:
+            if isinstance(error, NotFoundError | DeniedError) or _is_coming(error):
+                for limit in limits:  # after other errors, most of the chunk may have come
+                    limit.give_back(size_bytes)
+            raise
         self.link_bytes += len(payload)
         saved_bytes = max(0, size_bytes - len(payload))
         for limit in limits:
