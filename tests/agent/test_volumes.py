@@ -1,5 +1,6 @@
 """What a node does for the CSI driver. tests/csi has the driver and its mounts."""
 
+import asyncio
 import os
 import socket
 import time
@@ -9,9 +10,12 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from strew.agent.volumes import keeping
+from strew.agent.volumes import folder, keeping
 from strew.agent.volumes.calls import SOCKET_NAME_FILE, Answer, Call, ListPods, Release, Take
 from strew.agent.volumes.folder import files_of
+from strew.csi import mounts
+from strew.csi.driver import Driver
+from strew.errors import DiskError
 from strew.security.trust.keys import SigningKey
 from tests.cli.processes import until
 from tests.members import Members, Process, make_file
@@ -56,7 +60,7 @@ def weights(node: Process, volume: str, reference: str) -> Path:
 
 
 def copies(*folders: Path) -> int:
-    return len({path.stat().st_ino for folder in folders for path in folder.rglob("weights")})
+    return len({path.stat().st_ino for top in folders for path in top.rglob("weights")})
 
 
 def test_only_machines_with_a_volume_fetch_and_they_need_no_tracker(fleet: Members) -> None:
@@ -122,6 +126,57 @@ def test_what_is_in_use_is_not_deleted_for_its_room(fleet: Members) -> None:
     push(fleet, "model:3", 3)
     weights(node, "3", "model:3")
     until(lambda: copies(node.data) == 2, "the deletion of the released version")
+
+
+def test_a_node_that_starts_during_a_call_asks_the_trackers(
+    fleet: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = member(fleet, "node")
+    push(fleet, "model:1", 1)
+    weights(node, "a", "model:1")
+    time.sleep(60)
+    node.kill()
+    fleet.machines["serve"].kill()
+    monkeypatch.setattr(mounts, "mount_readable", lambda source, target: None)
+    connect = asyncio.open_unix_connection  # virtual sockets know their names only as bytes
+    monkeypatch.setattr(asyncio, "open_unix_connection", lambda name: connect(name.encode()))
+    driver = Driver(node.data, fleet.folder, {"shop": ("model:*",)})
+    pod = {"pod.uid": "pod", "pod.namespace": "shop", "ephemeral": "true"}
+    attributes = {"reference": "model:1"} | {f"csi.storage.k8s.io/{k}": v for k, v in pod.items()}
+
+    async def mount() -> None:
+        target = f"{fleet.folder}/pods/pod/b"
+        call = asyncio.create_task(driver.publish("b", target, attributes, is_read_only=True))
+        assert not (await asyncio.wait({call}, timeout=1))[0]
+        node.start()
+        await call
+
+    asyncio.run(mount())
+    assert "using the last known version" in node.running.errors
+
+
+def test_links_that_cannot_be_deleted_are_deleted_later(
+    fleet: Members, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise DiskError("no space left on device")
+
+    node = member(fleet, "node")
+    push(fleet, "model:1", 1)
+    weights(node, "a", "model:1")
+    with monkeypatch.context() as patch:
+        patch.setattr(folder, "remove_artifact", fail)
+        ask(node, Release("a"))
+    time.sleep(UNWANTED_S + 10)
+    assert not os.listdir(node.data / "volumes")
+
+
+def test_a_file_with_a_new_time_is_given_to_a_new_volume(fleet: Members) -> None:
+    node = member(fleet, "node")
+    content = push(fleet, "model:1", 1)
+    os.utime(weights(node, "a", "model:1"), (1, 1))
+    ask(node, Release("a"))
+    assert weights(node, "b", "model:1").read_bytes() == content
 
 
 def test_a_full_disk_is_the_reason(fleet: Members) -> None:

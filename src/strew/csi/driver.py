@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 from msgspec import structs
 
 from strew import clocks
-from strew.agent.volumes.calls import ListPods, Release, Take, ask_node
+from strew.agent.volumes.calls import ListPods, NodeAwayError, Release, Take, ask_node
 from strew.agent.volumes.folder import files_of
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.csi import mounts
@@ -144,11 +144,11 @@ class Driver:
         while True:
             try:
                 answer = await ask_node(self._data_folder, take)
-            except (UnavailableError, NotFoundError, DiskError):
+            except (UnavailableError, NotFoundError, DiskError) as error:
                 if clocks.monotonic_s() >= end_s:
                     raise
+                take = structs.replace(take, is_repeated=not isinstance(error, NodeAwayError))
             else:
                 self._since_s.pop(take.volume, None)
                 return parse_artifact_id(answer.artifact)
             await asyncio.sleep(REPEAT_AFTER_S)
-            take = structs.replace(take, is_repeated=True)

@@ -20,6 +20,10 @@ Id = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9_-]{0,99}\Z")]
 """The id of a volume or a pod. It becomes part of a file name."""
 
 
+class NodeAwayError(UnavailableError):
+    """The node has not answered, so it may know nothing of the call."""
+
+
 class Take(msgspec.Struct, frozen=True, tag=True):
     """Hold a version for a volume. One of the `allowed` patterns must match its name. The trackers
     are not asked again for a call that `is_repeated` within seconds."""
@@ -66,7 +70,7 @@ def decode_call(line: bytes) -> Call:
 
 
 async def ask_node(data_folder: Path, call: Call) -> Answer:
-    """Call the node that has this data folder. Raises its error, or UnavailableError if it does not
+    """Call the node that has this data folder. Raises its error, or NodeAwayError if it does not
     answer."""
     try:
         file = data_folder / SOCKET_NAME_FILE
@@ -82,7 +86,7 @@ async def ask_node(data_folder: Path, call: Call) -> Answer:
             finally:
                 writer.close()
     except (OSError, ValueError, msgspec.DecodeError):
-        raise UnavailableError(
+        raise NodeAwayError(
             "the node of this machine does not answer", hint="it may be starting; see its log"
         ) from None
     if answer.code:

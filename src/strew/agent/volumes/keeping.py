@@ -251,6 +251,13 @@ class Volumes:
                 for task in tasks:
                     task.cancel()
                 await asyncio.wait(tasks)
-            await in_thread(folder.remove_artifact, self._store, artifact)
+            try:
+                await in_thread(folder.remove_artifact, self._store, artifact)
+            except DiskError as error:
+                _log.warning("the links of a volume are deleted later", reason=error.message)
+                hold = self._artifacts.hold(artifact)
+                self._versions[artifact] = _Version(hold, is_linked=version.is_linked)
+                self._expire_later(artifact)
+                return
         if not version.is_linked:
             self._artifacts.abandon(artifact)
