@@ -584,7 +584,11 @@ class Node:
         part = self.participations[key]
         if not part.only_sources or part.swarm.have.complete:
             return True
-        return self._address_of(peer) in self.book.known.get(key, {})
+        known = self.book.known.get(key, {})
+        # A source that is named by a host name or a forwarded port has another address on its link.
+        return self._address_of(peer) in known or any(
+            address in known and known[address].id == peer for address in part.sources
+        )
 
     def _admit(self, key: int, peer: PeerId, join: Join, now: float) -> None:
         """A linked peer joined a swarm and becomes a neighbour."""

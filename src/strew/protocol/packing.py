@@ -17,7 +17,7 @@ versions share a patch, and each download reads more manifests first."""
 
 REFUSED_MAX = 64
 """After so many records that did not give their chunks, a node offers no base for this download any
-more. Higher: a machine with an edited base gets more chunks as they are."""
+more. Higher: a machine with an edited base gets more chunks twice."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
@@ -41,7 +41,7 @@ class OfferedBase(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class Unpacks(Wire, frozen=True, array_like=True, gc=False):
     """The sender takes the chunks of this swarm as records, and patches against `bases`, but
-    the `refused` chunks only as they are. It precedes a Join, and replaces the last one.
+    the `refused` chunks only in a simpler form. It precedes a Join, and replaces the last one.
 
     For `rate` see `rate_to_tell`.
     """
