@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from hypothesis import given
 from hypothesis import strategies as st
 
+from strew.fleet_key import FleetKey
 from strew.net import sealing
 from strew.net.sealing import (
     DATAGRAM_BYTES_MAX,
@@ -175,7 +176,7 @@ def test_nothing_is_remembered_of_what_proves_no_key() -> None:
     for datagram in sealed(alice, 100):
         bob.open(datagram, 0.0)
         assert not bob.knows(datagram)
-    assert len(bob._senders) == 0
+    assert len(bob._accepted[0].senders) == 0
 
 
 def test_a_sender_is_known_once_it_proved_the_key() -> None:
@@ -183,7 +184,7 @@ def test_a_sender_is_known_once_it_proved_the_key() -> None:
     first, second = sealed(alice, 2)
     assert not bob.knows(first)
     bob.open(first, 0.0)
-    assert bob.knows(second) and len(bob._senders) == 1
+    assert bob.knows(second) and len(bob._accepted[0].senders) == 1
 
 
 def test_the_sender_silent_for_longest_is_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -192,7 +193,7 @@ def test_the_sender_silent_for_longest_is_forgotten(monkeypatch: pytest.MonkeyPa
     for number in (0, 1, 2, 0, 3):
         bob.open(others[number].seal(LABEL, b""), 0.0)
     known = [bob.knows(other.seal(LABEL, b"")) for other in others]
-    assert known == [True, False, True, True] and len(bob._senders) == 3
+    assert known == [True, False, True, True] and len(bob._accepted[0].senders) == 3
 
 
 def test_a_sender_has_a_budget_and_others_theirs() -> None:
@@ -242,3 +243,14 @@ def test_keys_overlap_while_they_turn_and_the_old_one_cannot_spoil_the_new() -> 
     assert bob.open(new, 0.0) == b"new" and bob.open(new, 0.0) is DatagramFault.REPLAY
     bob.drop_before(OTHER_KEY)
     assert bob.open(Seal(KEY).seal(LABEL, b"late"), 0.0) is DatagramFault.TAG
+
+
+def test_no_datagram_opens_twice_while_two_keys_overlap() -> None:
+    alice, bob = pair()
+    bob.accept(OTHER_KEY)
+    old = alice.seal(LABEL, b"old")
+    alice.send_with(OTHER_KEY)
+    new = alice.seal(LABEL, b"new")
+    assert [bob.open(datagram, 0.0) for datagram in (new, old)] == [b"new", b"old"]
+    bob.accept(FleetKey(OTHER_KEY.secret))
+    assert {bob.open(datagram, 0.0) for datagram in (new, old, new)} == {DatagramFault.REPLAY}

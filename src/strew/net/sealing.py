@@ -27,6 +27,7 @@ from __future__ import annotations
 import secrets
 import struct
 from enum import StrEnum
+from typing import NamedTuple
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -125,13 +126,20 @@ class SealedSender:
     """A process of the fleet, known by its datagrams. The cipher is made for each datagram, which
     takes a microsecond; keeping it would take 2.5 kB."""
 
-    __slots__ = ("key", "rate_limit", "shared", "window")
+    __slots__ = ("key", "rate_limit", "window")
 
     def __init__(self, shared: FleetKey, name: bytes, now: float) -> None:
-        self.shared = shared
         self.key = _key_of(shared, name)
         self.window = ReplayWindow()
         self.rate_limit = TokenBucket.full(SENDER_PER_S, SENDER_PER_S, now)
+
+
+class _Accepted(NamedTuple):
+    """A key of the fleet, and the senders that have used it. Each key has its own replay windows,
+    because an evicted machine can forge counters with the old one."""
+
+    key: FleetKey
+    senders: BoundedMap[bytes, SealedSender]
 
 
 class Seal:
@@ -141,16 +149,17 @@ class Seal:
     """
 
     def __init__(self, key: FleetKey) -> None:
-        self._accepted = [key]
+        self._accepted = [_Accepted(key, BoundedMap(SENDERS_MAX))]
         """The keys of the fleet, newest first."""
         self._own = secrets.token_bytes(SENDER_BYTES)
         self._cipher = AESGCM(_key_of(key, self._own))
         self._counter = 0
-        self._senders: BoundedMap[bytes, SealedSender] = BoundedMap(SENDERS_MAX)
 
     def accept(self, key: FleetKey) -> None:
         """Also open datagrams that have this new key."""
-        self._accepted = [key, *(other for other in self._accepted if other != key)]
+        same = [each for each in self._accepted if each.key == key]
+        others = [each for each in self._accepted if each.key != key]
+        self._accepted = (same or [_Accepted(key, BoundedMap(SENDERS_MAX))]) + others
 
     def send_with(self, key: FleetKey) -> None:
         """Encrypt with another key. The counter goes on, so no nonce repeats if a key returns."""
@@ -158,8 +167,9 @@ class Seal:
 
     def drop_before(self, key: FleetKey) -> None:
         """No longer accept the keys that came before this one."""
-        if key in self._accepted:
-            del self._accepted[self._accepted.index(key) + 1 :]
+        keys = [each.key for each in self._accepted]
+        if key in keys:
+            del self._accepted[keys.index(key) + 1 :]
 
     def seal(self, label: int, message: bytes) -> bytes:
         """Encrypt a message of at most `MESSAGE_BYTES_MAX`."""
@@ -171,7 +181,8 @@ class Seal:
 
     def knows(self, datagram: bytes) -> bool:
         """Whether a datagram claims to be from a known sender. This is no proof."""
-        return datagram[1 : 1 + SENDER_BYTES] in self._senders
+        name = datagram[1 : 1 + SENDER_BYTES]
+        return any(name in each.senders for each in self._accepted)
 
     def open(self, datagram: bytes, now: float) -> bytes | DatagramFault:
         """Decrypt a datagram; a Fault if it is rejected. `now` is in seconds."""
@@ -181,11 +192,9 @@ class Seal:
         _, name, counter = _HEADER.unpack(header)
         if name == self._own:
             return DatagramFault.REPLAY
-        known, fault = self._senders.get(name), DatagramFault.TAG
-        for shared in self._accepted:
-            # counters that came with an old key do not count: an evicted machine could forge them
-            is_same = known is not None and known.shared is shared
-            sender = known if known is not None and is_same else SealedSender(shared, name, now)
+        fault = DatagramFault.TAG
+        for shared, senders in self._accepted:
+            sender = senders.get(name) or SealedSender(shared, name, now)
             if not sender.window.is_new(counter):
                 fault = DatagramFault.REPLAY
                 continue
@@ -199,7 +208,7 @@ class Seal:
         else:
             return fault
         sender.window.add(counter)
-        self._senders[name] = sender
+        senders[name] = sender
         if sender.rate_limit.wait_s(now):
             return DatagramFault.FLOOD
         sender.rate_limit = sender.rate_limit.spent(now)
