@@ -246,3 +246,35 @@ def socket_pair(segment_bytes: int = 0) -> tuple[socket.socket, socket.socket]:
     for end in (one, two):
         end.setblocking(False)
     return one, two
+
+
+async def pass_on(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, change: Callable[[bytes], bytes]
+) -> None:
+    """One direction of a relay."""
+    with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+        while data := await reader.read(1 << 16):
+            writer.write(change(data))
+
+
+@contextlib.asynccontextmanager
+async def tapped(dialler: Station, listener: Station) -> AsyncIterator[bytearray]:
+    """Link two stations through a relay, and close them at the end. Yields all that passes it."""
+    wire = bytearray()
+
+    def note(data: bytes) -> bytes:
+        wire.extend(data)
+        return data
+
+    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", listener.port.port)
+        await asyncio.gather(pass_on(reader, far_writer, note), pass_on(far_reader, writer, note))
+
+    async with await asyncio.start_server(relay, "127.0.0.1", 0) as server:
+        try:
+            await dialler.port.dial(*server.sockets[0].getsockname())
+            yield wire
+        finally:
+            for station in (dialler, listener):
+                await station.port.close()
+    await loop_turns()

@@ -22,7 +22,7 @@ from strew.net.secured import FIRST_BYTE
 from strew.protocol.messages import PeerId
 from strew.security.certificates import derived
 from strew.security.certificates.keyring import FleetState, Keyring
-from tests.net.ends import HIGH, KEY, LOW, OTHER_KEY, Station, until
+from tests.net.ends import HIGH, KEY, LOW, OTHER_KEY, Station, pass_on, until
 
 RELEASED = None
 """In place of a state: a port without TLS."""
@@ -53,11 +53,6 @@ async def station(
 async def without_tls(port: int, change: Callable[[bytes], bytes]) -> AsyncIterator[int]:
     """A relay that answers TLS as a released version does, and may `change` other traffic."""
 
-    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.suppress(OSError), contextlib.closing(writer):
-            while data := await reader.read(1 << 16):
-                writer.write(change(data))
-
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         first = await reader.read(1 << 16)
         if not first or first[0] == FIRST_BYTE:
@@ -66,7 +61,9 @@ async def without_tls(port: int, change: Callable[[bytes], bytes]) -> AsyncItera
             return
         far_reader, far_writer = await asyncio.open_connection("127.0.0.1", port)
         far_writer.write(change(first))
-        await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
+        await asyncio.gather(
+            pass_on(reader, far_writer, change), pass_on(far_reader, writer, change)
+        )
 
     async with await asyncio.start_server(relay, "127.0.0.1", 0) as server:
         yield server.sockets[0].getsockname()[1]

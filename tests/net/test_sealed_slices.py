@@ -1,6 +1,5 @@
 """Sealed frames: their bytes, what a change on the way does, and which form two nodes agree on."""
 
-import asyncio
 import random
 
 import pytest
@@ -22,7 +21,7 @@ from strew.protocol.codec import (
     ChunkHeader,
     pack_chunk_header,
 )
-from tests.net.ends import HIGH, LOW, Station, StoredChunk, header, until
+from tests.net.ends import HIGH, LOW, Station, StoredChunk, header, tapped, until
 from tests.net.test_receiving import Reader, slice_of
 from tests.security.certificates.issued import Issuer
 
@@ -114,7 +113,7 @@ async def test_a_run_that_a_limit_makes_slow_is_decrypted_in_parts():
 async def test_payload_is_plain_only_if_both_sides_allow_it(
     dialler, listener, is_readable, tmp_path
 ):
-    issuer, stations, wire = Issuer(tmp_path), [], bytearray()
+    issuer, stations = Issuer(tmp_path), []
     for name, form in ((LOW, dialler), (HIGH, listener)):
         identity = Identity(name, takes_plain_payload=form == PAYLOAD_PLAIN)
         station = await Station(name, identity=identity, credentials=issuer.named(name)).listen()
@@ -125,29 +124,11 @@ async def test_payload_is_plain_only_if_both_sides_allow_it(
             )
         stations.append(station)
     low, high = stations
-
-    async def copy(reader, writer):
-        try:
-            while piece := await reader.read(1 << 20):
-                wire.extend(piece)
-                writer.write(piece)
-        finally:
-            writer.close()
-
-    async def relay(reader, writer):
-        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", high.port.port)
-        await asyncio.gather(
-            copy(reader, far_writer), copy(far_reader, writer), return_exceptions=True
-        )
-
     data = b"secret weights " * (SLICE_BYTES_MAX // 10)
-    async with await asyncio.start_server(relay, "127.0.0.1", 0) as server:
-        await low.port.dial(*server.sockets[0].getsockname())
+    async with tapped(low, high) as wire:
         low.link.send_chunk(header(1, len(data)), lambda: StoredChunk(data, cuts=(5, 70_000)))
         await until(lambda: high.owner.up)
         high.link.send_chunk(header(2, len(data)), lambda: StoredChunk(data))
         await until(lambda: low.owner.chunks and high.owner.chunks)
-        for station in stations:
-            await station.port.close()
     assert (high.owner.chunks, low.owner.chunks) == ({1: data}, {2: data})
     assert (b"secret weights" in wire) == is_readable

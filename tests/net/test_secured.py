@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import ssl
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -30,6 +29,7 @@ from tests.net.ends import (
     StoredChunk,
     header,
     loop_turns,
+    tapped,
     two_linked,
     until,
 )
@@ -80,28 +80,11 @@ async def test_messages_and_chunks_can_be_read_on_the_wire_only_without_tls(
     sender, receiver = [
         await low(issuer.named(name) if has_tls else None, name) for name in (LOW, HIGH)
     ]
-    wire = bytearray()
-
-    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
-            while data := await reader.read(1 << 16):
-                wire.extend(data)
-                writer.write(data)
-
-    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", receiver.port.port)
-        await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
-
-    server = await asyncio.start_server(relay, "127.0.0.1", 0)
-    link = await sender.port.dial(*server.sockets[0].getsockname())
-    link.send(Join(SWARM, "blake3:" + "7" * 64, b"\0", 1))
-    link.send_chunk(header(1, 700), lambda: StoredChunk(b"payload" * 100))
-    await until(lambda: receiver.owner.messages and receiver.owner.chunks)
+    async with tapped(sender, receiver) as wire:
+        sender.link.send(Join(SWARM, "blake3:" + "7" * 64, b"\0", 1))
+        sender.link.send_chunk(header(1, 700), lambda: StoredChunk(b"payload" * 100))
+        await until(lambda: receiver.owner.messages and receiver.owner.chunks)
     assert [secret in wire for secret in (b"blake3:777", b"payload")] == [not has_tls] * 2
-    server.close()
-    for station in (sender, receiver):
-        await station.port.close()
-    await loop_turns()
 
 
 async def test_a_certificate_of_another_authority_is_refused_and_told_so(
