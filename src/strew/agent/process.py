@@ -751,7 +751,22 @@ class Process:
             self.trackers.add((host, self.port.port))
             tracker.adopt(self.identity.node)
             tracker.followers.joins_others = bool(seeds)
-        node = Node(
+        node = self._new_node(seeds)
+        self.driver.drive(node, self._handlers())
+        pace = LoopTurns()
+        for stored in await in_thread(self.store.artifacts):
+            await pace.step()  # there may be thousands
+            if stored.state == "complete":
+                self.repairs.resume(stored)
+            elif stored.pinned and stored.kind == "held":  # published, and lost since
+                self.repairs.fetch_again(stored)
+        self.driver.carry_out(node.join_fleet(self._loop.time()))
+        await self._start_tasks(seeds or ())
+
+    def _new_node(self, seeds: tuple[tuple[str, int], ...] | None) -> Node:
+        """The state machine of this process, once its port is open."""
+        host = self.settings.listen[0]
+        return Node(
             self.identity.node,
             random.Random(secrets.randbits(64)),
             self._loop.time(),
@@ -764,7 +779,7 @@ class Process:
             credit=self.settings.download_credit,
             stall_s=self.settings.chunk_stall_s,
             neighbours=self.settings.neighbours,
-            limited=tracker is None,
+            limited=self.tracker is None,
             seeds=seeds,
             is_member=self._is_member,
             has_dht=self._confinement is None,  # it would keep entries for any artifact
@@ -778,15 +793,9 @@ class Process:
             ),
             admits=self._admits,
         )
-        self.driver.drive(node, self._handlers())
-        pace = LoopTurns()
-        for stored in await in_thread(self.store.artifacts):
-            await pace.step()  # there may be thousands
-            if stored.state == "complete":
-                self.repairs.resume(stored)
-            elif stored.pinned and stored.kind == "held":  # published, and lost since
-                self.repairs.fetch_again(stored)
-        self.driver.carry_out(node.join_fleet(self._loop.time()))
+
+    async def _start_tasks(self, seeds: tuple[tuple[str, int], ...]) -> None:
+        """Load the saved names, and start what runs as long as the process does."""
         keep = self.driver.keep
         if self.saved_names is not None:
             await self.saved_names.load(self.names)
@@ -806,7 +815,7 @@ class Process:
         keep("event loop", partial(watch_event_loop, self.metrics.lagged))
         self.trackers.start()
         if self.gossiping is not None and self._is_member:
-            keep("seeds", partial(self.gossiping.resolve_late, seeds or ()))
+            keep("seeds", partial(self.gossiping.resolve_late, seeds))
             keep("address", partial(self.gossiping.watch_address, self.settings.listen, self.port))
         if self.trackers.names:
             keep("telemetry", self._reporter.keep)
