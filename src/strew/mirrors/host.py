@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Set
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Set
 from contextlib import asynccontextmanager
 from typing import Any, Self
 
@@ -201,6 +201,10 @@ class Host:
     def is_strict(self) -> bool:
         """Whether the fleet is locked, which it may become at any time."""
         return self._process.protection.is_locked
+
+    def on_fleet_state(self, changed: Callable[[], None]) -> None:
+        """Have a function called after the fleet was encrypted or locked."""
+        self._process.protection.on_change.append(changed)
 
     # --- artifacts -------------------------------------------------------------------------------
 

@@ -192,6 +192,7 @@ class _Running:
         self.sources = Sources(
             settings, host.count_source_bytes, self._page, partial(find_file, host)
         )
+        host.on_fleet_state(self.sources.repositories.forget_shared)
         self.hub = Hub(self.sources.repositories, self.send)
         self.reports = Reports(host, leases)
         self.migration = Migration(host, self.reports.add)

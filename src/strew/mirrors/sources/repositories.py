@@ -227,6 +227,11 @@ class Repositories:
             await recent.close()
         await self.upstream.close()
 
+    def forget_shared(self) -> None:
+        """Forget what came through `read_page`, in which other nodes may have had a say."""
+        for recent in (self._accesses, self._infos, self.trees):
+            recent.forget_all()
+
     async def snapshot(
         self, repository: HubRepository, revision: str, caller: HubCaller
     ) -> CommitView:
