@@ -170,19 +170,24 @@ def _flags(command: Command, words: list[str]) -> Iterable[str]:
 def _names(before: list[str]) -> Iterable[str]:
     """Published names from the process at --at; none if it does not answer in time."""
     given = dict(pairwise(before))
-    flags = {key: given.get(f"--{key}") for key in ("at", "fleet-key")}
+    flags = {key: given.get(f"--{key}") for key in ("at", "fleet-key", "token")}
     try:
         settings = load(flags, config_path=given.get("--config")).settings
         if settings.profile == "strict":
             return ()  # TLS with client certificates takes too long
-        try:
-            answer = _first_answer(settings.at, fleet_key(settings, *settings.at))
-            names = [name["reference"] for name in json.loads(answer)]
-        except ssl.SSLError:
-            names = _negotiated_names(settings)
+        # only the slow client checks the pin of a token
+        names = _negotiated_names(settings) if settings.token else _names_by_key(settings)
         return list(filter(_REFERENCE.match, names))  # the shell inserts them without quoting
     except (StrewError, OSError, HTTPException, ValueError, LookupError, TypeError):
         return ()
+
+
+def _names_by_key(settings: Settings) -> list[str]:
+    try:
+        answer = _first_answer(settings.at, fleet_key(settings, *settings.at))
+    except ssl.SSLError:
+        return _negotiated_names(settings)
+    return [name["reference"] for name in json.loads(answer)]
 
 
 def _negotiated_names(settings: Settings) -> list[str]:
