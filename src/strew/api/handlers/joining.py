@@ -170,7 +170,11 @@ class JoinHandlers:
         certificate = await in_thread(issuer.enrol, holder, public, source)
         self._gate.note(request, "certificate", node=holder.node, zone=holder.zone, id=holder.token)
         welcome = Welcome(
-            self._key.text, self._anchors(), issuer.pem.decode(), certificate.decode()
+            self._key.text,
+            self._anchors(),
+            issuer.pem.decode(),
+            certificate.decode(),
+            self._is_locked(),
         )
         sealed = seal(verifier, said, welcome)
         return json_response(EnrolAnswer(sealed, issuer.authority.sign(statement_of(said, sealed))))

@@ -30,6 +30,7 @@ from strew.security.access.tokens import pin_of
 from strew.security.certificates.derived import pin_of_derived
 from strew.security.certificates.own import has_enrolled
 from strew.security.certificates.refusals import not_pinned, without_pin
+from strew.security.fleet_state import keep_state
 from strew.security.trust_file import Policy, TrustFile, parse_anchor
 from strew.security.vault import ADMIN_FILE, read_token
 from strew.settings.config import Configuration, Precedence
@@ -68,6 +69,8 @@ async def joining_key(found: Configuration) -> FleetKey:
 
 def _keep(folder: Path, welcome: Welcome) -> FleetKey:
     _keep_anchors(folder, welcome.trust)
+    if welcome.locked:  # else the fleet key would count until the record of the lock has come
+        keep_state(folder, "locked")
     return keep_key(folder / KEY_FILE, FleetKey.parse(welcome.fleet_key))
 
 

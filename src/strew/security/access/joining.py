@@ -139,12 +139,13 @@ class RenewAnswer(msgspec.Struct, frozen=True):
 
 class Welcome(msgspec.Struct, frozen=True, omit_defaults=True):
     """What a machine needs to join. `trust`: public keys of publishers, as text. An enrolment also
-    gives the certificates of the authority and of the machine."""
+    gives the certificates of the authority and of the machine, and says if the fleet is locked."""
 
     fleet_key: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{64}\Z")]
     trust: Annotated[tuple[str, ...], msgspec.Meta(max_length=TRUST_MAX)] = ()
     authority: Pem = ""
     certificate: Pem = ""
+    locked: bool = False
 
 
 _welcome_decoder = msgspec.json.Decoder(Welcome)
