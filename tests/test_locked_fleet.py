@@ -8,12 +8,20 @@ import ssl
 import time
 import urllib.request
 
+import msgspec
 import pytest
 
+from strew import clocks
+from strew.agent.fleet.saved_names import NAMES_FILE
+from strew.discovery.announce.naming import withdrawal_of
+from strew.discovery.gossip.protocol import Named
+from strew.protocol.publication import stand_in_for
 from strew.security.certificates.authority import Authority
+from strew.security.trust.keys import member_key
+from strew.security.trust.signing import Signatory
 from strew.security.vault import Vault
 from tests.cli.processes import until
-from tests.test_locking import FIRST, Host, get, with_key
+from tests.test_locking import FIRST, KEY, Host, get, started, with_key
 from tests.virtual.world import World
 
 pytestmark = pytest.mark.virtual
@@ -161,3 +169,83 @@ def test_a_push_at_the_tracker_is_credited_to_it_and_hooks_get_no_join_token(
     assert "STREW_JOIN_TOKEN" not in seen.read_text()
     [change] = tracker.result("show", "secret-app", "--history")["changes"]
     assert (change["token"], change["token_name"]) == ("", "tracker")
+
+
+def test_an_evicted_node_that_restarts_at_once_is_not_listed_again(virtual: World) -> None:
+    tracker, one, gone = started(virtual, "serve")
+    peer = (gone.data / "node.id").read_text().strip()
+    tracker.result("lock")
+    time.sleep(6)
+    gone.stop()
+    tracker.result("evict", peer)
+    gone.start()  # its key for UDP is still accepted
+    time.sleep(60)
+    for host in (tracker, one):
+        assert peer not in str(host.result("status", f"--at={host.machine.host}:7300"))
+
+
+def test_a_version_from_the_future_ends_with_the_trust_in_its_key(virtual: World) -> None:
+    tracker, one, ahead = started(virtual, "serve")
+    ahead.machine.epoch_s += 86_400
+    assert ahead.push(1, f"--at={ahead.machine.host}:7300").code == 0 and one.has(1)
+    ahead.stop()
+    tracker.result("lock", "--force")
+    until(lambda: one.state == "locked", "the node to hear of the lock", 5)
+    one.stop()
+    one.start()
+    time.sleep(5)
+    assert tracker.push(2).code == 0
+    assert (one.home / "in/secret-file").read_bytes() == (tracker.home / "secret-file").read_bytes()
+
+
+def test_a_node_refuses_older_versions_also_after_a_lock_and_says_so(virtual: World) -> None:
+    tracker, one = with_key(virtual, "tracker").start("serve"), with_key(virtual, "a").join()
+    time.sleep(5)
+    assert tracker.push(1).code == 0
+    tracker.stop()
+    backup = shutil.copytree(tracker.data, tracker.home / "backup")
+    tracker.start()
+    time.sleep(5)
+    assert tracker.push(2).code == 0
+    tracker.result("lock")
+    time.sleep(5)
+    for host in (one, tracker):
+        host.stop()
+    (one.data / NAMES_FILE).unlink()
+    tracker.data = backup
+    tracker.start("serve", "--profile=strict")
+    log = one.start().service.stderr.lines
+    time.sleep(30)
+    assert one.has(2) and any("has a later date" in line for line in log), log
+    one.stop()
+    (one.home / "in/secret-file").unlink()  # as the hint says
+    one.start()
+    until(lambda: one.has(1), "the older version", 60)
+
+
+def test_what_the_fleet_key_has_signed_before_a_lock_shuts_out_nobody(virtual: World) -> None:
+    tracker, one, other = started(virtual, "serve")
+    token, peer = tracker.token("publish"), (one.data / "node.id").read_text().strip()
+    other.stop()
+    sign = Signatory([member_key(KEY)], 0.0).sign_withdrawal
+    records = [
+        Named(sign(withdrawal_of(stand_in_for(reference), 0, clocks.unix_s(), text)), ())
+        for reference, text in (
+            (f"strew.evicted:{peer}", ""),
+            (f"strew.revoked:{token[:16]}", "revoked"),
+        )
+    ]
+    (other.data / NAMES_FILE).write_bytes(msgspec.json.encode(records))
+    other.start()
+    time.sleep(10)
+    assert "strew.evicted" in (tracker.data / NAMES_FILE).read_text()
+    tracker.result("lock", "--force")
+    time.sleep(5)
+    pushed = with_key(virtual, "builder", STREW_TOKEN=token).push(1)
+    assert pushed.code == 0 and one.has(1), pushed.out
+
+
+def test_a_machine_that_joins_a_locked_fleet_is_locked_before_it_listens(virtual: World) -> None:
+    host = Host(virtual, "a", STREW_JOIN_TOKEN=locked(virtual).token("join"))
+    host.machine.delay_s = 0.1
+    assert host.join().state == "locked"

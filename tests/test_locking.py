@@ -307,6 +307,14 @@ def test_the_fleet_key_cannot_answer_a_command_with_a_token(virtual: World) -> N
     for words in (("get", "secret-app:7"), ("token", "ls", f"--token={admin}")):
         refused = laptop.run(*words)
         assert refused.code == 6 and "certificate" in refused.out, refused.out
+    assert _completed(other) == ["secret-app:7"] and _completed(laptop) == []
+
+
+def _completed(host: Host) -> list[str]:
+    words = ["completion", "words", "--", "strew get s"]
+    process = host.world.start_strew(host.machine, words, host.env, host.home)
+    assert process.wait(60) == 0
+    return process.stdout.read().split()
 
 
 def test_a_node_that_takes_no_signatures_gets_no_token(
@@ -357,8 +365,31 @@ def test_a_tracker_without_the_authority_cannot_lock(virtual: World) -> None:
     tracker = with_key(virtual, "first").start("serve")
     second = with_key(virtual, "second").start("serve", f"--join={FIRST}")
     time.sleep(5)
-    refused = second.run("lock", "--force", f"--at={second.machine.host}:7300")
-    assert refused.code == 2 and tracker.state == second.state == "encrypted"
+    for flags in ((), ("--dry-run",), ("--force",)):
+        refused = second.run("lock", *flags, f"--at={second.machine.host}:7300")
+        assert refused.code == 2 and "the first tracker" in refused.out, refused.out
+    assert tracker.state == second.state == "encrypted"
+
+
+def test_a_lock_asks_the_nodes_of_another_tracker_what_they_lack(virtual: World) -> None:
+    tracker = with_key(virtual, "first").start("serve")
+    second = with_key(virtual, "second").start("serve", f"--join={FIRST}")
+    with_key(virtual, "a").start("node", f"--join={second.machine.host}:7300")
+    time.sleep(5)
+    [listed] = tracker.result("lock", "--dry-run")["shut_out"]
+    assert "has no certificate" in listed["reason"]
+
+
+def test_a_node_that_trusts_the_tracker_for_some_names_follows_its_lock(virtual: World) -> None:
+    tracker = with_key(virtual, "first").start("serve")
+    one = with_key(virtual, "a").join(f"--trust={publisher_key(tracker.data).public.text}=other:*")
+    gone = with_key(virtual, "b").join()
+    time.sleep(5)
+    tracker.result("lock")
+    until(lambda: one.state == "locked", "the node to hear of it", 5)
+    tracker.result("evict", gone.machine.host)
+    until(lambda: any("evicted" in line for line in one.service.stderr.lines), "the eviction", 5)
+    assert tracker.push(1).code != 0 and not (one.home / "in/secret-file").exists()
 
 
 def test_a_lock_refuses_a_request_whose_body_comes_after_it(virtual: World) -> None:

@@ -657,7 +657,8 @@ class Process:
             self.names,
             self.trusting,
             self.saved_names,
-            lambda: (*fleet.nodes(), *fleet.away(returning=True)),
+            fleet,
+            self.clients,
             gate.callers,
             gate.guard.vault,
             self.issuer,
@@ -716,9 +717,9 @@ class Process:
         )
         return lambda request: (by_certificate if self._is_locked() else by_key)(request)
 
-    def _on_evicted(self, peer: PeerId, at_s: float) -> None:
+    def _on_evicted(self, peer: PeerId, until_s: float) -> None:
         """Profile strict: the fleet has shut this machine out."""
-        self.tell(Evicted(peer, int(at_s * 1000)))
+        self.tell(Evicted(peer, int(until_s * 1000)))
         if self.tracker is not None:
             self.tracker.left_elsewhere(peer)
         self._forget(peer)

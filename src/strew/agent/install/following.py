@@ -363,7 +363,7 @@ class Follower:
         earlier: dict[str, Earlier] = {}
         for floor in self._trusting.records.floors():
             name = placed.get(floor.artifact)
-            if name is not None and floor.key not in self._trusting.trust.revoked:
+            if name is not None and self._trusting.trust.trusts(floor.key, floor.reference):
                 found = Earlier(floor.version, floor.reference)
                 earlier[name] = max(earlier.get(name, found), found)
         return earlier

@@ -20,6 +20,7 @@ from strew.logs import Logger
 from strew.node import Obtain, TrustChanged, Withdrawn
 from strew.protocol.messages import Declined, Invited, Voided
 from strew.protocol.publication import Publication
+from strew.protocol.revocations import access_records
 
 _log = Logger(__name__)
 
@@ -103,3 +104,15 @@ class NameEvents:
         if self._follower is not None:
             self._follower.trust_changed()
         self._prefetches.trust_changed()
+        trust, names = self._trusting.trust, self._names.index()
+        for record in filter(trust.admits, access_records(names)):
+            self._protection.on_withdrawal(record)
+        accepted = filter(trust.has_accepted, names.records())
+        self._driver.spawn(self._accept_again(list(filter(trust.admits, accepted))))
+
+    async def _accept_again(self, records: list[Publication]) -> None:
+        """Minimum versions are kept for each key, so a newly trusted one has none yet."""
+        try:
+            await self._trusting.begin(records, clocks.unix_s())
+        except DiskError as error:
+            _log.warning("cannot save the minimum versions of a new key", reason=str(error))

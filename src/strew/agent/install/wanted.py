@@ -12,8 +12,11 @@ from typing import NamedTuple
 from strew.agent.install.places import Places
 from strew.api.server.turns import LoopTurns
 from strew.discovery.announce.patterns import follows
+from strew.logs import Logger
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn
+
+_log = Logger(__name__)
 
 
 class Earlier(NamedTuple):
@@ -112,7 +115,13 @@ class Wanted:
             if known is not None and known.version >= earlier.version:
                 del self._earlier[place]
             elif record is not None and record.version < earlier.version:
-                return None  # a newer one is in place: its name is not known again yet
+                _log.warning(
+                    "not installed: the version in its place has a later date",
+                    reference=record.reference,
+                    installed=earlier.reference,
+                    hint="push again; if a clock was ahead, delete the installed files and restart",
+                )
+                return None  # the name of the installed one is not known again yet
         return record
 
     def _put(self, place: str, record: Publication | None) -> None:

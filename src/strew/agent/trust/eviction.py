@@ -35,8 +35,8 @@ from strew.logs import Logger
 from strew.node import PublishedHere
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import NOTHING, TAKEN_BACK_S, Publication
-from strew.security.certificates.holders import HOLDERS_FILE
-from strew.security.certificates.identity import EVICTED_BACK_S, reference_for
+from strew.security.certificates.holders import HOLDERS_FILE, Holder
+from strew.security.certificates.identity import EVICTED_BACK_S, FOR_GOOD, reference_for
 from strew.security.vault import Vault
 from strew.settings.config import AUTHORITY_FILE, FLEET_KEY_FILE
 from strew.settings.settings import Settings
@@ -77,12 +77,14 @@ class CertificateEviction:
         self._saved_names = saved_names
 
     async def __call__(self, request: EvictionRequest) -> EvictionReport:
-        newest_s = (self._protection.evictions.newest_ms + 2) / 1000  # each turns the key
-        now_s = max(clocks.unix_s() - EVICTED_BACK_S, newest_s)
         if not request.peer:
             raise UsageError("no peer to evict")
         if self._peer.startswith(request.peer):
             raise UsageError("a process cannot evict itself", hint="use --at with another one")
+        issuer = self._issuer
+        holder = await in_thread(issuer.holders.get, request.peer) if issuer is not None else None
+        newest_s = (self._protection.evictions.newest_ms + 2) / 1000  # each turns the key
+        now_s = max(clocks.unix_s() - EVICTED_BACK_S, newest_s)
         record = Publication(
             reference=reference_for(request.peer),
             artifact=NOTHING,
@@ -90,7 +92,7 @@ class CertificateEviction:
             size_bytes=0,
             chunk_count=0,
             published_s=now_s,
-            name="",
+            name=FOR_GOOD if holder is not None else "",
             expires_s=TAKEN_BACK_S,
         )
         signed = self._trusting.signatory.sign_withdrawal(record)
@@ -99,7 +101,7 @@ class CertificateEviction:
                 "this process does not trust its own signature",
                 hint="run this at 'strew serve', whose key the fleet trusts",
             )
-        issuer, revoked = self._issuer, await in_thread(self._revoke_tokens, request.peer)
+        revoked = await in_thread(self._revoke_tokens, request.peer, holder)
         if issuer is not None:
             evicted_at = datetime.datetime.fromtimestamp(now_s, datetime.UTC)
             await in_thread(issuer.authority.evict, request.peer, evicted_at, request.name)
@@ -116,11 +118,10 @@ class CertificateEviction:
             neighbours=tuple(map(PeerId, filterfalse(self._protection.evictions.has, beside))),
         )
 
-    def _revoke_tokens(self, peer: str) -> tuple[str, ...]:
+    def _revoke_tokens(self, peer: str, holder: Holder | None) -> tuple[str, ...]:
         """Revoke the token with this id, or the join tokens of this node that have uses left.
         Returns the ids of all that ended."""
         vault = self._vault
-        holder = self._issuer.holders.get(peer) if self._issuer is not None else None
         revoked: list[str] = []
         for token_id in (holder.token, holder.has) if holder is not None else (peer,):
             record = vault.record(token_id)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from strew import clocks
@@ -11,7 +11,9 @@ from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.trust.protection import ENCRYPTED, Protection, locked_by
 from strew.agent.trust.trusting import Trusting
+from strew.api.client.client import Clients
 from strew.api.formats.values import NodeReport, ShutOut, StateReport, StateRequest
+from strew.content.reference import FLEET_NAME
 from strew.discovery.announce.naming import next_version
 from strew.errors import NotFoundError, UsageError
 from strew.node import PublishedHere
@@ -22,6 +24,7 @@ from strew.security.access.tokens import Record
 from strew.security.trust.keys import PublicKey
 from strew.security.vault import Vault
 from strew.tasks import in_thread
+from strew.tracker.view.fleet import FleetView
 
 if TYPE_CHECKING:
     from strew.security.certificates.issuing import Issuer
@@ -34,7 +37,7 @@ _CLIENTS: dict[Way, str] = {
 
 
 class Locking:
-    """strew.api.handlers.state.States. `nodes` are all that are known, also those that are away."""
+    """strew.api.handlers.state.States."""
 
     def __init__(
         self,
@@ -44,7 +47,8 @@ class Locking:
         names: KnownNames,
         trusting: Trusting,
         saved_names: SavedNames | None,
-        nodes: Callable[[], Iterable[NodeReport]],
+        fleet: FleetView,
+        clients: Clients,
         callers: Callers,
         vault: Vault | None,
         issuer: Issuer | None,
@@ -55,7 +59,8 @@ class Locking:
         self._names = names
         self._trusting = trusting
         self._saved_names = saved_names
-        self._nodes = nodes
+        self._fleet = fleet
+        self._clients = clients
         self._callers = callers
         self._vault = vault
         self._issuer = issuer
@@ -64,7 +69,8 @@ class Locking:
         """The state, and the clients that are still in clear."""
         if self._protection.is_locked:
             return StateReport(state="locked")
-        clients = self._callers.shut_out(clocks.monotonic_s(), _up_s(self._nodes()))
+        nodes = *self._fleet.nodes(), *self._fleet.away(returning=True)
+        clients = self._callers.shut_out(clocks.monotonic_s(), _up_s(nodes))
         plain = tuple(f"{program} at {host}" for host, program, way in clients if way == "plain")
         return StateReport(state=self._protection.state, in_clear=plain)
 
@@ -77,7 +83,8 @@ class Locking:
         protection, shut_out = self._protection, tuple[ShutOut, ...]()
         signer = self._signer() if request.state == "locked" else None
         if signer is not None and not protection.is_locked:
-            nodes = list(self._nodes())
+            nodes = await self._fleet.deployments(self._clients)  # also asks other trackers' nodes
+            nodes += self._fleet.away(returning=True)
             silent = [node.id for node in nodes if not (node.machine and node.machine.wire)]
             enrolled = await in_thread(lambda: set(filter(self._has_enrolled, silent)))
             shut_out = tuple(self._shut_out(signer, nodes, enrolled))
@@ -102,10 +109,10 @@ class Locking:
 
     def _signer(self) -> PublicKey:
         own = self._trusting.trust.own
-        if not (own and self._protection.is_certified):
+        if not (own and (self._issuer is not None or self._protection.is_locked)):
             raise UsageError(
                 "only a tracker with an authority can lock its fleet",
-                hint="run this at 'strew serve'; a fleet without one needs hand-made certificates",
+                hint="run this at the first tracker; without one, use hand-made certificates",
             )
         return own[0]
 
@@ -172,9 +179,11 @@ def _obstacle(node: NodeReport, signer: PublicKey, enrolled: set[PeerId]) -> str
             return ""
         if node.away_s:
             return "is away, and has no certificate: start it, or use 'strew forget'"
+        if machine is None:
+            return "runs a released version, or does not answer: upgrade it, or check its port"
         return "runs a released version: upgrade it"
     if not machine.certified:
-        return "has no certificate of its own yet: see its log"
+        return "has no certificate of its own yet: see its log, and --join the first tracker"
     if machine.trusts and signer.id not in machine.trusts:
-        return f"does not trust the tracker's key: give it --trust '{signer.text}'"
+        return f"does not trust the tracker's key: give it --trust '{signer.text}={FLEET_NAME}:*'"
     return ""

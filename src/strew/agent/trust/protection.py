@@ -5,10 +5,10 @@
     locked      profile strict: a member is whoever has a certificate of the tracker's authority
 
 The state never moves back. It travels as a withdrawn name, as evictions do: `strew.fleet:encrypted`
-counts whoever signed it, as it takes nothing away. `strew.fleet:locked-KEY` needs a trusted
-signature. KEY is the tracker's public key, for nodes that have trusted all members until then.
-Every member could sign that, so the record also holds the authority's signature of its name, in the
-field for the file name.
+counts whoever signed it, as it takes nothing away. In `strew.fleet:locked-KEY`, KEY is the
+tracker's public key. A node follows it if it trusts the record's signature, or KEY for some name.
+Every member could write that, so the record also holds the authority's signature of its name, in
+the field for the file name.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from strew.agent.trust.trusting import Trusting
 from strew.api.client.client import FleetTls
 from strew.api.client.negotiating import Negotiator
 from strew.content.reference import FLEET_NAME
-from strew.discovery.announce.naming import next_version
-from strew.errors import StrewError, UsageError
+from strew.discovery.announce.naming import CLOCK_MAX_S, next_version
+from strew.errors import StrewError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.net.port import PortSecurity
@@ -38,7 +38,7 @@ from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.revocations import spent_by
 from strew.security.certificates.files import public_bytes
-from strew.security.certificates.identity import EVICTED_BACK_S
+from strew.security.certificates.identity import EVICTED_BACK_S, FOR_GOOD
 from strew.security.certificates.keyring import FleetState, Keyring
 from strew.security.certificates.own import files_in, has_enrolled, own_files
 from strew.security.fleet_state import keep_state, state_in
@@ -80,9 +80,8 @@ class Protection:
         self._trusting, self._hand_made, self._folder = trusting, hand_made, folder
         self.on_change: list[Callable[[], None]] = []
         """Called after the state has changed."""
-        self.on_evicted: Callable[[PeerId, float], None] = lambda peer, at_s: None
-        """Called with each peer that is evicted, and the unix time at which it was."""
-        self._has_authority = False
+        self.on_evicted: Callable[[PeerId, float], None] = lambda peer, until_s: None
+        """Called with each peer that is evicted, and the unix time from which it may start anew."""
         self.keyring = None
         if hand_made is None and folder is not None:
             self.keyring = Keyring(key, state_in(folder), new_context=self._evictable)
@@ -153,7 +152,7 @@ class Protection:
             signature = authority.sign(record.reference.encode())
             return structs.replace(record, name=base64.b32encode(signature).decode())
 
-        self._has_authority, self._trusting.signatory.endorse = True, endorse
+        self._trusting.signatory.endorse = endorse
 
     def is_false_lock(self, record: Publication) -> bool:
         """Whether a record claims a lock without the signature of the authority that this process
@@ -178,8 +177,9 @@ class Protection:
             self.keyring.use(files)
 
     def on_withdrawal(self, record: Publication) -> None:
-        """Handle a trusted record that withdraws a name: some of these evict a peer."""
-        if not (self._folder or self._hand_made):
+        """Handle a trusted record that withdraws a name: some of these evict a peer. None counts
+        while every member could have signed it, as its effect would outlast a lock."""
+        if not (self._folder or self._hand_made) or self._trusting.trust.trusts_members:
             return
         if record.reference.startswith(LOCKED):
             self.evictions.end_credential("", record.published_s)
@@ -188,7 +188,8 @@ class Protection:
         elif self.evictions.add_record(record):
             peer = PeerId(record.reference.partition(":")[2])
             _log.warning("evicted", peer=peer)
-            self.on_evicted(peer, record.published_s + EVICTED_BACK_S)
+            is_final = record.name == FOR_GOOD
+            self.on_evicted(peer, CLOCK_MAX_S if is_final else record.published_s + EVICTED_BACK_S)
 
     def needs_no_trust(self, record: Publication) -> bool:
         """Whether to pass a record on, whoever signed it: nodes without a tracker may trust only
@@ -202,29 +203,20 @@ class Protection:
         is in the middle of an event."""
         if not (record.reference.startswith(FLEET_NAME) and is_withdrawn(record)):
             return
-        loop = asyncio.get_running_loop()
+        loop, signer = asyncio.get_running_loop(), _signer_in(record.reference)
         if record.reference == ENCRYPTED:
             loop.call_soon(self._follow, "encrypted", None)
-        elif is_trusted and (signer := _signer_in(record.reference)) is not None:
+        elif signer is not None and (is_trusted or signer.id in self._trusting.trust.key_ids):
             loop.call_soon(self._follow, "locked", signer)
 
     def _follow(self, state: FleetState, signer: PublicKey | None) -> None:
         try:
-            self._move_to(state, signer)
+            self.move_to(state, signer)
         except StrewError as error:  # the record is among the saved names, too
             _log.error("cannot save the state of the fleet", state=state, reason=error.message)
 
     def move_to(self, state: FleetState, signer: PublicKey | None = None) -> None:
-        """Take a later state. Raises UsageError if nobody would follow a lock by `signer`, and
-        another StrewError if the state holds only until the process ends."""
-        if signer is not None and not (self._has_authority or self.is_locked):
-            raise UsageError(
-                "only a tracker with an authority can lock its fleet",
-                hint="run this at the first tracker",
-            )
-        self._move_to(state, signer)
-
-    def _move_to(self, state: FleetState, signer: PublicKey | None) -> None:
+        """Take a later state. Raises StrewError if it holds only until the process ends."""
         keyring, folder = self.keyring, self._folder
         if keyring is None or folder is None or _ORDER.index(state) <= _ORDER.index(self.state):
             return

@@ -10,10 +10,12 @@ import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import reduce
 from pathlib import Path
 
 from strew import clocks
 from strew.content.digest import ArtifactId
+from strew.content.reference import RECORD_NAMES
 from strew.errors import ConfigurationError, IntegrityError, StrewError
 from strew.fleet_key import FleetKey
 from strew.limits.bounded import BoundedMap
@@ -22,7 +24,7 @@ from strew.protocol.publication import Publication, Signature, is_withdrawn
 from strew.security.key_files import publisher_key, read_signing_key
 from strew.security.signed_records import SignedRecords
 from strew.security.trust.keys import PublicKey, SigningKey, member_key
-from strew.security.trust.policy import Anchor, Floor, Refusal, Trust
+from strew.security.trust.policy import EVERY_NAME, Anchor, Floor, Refusal, Trust
 from strew.security.trust.signing import UNSIGNED, Signatory
 from strew.security.trust_file import Policy, TrustFile
 from strew.settings.settings import Settings
@@ -187,15 +189,25 @@ class Trusting:
         self._apply(self._policy)
         return True
 
-    def distrust_members(self, instead: PublicKey | None = None) -> None:
-        """The fleet is locked. A process that has trusted all members trusts the key `instead`, and
-        saves that in its trust file. Raises StrewError if it cannot be saved."""
-        has_none = not self.trust.anchors and instead not in self.trust.own
-        self.trust.distrust_members()
-        if instead is not None and has_none:
-            self._apply(self._policy.trusting(Anchor(instead)))
-            if self._file is not None:
-                self._file.change(lambda policy: policy.trusting(Anchor(instead)))
+    def distrust_members(self, tracker: PublicKey | None = None) -> None:
+        """The fleet is locked. A process that has trusted all members trusts the key of the
+        `tracker` instead; any other trusts it for the records that take access away. It saves that
+        in its trust file. Raises StrewError if it cannot be saved."""
+        trust = self.trust
+        trust.distrust_members()
+        if tracker is None or tracker.id in trust.revoked:
+            return
+        lacking = [name for name in RECORD_NAMES if not trust.trusts(tracker.id, f"{name}:any")]
+        if not lacking:
+            return
+        patterns = [f"{name}:*" for name in lacking] if trust.anchors else [EVERY_NAME]
+
+        def extended(policy: Policy) -> Policy:
+            return reduce(Policy.trusting, (Anchor(tracker, each) for each in patterns), policy)
+
+        self._apply(extended(self._policy))
+        if self._file is not None:
+            self._file.change(extended)
 
     async def watch(self, changed: Callable[[], None]) -> None:
         """Load the trust file whenever it changes, until cancelled. A missing or invalid file

@@ -52,6 +52,9 @@ EVICTED_BACK_S = 1.0
 """Evictions are dated back by this time, so that a certificate issued right afterwards is valid.
 Certificates begin before they are issued, so none is missed."""
 
+FOR_GOOD = "for good"
+"""The text of the eviction of an enrolled machine, whose id never comes back."""
+
 
 class Enrolment(msgspec.Struct, frozen=True):
     """How a certificate was first earned. Renewals keep it, so they cannot undo an eviction."""

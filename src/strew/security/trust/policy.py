@@ -215,6 +215,10 @@ class Trust:
             if key not in by_key or by_key[key] < (version, artifact)
         ]
 
+    def has_accepted(self, publication: Publication) -> bool:
+        """Whether a publication is the floor of its name for some key, trusted or not."""
+        return rank(publication) in self._floors.get(publication.reference, {}).values()
+
     def recall(self, floors: Iterable[Floor]) -> None:
         """Reject everything older than these from now on."""
         for floor in floors:
