@@ -306,9 +306,9 @@ def test_the_mesh_dials_a_few_members_at_a_time() -> None:
 
 def test_a_node_dials_few_peers_until_it_is_clear_that_no_plan_comes() -> None:
     play = Play()
-    for other in map(higher, range(20)):
+    for other in map(member, range(1, 21)):
         play.receive(other)
-    first = dialled(play.names(higher(0)) + play.opens() + play.wait(PLAN_WITHIN_S - 0.1))
+    first = dialled(play.names(member(1)) + play.opens() + play.wait(PLAN_WITHIN_S - 0.1))
     assert len(first) == PLANNED_NEIGHBOURS
     assert len(first | dialled(play.wait(1.5))) == 20
 
