@@ -66,6 +66,15 @@ def test_a_lock_lists_tokens_of_earlier_versions_and_their_refusal_says_why(virt
         assert done.code == 6 and "earlier version" in done.out, done.out
 
 
+def test_a_script_that_still_has_the_fleet_key_downloads_with_its_token(virtual: World) -> None:
+    tracker = locked(virtual)
+    joined(tracker, "node")
+    assert tracker.push(1).code == 0
+    reader = with_key(virtual, "reader", STREW_TOKEN=tracker.token("read", "--scope=*"))
+    done = reader.run("get", "secret-app:1")
+    assert done.code == 0, done.out
+
+
 def test_a_mistyped_join_token_is_named(virtual: World) -> None:
     mistyped = locked(virtual).token("join")[:-1] + "_"
     done = Host(virtual, "new", STREW_JOIN_TOKEN=mistyped).run("node", f"--join={FIRST}")

@@ -45,6 +45,8 @@ class Access:
     """The only nodes to download from, if the user has named some."""
     keeper: AsyncExitStack | None = field(default=None, compare=False)
     """Keeps the connection to the tracker open for later requests."""
+    void_key: FleetKey | None = None
+    """The former `key`, once a locked fleet has given no certificate for it."""
     _kept: NodeClient | None = field(default=None, init=False, compare=False)
 
     @classmethod
@@ -62,8 +64,8 @@ class Access:
     @property
     def fleet(self) -> str:
         """Tells this fleet from others in the records of this machine."""
-        if self.key is not None:
-            return self.key.fingerprint()
+        if (key := self.key or self.void_key) is not None:
+            return key.fingerprint()
         return ",".join(sorted(map(str, self.settings.at)))
 
     @asynccontextmanager
@@ -104,12 +106,16 @@ class Access:
         """Without a database, only one of several trackers knows a token."""
         async with self.tracker() as client:
             try:
-                return await work(client)
+                result = await work(client)
             except DeniedError as error:
                 others = tuple(at for at in self.settings.at if at != client.address)
                 if self.key is not None or not others:
                     raise
                 refusal = error
+            else:
+                if self.key is not None and client.lacks_certificate:
+                    self.key, self.void_key = None, self.key
+                return result
         try:
             return await Access(structs.replace(self.settings, at=others), None)._ask(work)
         except DeniedError as error:

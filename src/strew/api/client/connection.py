@@ -134,6 +134,11 @@ class Connection:
         self._address = address
 
     @property
+    def lacks_certificate(self) -> bool:
+        """Whether the requests so far have shown that the fleet key does not count."""
+        return isinstance(self._tls, Negotiator) and self._tls.lacks_certificate
+
+    @property
     def address(self) -> Address:
         """The address of the process that is asked."""
         return self._address

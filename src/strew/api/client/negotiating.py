@@ -58,6 +58,8 @@ class Negotiator:
         self._trackers, self._checked = trackers, checked
         self._pinned = pinned if keyring.pins_authority else ()
         self._knows_state = False
+        self.lacks_certificate = False
+        """Whether it has met a lock and got no certificate, so that only its token counts."""
         self._plain_until_s: BoundedMap[Address, float] = BoundedMap(SERVERS_MAX)
 
     @property
@@ -111,6 +113,7 @@ class Negotiator:
             raise not_certified(f"tracker {address}")
         if not (await self._pin(session, address) or await self._vouch(session, address)):
             raise _of_another_fleet(address)
+        self.lacks_certificate = True
 
     async def _pin(self, session: aiohttp.ClientSession, address: Address) -> bool:
         """Trust the authority that the token pins; False if the process does not name it."""

@@ -174,6 +174,11 @@ async def _way_in_fleet(
     manifest = await find_manifest(access, found)
     if access.key is not None:
         return Way(access=access, found=found, manifest=manifest)
+    if request.stays:
+        raise ConfigurationError(
+            "in a locked fleet, a read token and the fleet key are not enough to serve others",
+            hint="run a node on this machine, with a join token",
+        )
     reader = await running.enter_async_context(chunk_reader(access, found, manifest))
     return TokenWay(access=access, found=found, manifest=manifest, supply=reader)
 
