@@ -63,6 +63,11 @@ class FailoverClient(NodeClient):
         self.trackers = trackers
         self._bound_to = bound_to
         self._node, self._publisher = trackers.present._node, trackers.present._publisher
+        self._key = trackers.present._key
+
+    @property
+    def lacks_certificate(self) -> bool:
+        return self.trackers.present.lacks_certificate
 
     @property
     def address(self) -> Address:
