@@ -16,6 +16,7 @@ from strew.client.tickets.ticket import PREFIX, Ticket, parse_ticket, read_refer
 from strew.content.digest import ArtifactId
 from strew.errors import UsageError, quoted, without_credentials
 from strew.fleet_key import FleetKey
+from strew.store.disk import DiskStore
 from tests.cli.processes import Running, call, environment, run, until
 
 TICKET = Ticket(
@@ -198,7 +199,10 @@ def test_share_and_get(tmp_path: Path) -> None:
 
 
 @pytest.mark.virtual
-def test_a_sharer_ends_when_its_file_has_changed(tmp_path: Path) -> None:
+def test_a_sharer_ends_when_its_file_has_changed(tmp_path: Path, monkeypatch) -> None:
+    """It does not read the whole file again for each chunk that it fails to send."""
+    readings, edited = [], DiskStore.edited
+    monkeypatch.setattr(DiskStore, "edited", lambda *given: readings.append(1) or edited(*given))
     (tmp_path / "w").write_bytes(random.Random(3).randbytes(1 << 20))
     env = environment(tmp_path / "home")
     sharer = Running("share", "w", "--listen", "127.0.0.1", env=env, cwd=tmp_path)
@@ -211,4 +215,4 @@ def test_a_sharer_ends_when_its_file_has_changed(tmp_path: Path) -> None:
     finally:
         getter.stop()
         sharer.stop()
-    assert not (tmp_path / "copy").exists()
+    assert not (tmp_path / "copy").exists() and 0 < len(readings) <= 4

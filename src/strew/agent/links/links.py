@@ -101,6 +101,8 @@ class Links:
         self._transfers = artifacts.running
         self._metrics = metrics
         self._repairs = repairs
+        self._doubted: dict[int, set[int]] = {}
+        """For each swarm in which a check runs, the chunks that wait for the next one."""
         self.port = Port(identity, key, self, buckets, security, payload_threads)
         self._pacer = pacer
         self.link_manifests = LinkManifests(driver, self.port.links, swarms.manifests)
@@ -222,27 +224,37 @@ class Links:
         self._artifacts.on_filled(self._swarms.manifests[action.swarm].id)
 
     def _recheck(self, action: Recheck) -> None:
-        manifest = self._swarms.manifests.get(action.swarm)
-        if manifest is None:
+        if action.swarm in self._doubted:
+            self._doubted[action.swarm].add(action.index)
+        else:
+            self._check_chunks(action.swarm, {action.index})
+
+    def _check_chunks(self, swarm: int, indexes: set[int]) -> None:
+        """One check runs for a swarm at a time, because it may read all changed files."""
+        manifest = self._swarms.manifests.get(swarm)
+        if manifest is None or not indexes:
             return
 
-        def look() -> tuple[bool, bool]:
-            """Whether the chunk is good, and whether somebody has edited the installed files."""
-            is_good = self._store.recheck(manifest.id, action.index)
-            return is_good, not is_good and bool(self._store.edited(manifest.id))
+        def look() -> tuple[set[int], bool]:
+            """The bad chunks, and whether somebody has edited the installed files."""
+            bad = {index for index in indexes if not self._store.recheck(manifest.id, index)}
+            return bad, bool(bad and self._store.edited(manifest.id))
 
         def done(found: Any, error: BaseException | None) -> None:
+            doubted = self._doubted.pop(swarm)
             if isinstance(error, NotFoundError):
                 return  # deleted meanwhile
-            is_good, is_edited = found if error is None else (False, False)
-            if is_good:
-                return
-            if not is_edited:
-                _log.warning("stored chunk is damaged", artifact=manifest.id, index=action.index)
-                self._metrics.verify_failures.inc()
-            self._driver.tell(ChunkRotten(action.swarm, action.index))
-            self._repairs.verify(manifest)
+            bad, is_edited = found if error is None else (indexes, False)
+            self._check_chunks(swarm, doubted - bad)
+            for index in bad:
+                if not is_edited:
+                    _log.warning("stored chunk is damaged", artifact=manifest.id, index=index)
+                    self._metrics.verify_failures.inc()
+                self._driver.tell(ChunkRotten(swarm, index))
+            if bad:
+                self._repairs.verify(manifest)
 
+        self._doubted[swarm] = set()
         self._storing.submit(look, done, apart=True)  # a folder may have many files
 
     def _banned(self, action: Banned) -> None:
@@ -332,4 +344,5 @@ class Links:
             return
         for index in header.indexes:
             if index not in stored:
+                self._driver.tell(ChunkRotten(header.swarm, index))  # or it is tried again at once
                 self._recheck(Recheck(header.swarm, index))
