@@ -14,10 +14,12 @@ import time
 import traceback
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 from signal import signal as handle_real_signal  # the world replaces these two
 from time import process_time
 
+from tests.arguments import derive_arguments_once
 from tests.fleets.checkers.ending import Ending
 from tests.fleets.checkers.health import Health
 from tests.fleets.checkers.installed import Installed
@@ -162,9 +164,16 @@ def _run_here(plan: Plan, story: Callable[[Run], None], folder: Path, end: Calla
         end(outcome)
 
 
+@cache
+def _prepare_forks() -> None:
+    """Do once what each run would do again."""
+    import_strew()
+    derive_arguments_once("serve", "node", "push", "get", "share", "rm", "rollback", "status")
+
+
 def run_plan(plan: Plan, story: Callable[[Run], None] = Run.follow_plan) -> Outcome:
     """Run it in a forked process, so that no run leaves anything to the next."""
-    import_strew()
+    _prepare_forks()
     gc.freeze()
     with _folder_for(plan.seed) as folder:
         reading, writing = os.pipe()

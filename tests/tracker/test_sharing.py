@@ -14,6 +14,7 @@ from structlog.testing import capture_logs
 
 from strew.content.reference import Name
 from strew.errors import DatabaseAwayError
+from strew.protocol.history import is_history
 from strew.security.access.tokens import Grant
 from strew.security.vault import Vault
 from strew.tracker.recordings import recording_files
@@ -60,7 +61,8 @@ async def test_nodes_of_one_tracker_hear_what_is_published_at_another(
         print(f"heard at the other tracker after {time.monotonic() - began_s:.3f} s")
         assert event["publication"]["reference"] == "app:v1"
         heard = await b.client.announce(announce(2, follows=("app:*",), seen=first.seen))
-        assert [record.reference for record in heard.publications] == ["app:v1"]
+        references = [record.reference for record in heard.publications]
+        assert [reference for reference in references if not is_history(reference)] == ["app:v1"]
         assert heard.manifests == {APP.id: APP.raw}
         await until(lambda: b.tracker.state.has_complete(APP.id))
         again = await b.client.announce(announce(3, wants=(APP.id,)))

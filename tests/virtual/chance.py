@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from functools import partialmethod
 from typing import Any
 
+from blake3 import blake3
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -34,7 +35,10 @@ def replacements(scheduler: Scheduler) -> Replacements:
     seed, made = random.Random.seed, ec.ECDSA.__init__
 
     def urandom(count: int) -> bytes:
-        return scheduler.current.process.entropy.randbytes(count)
+        entropy = scheduler.current.process.entropy
+        if count > 4096:  # each data folder has a reserve of megabytes, and this is much quicker
+            return blake3(entropy.randbytes(32)).digest(count)
+        return entropy.randbytes(count)
 
     def seed_from_stream(generator: random.Random, a: Any = None, version: int = 2) -> None:
         seed(generator, urandom(16) if a is None else a, version)

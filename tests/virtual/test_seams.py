@@ -79,7 +79,7 @@ def breaches(text: str, path: str = "") -> Iterator[str]:
             names = [f"{node.module}.{alias.name}" for alias in node.names]
             yield from (f"{name} is imported" for name in names if _is_replaced(name))
         for seam, pattern in SEAMS.items():
-            if path != f"{seam}.py":
+            if names and path != f"{seam}.py":
                 yield from (f"{n} goes round the {seam}" for n in names if re.fullmatch(pattern, n))
         if isinstance(node, ast.Global):
             yield from (f"{name} is not in OWN_STATE" for name in node.names if name not in own)

@@ -3,16 +3,19 @@ real kernel is the judge."""
 
 import errno
 import fcntl
+import multiprocessing
 import os
 import signal
 import socket
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from tests.virtual.disks import used_bytes
 from tests.virtual.machines import Site
+from tests.virtual.world import virtual_world
 
 in_both = pytest.mark.parametrize(
     "kernel", ["real", pytest.param("own", marks=pytest.mark.virtual)]
@@ -162,3 +165,13 @@ def test_links_have_rates_and_can_be_cut_and_nat_lets_nobody_in(virtual):
     assert host == "10.9.0.1" and 4 < took[0] < 5.5 and 25 < took[1] < 35
     with pytest.raises(TimeoutError):
         socket.create_connection((machine.host, 81))
+
+
+def test_an_executor_that_outlives_its_world_does_not_fail_a_later_fork(tmp_path):
+    with virtual_world(0, tmp_path, time.time()):
+        executor = ThreadPoolExecutor()
+        executor.submit(int).result()
+    child = multiprocessing.get_context("fork").Process()
+    child.start()
+    child.join()
+    assert child.exitcode == 0

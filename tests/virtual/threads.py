@@ -9,6 +9,8 @@ import queue
 import sys
 import threading
 import traceback
+import weakref
+from concurrent.futures import thread as executors
 from typing import Any
 
 from greenlet import getcurrent
@@ -117,4 +119,6 @@ def replacements(scheduler: Scheduler) -> Replacements:
         (threading.Thread, "join"): join,
         (threading.Thread, "is_alive"): lambda thread: thread.is_running,
         (queue, "SimpleQueue"): queue._PySimpleQueue,
+        # This process and its forks join all threads in this table when they end.
+        (executors, "_threads_queues"): weakref.WeakKeyDictionary(),
     }
