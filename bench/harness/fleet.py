@@ -173,7 +173,7 @@ class Fleet:
             self._python, "-m", "strew", *arguments, "--json", **environment
         )
 
-    def push(self, path: Path, name: str, *more: str, tag: int = 1) -> ArtifactId:
+    def push(self, path: Path | str, name: str, *more: str, tag: int = 1) -> ArtifactId:
         """Run `strew push`. Afterwards the origin has the artifact; with `--wait`, all nodes that
         follow the name have it too."""
         words = ("push", str(path), f"{name}:{tag}", "--at", str(self.address), *more)

@@ -14,11 +14,20 @@ import asyncio
 import contextlib
 import contextvars
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Iterable,
+    Mapping,
+)
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any, Final, ParamSpec, Self, TypeVar
 
+from strew.errors import UnavailableError
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 
@@ -124,6 +133,50 @@ async def together(works: Iterable[Coroutine[Any, Any, _T]]) -> list[_T]:
             if task.done() and (error := _error_of(task)) is not None:
                 raise error
         return [task.result() for task in tasks]
+
+
+class ReadAhead:
+    """Reads pieces in one of `tasks`, until more than `ahead_bytes` wait for their consumer."""
+
+    def __init__(self, tasks: Tasks, source: AsyncGenerator[bytes, None], ahead_bytes: int) -> None:
+        self.taken_bytes = 0
+        self._read_bytes = 0
+        self._pieces: list[bytes] = []
+        self._has_ended = False
+        self._error: Exception | None = None
+        self._arrived, self._taken = asyncio.Event(), asyncio.Event()
+        tasks.start(self._read(source, ahead_bytes))
+
+    async def _read(self, source: AsyncGenerator[bytes, None], ahead_bytes: int) -> None:
+        try:
+            async with contextlib.aclosing(source):
+                async for piece in source:
+                    self._pieces.append(piece)
+                    self._read_bytes += len(piece)
+                    self._arrived.set()
+                    if self._read_bytes - self.taken_bytes > ahead_bytes:
+                        self._taken.clear()
+                        await self._taken.wait()
+        except Exception as error:
+            self._error = error
+        except asyncio.CancelledError:
+            self._error = UnavailableError("the reading was stopped", hint="try again")
+            raise
+        finally:
+            self._has_ended = True
+            self._arrived.set()
+
+    async def take(self) -> list[bytes]:
+        """All pieces that wait, once there is one. After the last it returns none, or raises what
+        the source has raised."""
+        if not self._pieces and not self._has_ended:
+            self._arrived.clear()
+            await self._arrived.wait()
+        if not self._pieces and self._error is not None:
+            raise self._error
+        pieces, self._pieces, self.taken_bytes = self._pieces, [], self._read_bytes
+        self._taken.set()
+        return pieces
 
 
 async def keep_running(name: str, work: Work, *, is_vital: bool = False) -> None:

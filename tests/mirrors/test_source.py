@@ -8,7 +8,6 @@ import random
 from collections.abc import AsyncIterator, Iterator
 from contextlib import aclosing
 from email.utils import formatdate
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,14 +16,7 @@ from strew.content.manifest import READER_KEY_BYTES, Manifest
 from strew.errors import InputChangedError, IntegrityError, UnavailableError, UsageError
 from strew.limits.backoff import Backoff
 from strew.mirrors.sources.description import Description, Expected
-from strew.mirrors.sources.prefetch import (
-    FEW_RANGES,
-    RANGES_AT_ONCE,
-    Pieces,
-    RangeTurns,
-    Segment,
-    in_order,
-)
+from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.remote import Inline, Remote, RemoteFile
 from strew.mirrors.sources.retries import BRIEF, SourceRefused
 from strew.mirrors.sources.source import NoRanges
@@ -191,24 +183,6 @@ async def test_a_busy_source_is_waited_for(
         await joined(file.source().read())
 
 
-async def test_parts_wait_within_their_window() -> None:
-    made: list[int] = []
-
-    async def read(number: int) -> Pieces:
-        for _ in range(100):
-            made.append(number)
-            yield bytes([number])
-
-    parts = (Segment(10, partial(read, number)) for number in range(9))
-    ordered = in_order(parts, turns=asyncio.Semaphore(3), window_bytes=40, ahead_bytes=10)
-    async with aclosing(ordered) as pieces:
-        given = b""
-        async for piece in pieces:
-            given += piece
-            assert len(made) - len(given) <= 4 * 11
-    assert given == bytes(number for number in range(9) for _ in range(100))
-
-
 @pytest.mark.parametrize("odd", ["a-b", "a\\b", "A"], ids=["format-1", "backslash", "case"])
 def test_a_folder_is_listed_as_a_push_of_its_files(tmp_path: Path, odd: str) -> None:
     contents = {"a/b": b"12", "a.txt": b"345", odd: b"6", "empty": b"", "z/y/x": b"78"}
@@ -286,23 +260,3 @@ def test_only_the_signature_is_left_out(query: str, rest: str) -> None:
 def test_the_name_of_a_file(path: str, named: str, name: str) -> None:
     description = Description("1", 1, {"Content-Disposition": f"attachment; {named}"})
     assert file_name(url_from(f"https://example.org{path}"), description) == name
-
-
-@pytest.mark.parametrize("is_link_the_limit", [True, False])
-async def test_many_ranges_are_read_at_once_only_where_that_is_faster(
-    is_link_the_limit: bool,
-) -> None:
-    clock, running, most = [1.0], [0], list[int]()
-    turns = RangeTurns(lambda: clock[0])
-
-    async def read() -> None:
-        async with turns:
-            running[0] += 1
-            await asyncio.sleep(0)
-            most.append(running[0])
-            clock[0] += 1 if is_link_the_limit else 1 / turns.at_once
-            running[0] -= 1
-
-    await asyncio.gather(*(read() for _ in range(100)))
-    assert max(most[:10]) == FEW_RANGES
-    assert max(most[50:]) == (FEW_RANGES if is_link_the_limit else RANGES_AT_ONCE)

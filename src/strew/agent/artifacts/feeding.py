@@ -25,7 +25,7 @@ from strew.store.chunks.intake import ProvisionalWriter
 from strew.store.chunks.seals import Sealer
 from strew.store.disk import DiskStore
 from strew.swarm.layout import STAR_MAX
-from strew.tasks import Tasks, in_thread
+from strew.tasks import ReadAhead, Tasks, in_thread
 
 PEER_WITHIN_S = 2.0
 """A reader that takes over waits this long for each chunk that a peer has. Lower: the source sends
@@ -34,6 +34,9 @@ more twice; higher: a slow peer delays all others."""
 LONG_CHUNK_BYTES_MAX, CHUNKS_PER_MACHINE = 256 << 10, 16
 """In a small fleet, provisional chunks are up to this long while there are so many for each
 machine. Fewer chunks: less processor time, but the last machine is further behind the reader."""
+
+STEP_BYTES = 2 << 20
+"""So much waits before each step of a feed. Lower: threads wake more often; higher: memory."""
 
 Read = Callable[[int], AsyncGenerator[bytes, None]]
 """Gives the content from an offset to its end: the data of all files, in the order of the
@@ -150,22 +153,28 @@ class Feed:
         await self._take_known(on_data)
         if self.offset_bytes == self.manifest.size_bytes:
             return
+        async with Tasks() as tasks:  # each step works in a thread while the others do
+            arrived = ReadAhead(tasks, self._by_chunks(read), STEP_BYTES)
+            verified = ReadAhead(tasks, _through(on_data, arrived), STEP_BYTES)
+            cut = ReadAhead(tasks, _through(self._writer.cut, verified), STEP_BYTES)
+            while pieces := await cut.take():
+                await self._write(self._writer.store, pieces)
+
+    async def _by_chunks(self, read: Read) -> AsyncGenerator[bytes, None]:
+        """The rest of the content. Pieces wait until they complete a chunk, so that a slow source
+        does not wake the threads for each packet."""
         chunk_bytes = self.manifest.params.average_bytes
         offset_bytes, pieces = self.offset_bytes, list[bytes]()
-        writing: asyncio.Future[None] | None = None
-        async with Tasks() as tasks:
-            try:
-                async with aclosing(read(offset_bytes)) as source:
-                    async for piece in source:
-                        pieces.append(piece)
-                        ends_chunk = offset_bytes % chunk_bytes + len(piece) >= chunk_bytes
-                        offset_bytes += len(piece)
-                        if ends_chunk:  # it is written while the next one is read
-                            await _written(writing)
-                            writing, pieces = tasks.submit(self._write(pieces, on_data)), []
-            finally:
-                await _written(writing)
-        await self._write(pieces, on_data)
+        async with aclosing(read(offset_bytes)) as source:
+            async for piece in source:
+                pieces.append(piece)
+                ends_chunk = offset_bytes % chunk_bytes + len(piece) >= chunk_bytes
+                offset_bytes += len(piece)
+                if ends_chunk:
+                    yield b"".join(pieces)
+                    pieces.clear()
+        if pieces:
+            yield b"".join(pieces)
 
     async def _take_known(self, on_data: OnData) -> None:
         """Go through what earlier readers got, as far as it is here or at a peer without a gap."""
@@ -180,16 +189,12 @@ class Feed:
             data = await in_thread(self._store.read_range, manifest.id, offset_bytes, length_bytes)
             if not data:
                 return
-            await self._write([data], on_data)
+            await in_thread(on_data, data)
+            await self._write(self._writer.write, [data])
 
-    async def _write(self, pieces: list[bytes], on_data: OnData) -> None:
-        def write() -> list[int]:
-            data = b"".join(pieces)
-            on_data(data)
-            return self._writer.write(data)
-
+    async def _write(self, write: Callable[[bytes], list[int]], pieces: list[bytes]) -> None:
         self.wish.require_running()
-        ready = await in_thread(write)
+        ready = await in_thread(lambda: [index for piece in pieces for index in write(piece)])
         if ready:
             self._driver.tell(ChunksFound(swarm_key_of(self.manifest.id), tuple(ready)))
         self.transfer.progress_s = self._driver.now()
@@ -211,7 +216,9 @@ class Feed:
         return final
 
 
-async def _written(writing: asyncio.Future[None] | None) -> None:
-    """Wait for a chunk that is being written, and raise its error."""
-    if writing is not None:
-        await asyncio.shield(writing)
+async def _through(step: OnData, source: ReadAhead) -> AsyncGenerator[bytes, None]:
+    """The pieces of a source, each after `step` has had it in a thread."""
+    while pieces := await source.take():
+        await in_thread(lambda: [step(piece) for piece in pieces])
+        for piece in pieces:
+            yield piece

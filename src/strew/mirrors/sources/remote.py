@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -15,14 +14,16 @@ from strew.content.paths import broken_linux_path_rule, hides_something
 from strew.content.selection import Selection, Unmatched
 from strew.errors import UsageError
 from strew.mirrors.sources.description import Expected
-from strew.mirrors.sources.prefetch import RANGES_AT_ONCE, Pieces, RangeTurns, Segment, in_order
+from strew.mirrors.sources.prefetch import Pieces, Segment, in_order
 from strew.mirrors.sources.source import range_bytes_for
+from strew.mirrors.sources.turns import Turns
 from strew.mirrors.sources.verifier import Verifier
 
 FILES_MAX = 500_000
 """Each takes about 1 kB of memory until all are read."""
 
 FILES_AT_ONCE = 16
+"""So many are asked about at a time, before the reading begins."""
 
 FILE_MODE, FOLDER_MODE = 0o644, 0o755
 
@@ -31,7 +32,7 @@ class Readable(Protocol):
     """Gives the bytes of a file; see source.Source."""
 
     def read(
-        self, offset: int = 0, *, range_bytes: int = 0, turns: RangeTurns | None = None
+        self, offset: int = 0, *, range_bytes: int = 0, turns: Turns | None = None
     ) -> Pieces: ...
 
     async def aclose(self) -> None: ...
@@ -53,7 +54,7 @@ class Inline(NamedTuple):
     content: bytes
 
     async def read(
-        self, offset: int = 0, *, range_bytes: int = 0, turns: RangeTurns | None = None
+        self, offset: int = 0, *, range_bytes: int = 0, turns: Turns | None = None
     ) -> Pieces:
         yield self.content[offset:]
 
@@ -166,10 +167,7 @@ class Remote:
     def read(self, offset: int = 0) -> Pieces:
         """The bytes of all files from this offset of the content on. Large files are read in
         several ranges at once, and small ones ahead. They must go through `verifier`."""
-        range_bytes = range_bytes_for(self.size_bytes or 0)
-        window_bytes = RANGES_AT_ONCE * range_bytes  # a file begins as the one before it ends
-
-        turns, files = RangeTurns(), asyncio.Semaphore(FILES_AT_ONCE)
+        range_bytes, turns = range_bytes_for(self.size_bytes or 0), Turns()
 
         def parts() -> Iterator[Segment]:
             skip_bytes = offset
@@ -182,7 +180,7 @@ class Remote:
                 yield Segment((size_bytes or 0) - skip_bytes, read)
                 skip_bytes = 0
 
-        return in_order(parts(), turns=files, window_bytes=window_bytes, ahead_bytes=range_bytes)
+        return in_order(parts(), turns, range_bytes)
 
     def verifier(self) -> Verifier:
         """A verifier for all bytes, from the first on."""

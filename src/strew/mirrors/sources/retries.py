@@ -96,6 +96,11 @@ def is_limited(error: BaseException | None) -> bool:
     return isinstance(error, SourceRefused) and error.is_limited
 
 
+def is_objection(error: BaseException) -> bool:
+    """Whether fewer requests at once may help. S3 and nginx say that with a bare 503."""
+    return is_limited(error) or (isinstance(error, SourceRefused) and error.status == 503)
+
+
 def _after_s(status: int, headers: Mapping[str, str]) -> float | None:
     """By Retry-After (RFC 9110, section 10.2.3), or by RateLimit, which the hub sends instead."""
     if status not in BUSY:

@@ -15,7 +15,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
-from itertools import chain, pairwise
 from typing import Protocol
 
 import msgspec
@@ -23,25 +22,32 @@ from blake3 import blake3
 
 from strew.errors import InputChangedError, ProtocolError, UnavailableError
 from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS, Description, Expected
-from strew.mirrors.sources.prefetch import Pieces, RangeTurns, Segment, in_order
-from strew.mirrors.sources.retries import LONG, ONCE, Patience, Retries, SourceRefused, retried
+from strew.mirrors.sources.prefetch import Pieces, Segment, in_order
+from strew.mirrors.sources.retries import (
+    LONG,
+    ONCE,
+    Patience,
+    Retries,
+    SourceRefused,
+    is_objection,
+    retried,
+)
+from strew.mirrors.sources.turns import SHORT_BYTES, Turns
 
 FIRST_RANGE_BYTES = 64 << 10
 """The range that shows whether a source has ranges. Smaller files need no second request."""
 
-RANGE_BYTES_MIN, RANGE_BYTES_MAX = 256 << 10, 8 << 20
+RANGE_BYTES_MAX = 4 << 20
+"""Lower: more requests; higher: a reading with 64 requests needs more memory."""
 
 RANGES_PER_CONTENT = 512
 """Ranges that are read at once end at about the same time, and only then can all of them spread.
 Lower: that takes a larger share of the time; higher: more requests."""
 
-WINDOW_RANGES = 16
-"""Ranges in memory. Lower: one slow range stops the others sooner."""
-
 
 def range_bytes_for(size_bytes: int) -> int:
     """The length of the ranges in which so much is best read."""
-    return max(RANGE_BYTES_MIN, min(RANGE_BYTES_MAX, size_bytes // RANGES_PER_CONTENT))
+    return max(SHORT_BYTES, min(RANGE_BYTES_MAX, size_bytes // RANGES_PER_CONTENT))
 
 
 class SourceAnswer(msgspec.Struct, frozen=True):
@@ -195,17 +201,19 @@ class Source:
         offset: int = 0,
         *,
         range_bytes: int = 0,
-        turns: RangeTurns | None = None,
+        turns: Turns | None = None,
         before: Callable[[], Pieces] | None = None,
     ) -> Pieces:
         """All bytes from `offset` on: with one request, or in ranges of `range_bytes`, several at
         once in `turns`. `before` gives the bytes up to `offset`, for a source without a
         validator."""
+        turns = turns or Turns()
+        is_long = self.size_bytes is None or self.size_bytes - offset > range_bytes
         try:
-            if range_bytes and await self._has_ranges(offset, range_bytes):
+            if range_bytes and is_long and await self._has_ranges(offset, turns):
                 try:
-                    ranges = self._ranges(offset, range_bytes, turns or RangeTurns())
-                    async with aclosing(ranges) as pieces:
+                    ranges = self._ranges(offset, range_bytes, turns)
+                    async with aclosing(in_order(ranges, turns, range_bytes)) as pieces:
                         async for piece in pieces:
                             offset += len(piece)
                             yield piece
@@ -213,7 +221,9 @@ class Source:
                 except NoRanges:
                     before = None  # it ends before this offset
             given = None if self._expected.digest else _Given(offset, before)
-            async with aclosing(self._span(offset, None, given, LONG)) as pieces:
+            if is_long:  # it waits for the files before it, so it must not have one of their turns
+                turns = Turns()
+            async with aclosing(self._span(offset, None, given, LONG, turns)) as pieces:
                 async for piece in pieces:
                     yield piece
         finally:
@@ -222,53 +232,54 @@ class Source:
     def read_range(self, first: int, end: int, patience: Patience = LONG) -> Pieces:
         """The bytes from `first` to `end`, or to the end of the content. They are not compared with
         any digest. Raises NoRanges if the source does not send parts."""
-        return self._span(first, end, None, patience)
+        return self._span(first, end, None, patience, Turns())
 
     # --- several ranges at once ------------------------------------------------------------------
 
-    async def _has_ranges(self, offset: int, range_bytes: int) -> bool:
-        """Whether the rest is worth several requests, and these can be joined."""
-        if self.size_bytes is not None and self.size_bytes - offset <= range_bytes:
-            return False
+    async def _has_ranges(self, offset: int, turns: Turns) -> bool:
+        """Whether the source sends parts, and these can be joined."""
         if self._unread is None:
             request = partial(self._endpoint.get, offset, offset + FIRST_RANGE_BYTES)
-            self._unread = await retried(request, LONG)
+            async with turns.turn(turns.next_place()):
+                self._unread = await retried(request, LONG)
         is_same = self._check(self._unread.description)
         return is_same and self._unread.span is not None and self.size_bytes is not None
 
-    def _ranges(self, offset: int, range_bytes: int, turns: RangeTurns) -> Pieces:
+    def _ranges(self, offset: int, range_bytes: int, turns: Turns) -> Iterator[Segment]:
         assert self._unread is not None and self._unread.span and self.size_bytes is not None
-        second = max(offset, self._unread.span[1])
-        offsets = chain((offset,), range(second, self.size_bytes, range_bytes), (self.size_bytes,))
-        parts: Iterator[Segment] = (
-            Segment(end - first, partial(self.read_range, first, end))
-            for first, end in pairwise(offsets)
-        )
-        window_bytes = WINDOW_RANGES * range_bytes
-        return in_order(parts, turns=turns, window_bytes=window_bytes, ahead_bytes=range_bytes)
+        end = max(offset, min(self._unread.span[1], offset + range_bytes))
+        while offset < self.size_bytes:
+            yield Segment(end - offset, partial(self._span, offset, end, None, LONG, turns))
+            length_bytes = min(range_bytes, SHORT_BYTES) if turns.is_starting else range_bytes
+            offset, end = end, min(end + length_bytes, self.size_bytes)
 
     # --- one request after the other -------------------------------------------------------------
 
     async def _span(
-        self, offset: int, end: int | None, given: _Given | None, patience: Patience
+        self, offset: int, end: int | None, given: _Given | None, patience: Patience, turns: Turns
     ) -> Pieces:
-        """These bytes, with as many requests as it takes."""
-        retries = Retries(patience)
+        """These bytes, with as many requests as it takes. A turn includes the pause after a failed
+        request, so that no other request goes to a busy source in its place."""
+        retries, place = Retries(patience), turns.next_place()
         while not self._has_ended(offset, end):
             before = offset
-            try:
-                async with aclosing(await self._answer(offset, end, given)) as answer:
-                    async with aclosing(self._body(answer, offset, end, given)) as pieces:
-                        async for piece in pieces:
-                            offset += len(piece)
-                            retries.reset()
-                            yield piece
-                    if self.size_bytes is None and not self._has_ended(offset, end):
-                        await self._learn_size(answer, offset)
-                if offset == before and not self._has_ended(offset, end):
-                    raise UnavailableError(f"{self._endpoint.name} sends less than it announces")
-            except UnavailableError as error:
-                await retries.wait(error)
+            async with turns.turn(place) as on_objection:
+                try:
+                    async with aclosing(await self._answer(offset, end, given)) as answer:
+                        async with aclosing(self._body(answer, offset, end, given)) as pieces:
+                            async for piece in pieces:
+                                offset += len(piece)
+                                retries.reset()
+                                yield piece
+                        if self.size_bytes is None and not self._has_ended(offset, end):
+                            await self._learn_size(answer, offset)
+                    if offset == before and not self._has_ended(offset, end):
+                        name = self._endpoint.name
+                        raise UnavailableError(f"{name} sends less than it announces")
+                except UnavailableError as error:
+                    if is_objection(error):
+                        on_objection()
+                    await retries.wait(error)
 
     def _has_ended(self, offset: int, end: int | None) -> bool:
         return any(limit is not None and offset >= limit for limit in (end, self.size_bytes))

@@ -1,0 +1,132 @@
+"""How many requests one reading has at its source at a time.
+
+More requests are faster if the source limits each connection, or is far away. If the link or this
+machine is the limit, they only fill queues, and delay what this node sends to the fleet. So their
+number rises while that pays, and falls when the source objects. The rate is measured in *rounds* of
+as many parts as run at once, at the moment when their bytes are used.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import itertools
+from collections.abc import AsyncIterator, Callable, Generator
+from contextlib import asynccontextmanager
+
+from strew import clocks
+
+STEPS = (1, 2, 3, 8, 24, 64)
+FEW = 3
+"""A reading begins with so many requests, and has fewer only if the source objects."""
+
+FASTER_RATIO = 1.25
+"""A step up is kept if it gains so much."""
+
+REST_ROUNDS_MIN, REST_ROUNDS_MAX = 16, 128
+"""Between two searches for the best step; the time doubles after each. Lower: more time is spent on
+wrong steps; higher: a change of the source or the link is noticed later."""
+
+SPARE_PARTS = 16
+"""Parts in memory besides those that are read. Lower: one slow request stops the others sooner."""
+
+SHORT_BYTES = 256 << 10
+"""A shorter part counts as this long, because its request costs more time than its bytes."""
+
+Search = Generator[None, float, None]
+"""Is sent the rate of each round."""
+
+
+class Turns:
+    """Gives turns at the source to the parts of one reading, to the earliest part first."""
+
+    def __init__(self) -> None:
+        self.at_once = FEW
+        self.is_starting = True
+        """While this is true, ranges are short, so that rounds end soon."""
+        self.next_place: Callable[[], int] = itertools.count().__next__
+        """The place in the queue for one more part, which keeps it for all its requests."""
+        self._running = 0
+        self._waiting: list[tuple[int, asyncio.Future[None]]] = []
+        self._rest_rounds = REST_ROUNDS_MIN
+        self._begin(self._search())
+
+    @property
+    def window(self) -> int:
+        """How many parts may be begun and not yet used."""
+        return self.at_once + SPARE_PARTS
+
+    @asynccontextmanager
+    async def turn(self, place: int) -> AsyncIterator[Callable[[], None]]:
+        """Wait for a turn. The caller gets a function to call if the source objects."""
+        given = asyncio.get_running_loop().create_future()
+        heapq.heappush(self._waiting, (place, given))
+        self._give()
+        try:
+            await given
+            at_once = self.at_once
+            yield lambda: self._fall_below(at_once)
+        finally:
+            if not given.cancel() and not given.cancelled():
+                self._running -= 1
+                self._give()
+
+    def on_used(self, size_bytes: int) -> None:
+        """All bytes of a part were passed on."""
+        self._parts += 1
+        self._bytes += max(size_bytes, SHORT_BYTES)
+        if self._parts >= self.at_once and (took_s := clocks.monotonic_s() - self._since_s) > 0:
+            self._searching.send(self._bytes / took_s)
+            self._begin_round()
+
+    def _give(self) -> None:
+        while self._waiting and self._running < self.at_once:
+            _, given = heapq.heappop(self._waiting)
+            if not given.cancelled():
+                self._running += 1
+                given.set_result(None)
+
+    def _fall_below(self, refused: int) -> None:
+        """Many refusals of requests that began on one step cost only that step."""
+        if self.at_once >= refused:
+            self.at_once = _below(self.at_once)
+            self._begin(self._search(rests_first=True))
+
+    def _begin(self, search: Search) -> None:
+        self._searching = search
+        next(search)
+        self._begin_round()
+
+    def _begin_round(self) -> None:
+        self._since_s, self._parts, self._bytes = clocks.monotonic_s(), 0, 0
+        self._give()
+
+    def _search(self, *, rests_first: bool = False) -> Search:
+        if rests_first:
+            yield from self._rest()
+        while True:
+            yield from self._climb()
+            yield from self._rest()
+            if (before := self.at_once) > FEW:
+                self.at_once = _below(before)
+                for _ in range(-(-before // self.at_once)):  # until what was begun is used
+                    yield
+
+    def _climb(self) -> Search:
+        rate = yield
+        for step in STEPS[STEPS.index(self.at_once) + 1 :]:
+            self.at_once, wanted = step, rate * FASTER_RATIO
+            # the first round of a step also opens its connections, so it gets a second one
+            if (rate := (yield)) < wanted and (rate := (yield)) < wanted:
+                self.at_once = _below(step)
+                return
+
+    def _rest(self) -> Search:
+        self.is_starting = False
+        for _ in range(self._rest_rounds):
+            yield
+        self._rest_rounds = min(REST_ROUNDS_MAX, 2 * self._rest_rounds)
+
+
+def _below(step: int) -> int:
+    return STEPS[max(0, STEPS.index(step) - 1)]
