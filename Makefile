@@ -56,7 +56,8 @@ COMPILED_TESTS ?= tests/in_compiled_form.py tests/swarm tests/node tests/net \
 	tests/conformance/test_chunk_store.py $(SIMULATIONS)
 # CI runs these only in compiled form, where they are quicker. test_sites.py patches the simulator.
 SIMULATIONS := $(filter-out %/test_sites.py,$(wildcard tests/experiments/sim/test_*.py)) \
-	tests/laws/test_scenario_laws.py tests/laws/test_site_laws.py tests/laws/test_trackerless_laws.py
+	tests/laws/test_scenario_laws.py tests/laws/test_site_laws.py tests/laws/test_trackerless_laws.py \
+	tests/laws/test_swarm_laws.py
 # What make compiles besides compiled-modules.txt.
 SIMULATOR := $(patsubst %,strew_experiments/sim/%.py,world network peers)
 SEEDS ?= 1-200

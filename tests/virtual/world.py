@@ -263,6 +263,8 @@ def virtual_world(seed: int, folder: Path, epoch_s: float) -> Iterator[World]:
     import_strew()
     was_collecting, hooks = gc.isenabled(), sys.get_asyncgen_hooks()
     gc.disable()
+    gc.collect()
+    gc.freeze()  # the collections in the world and at its end look only at its own objects
     world = current = World(seed, folder, epoch_s)
     scheduler = world.scheduler
     with _alarms_reach_first_thread(scheduler), pytest.MonkeyPatch.context() as patch:
