@@ -13,6 +13,7 @@ from pathlib import Path
 from bench.cases import (
     fallback,
     floor,
+    head_start,
     in_fleet,
     memory,
     one_to_many,
@@ -40,6 +41,7 @@ CASES: dict[str, Callable[[Bench], Iterable[Figure]]] = {
     "relay": relay.run,
     "in_fleet": in_fleet.run,
     "secured": secured.run,
+    "head_start": head_start.run,
     "sources": sources.run,
     "one_to_many": one_to_many.run,
     "tiny": tiny.run,

@@ -161,7 +161,9 @@ def _logging_as_at_the_start(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
     monkeypatch.setattr(structlog, "configure", configure_for_now)
     # the default draws each traceback with its source and variables, which takes a second
-    plain = structlog.dev.ConsoleRenderer(exception_formatter=structlog.dev.plain_traceback, colors=False)
+    plain = structlog.dev.ConsoleRenderer(
+        exception_formatter=structlog.dev.plain_traceback, colors=False
+    )
     configure(processors=[*structlog.get_config()["processors"][:-1], plain])
     write_with(structlog.get_logger)  # as in commands, for structlog.testing
     yield

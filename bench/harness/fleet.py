@@ -81,7 +81,8 @@ class Round:
 class Node:
     """A `strew node` that follows one name into a folder of its own."""
 
-    def __init__(self, process: Process, into: Path) -> None:
+    def __init__(self, process: Process, into: Path, port: int) -> None:
+        self.port = port
         self.process = process
         self.into = into
 
@@ -195,8 +196,7 @@ class Fleet:
             *("--data", str(folder / "data")),
             name=name,
         )
-        process.wait_for("listening")
-        return Node(process, folder / "into")
+        return Node(process, folder / "into", process.wait_for("listening")["port"])
 
     def stop(self, nodes: list[Node]) -> None:
         """End nodes and delete their files."""

@@ -568,6 +568,7 @@ class Process:
             self._gossip,
             self.trusting,
             self.space,
+            self.store,
             self.gossiping,
             self.security,
             fleet.nodes,

@@ -355,11 +355,13 @@ class Life:
             return
         outcome: Outcome = "stopped" if error is None else "failed"
         if len(wishes) == len(self.wishes) and self.state is not LifeState.SETTLING:
-            is_read = any(wish.kind is HoldKind.READING for wish in wishes)
+            is_read = any(wish.kind in FILLING_KINDS for wish in wishes)
             is_converted = any(hold.kind is HoldKind.CONVERSION for hold in self.holds)
             assert self._download is not None
-            self._is_void |= is_read and self._download.is_provisional and not is_converted
-            self._is_abandoned = error is None or not any(WISHES[w.kind].resumes for w in wishes)
+            is_lost = is_read and self._download.is_provisional  # its key is never used again
+            self._is_void |= is_lost and not is_converted
+            resumes = not is_lost and any(WISHES[wish.kind].resumes for wish in wishes)
+            self._is_abandoned = error is None or not resumes
             self._interrupt()
             self._end_transfer(outcome, error)
         self._end_wishes(wishes, outcome, error)

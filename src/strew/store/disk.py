@@ -28,7 +28,7 @@ from strew.store.cache.records import RecordFiles
 from strew.store.chunks.copy import LocalCopy, OldVersion, SpareWriter
 from strew.store.chunks.intake import ProvisionalWriter
 from strew.store.chunks.placement import Placement
-from strew.store.chunks.provisional import ProvisionalCopy
+from strew.store.chunks.provisional import ProvisionalCopy, UnhashedFile
 from strew.store.chunks.reader import FileReader
 from strew.store.chunks.seals import Sealer
 from strew.store.chunks.states import STATES, CopyState
@@ -133,6 +133,20 @@ class DiskStore:
         with self._catalogue.lock_for(manifest.id):
             self._add(source, manifest, "external")
         return manifest
+
+    def offer_unhashed(self, path: Path, kept: KeptAttributes) -> Manifest:
+        """Serve a file from its path as a provisional artifact, without reading it. The index does
+        not learn of it, so nothing deletes the file. Raises what `ingest` raises."""
+        source, sealer = scan(path, None, kept), Sealer()
+        manifest = Manifest.provisional(source.entry, (), sealer.key)
+        self._catalogue.manifest_files.add(manifest, durable=False)
+        placement = Placement(self._catalogue.pool, source.root, source.is_tree)
+        self._catalogue.serve(UnhashedFile(manifest, placement, sealer))
+        return manifest
+
+    def has_alike(self, name: str, size_bytes: int) -> bool:
+        """Whether the store has any part of an artifact with this name or this size."""
+        return self._catalogue.index.has_alike(name, size_bytes)
 
     def take(self, path: Path, *, on_progress: ProgressCallback | None = None) -> Manifest:
         """Ingest a file or folder, and move it into the store's own folder."""

@@ -257,9 +257,24 @@ class Artifacts:
         return wish
 
     def receive(self, manifest: Manifest, publisher: HostPort) -> Wish:
-        """Download an artifact from the process that publishes it, and become its origin."""
+        """Download an artifact from the process that publishes it, and become its origin. It takes
+        over a provisional upload of the same file."""
+        head_starts = (
+            wish
+            for transfer in self.running.values()
+            if transfer.manifest is not None and transfer.is_provisional
+            for wish in self._owned[transfer.artifact].wishes.values()
+            if wish.hold.kind is HoldKind.UPLOAD and wish.hold.sources[0][0] == publisher[0]
+            if (transfer.manifest.name, transfer.manifest.size_bytes)
+            == (manifest.name, manifest.size_bytes)
+        )
         return self.want(
-            manifest.id, HoldKind.UPLOAD, manifest=manifest, sources=(publisher,), only_sources=True
+            manifest.id,
+            HoldKind.UPLOAD,
+            manifest=manifest,
+            sources=(publisher,),
+            only_sources=True,
+            converts=None if manifest.is_provisional else next(head_starts, None),
         )
 
     def revoke(self, artifact: ArtifactId, kinds: Iterable[HoldKind]) -> None:

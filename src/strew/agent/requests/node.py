@@ -27,11 +27,13 @@ from strew.content.manifest import NEWEST_FORMAT
 from strew.discovery.announce.patterns import follower_of, name_of
 from strew.errors import DeniedError, DiskError, NotFoundError
 from strew.net.port import Identity, Port
-from strew.protocol.publication import Signature
+from strew.protocol.publication import Signature, is_withdrawn
 from strew.protocol.releases import CURRENT
 from strew.security.trust.keys import KeyId
 from strew.settings.quantity import format_size
 from strew.settings.settings import Settings
+from strew.store.disk import DiskStore
+from strew.tasks import in_thread
 
 if TYPE_CHECKING:
     from strew.agent.trust.securing import Security
@@ -50,6 +52,7 @@ class NodeRequests:
         gossip: NodeGossip,
         trusting: Trusting,
         space: Space,
+        store: DiskStore,
         gossiping: Gossiping | None,
         security: Security | None,
         nodes: Callable[[], Iterable[NodeReport]],
@@ -67,6 +70,7 @@ class NodeRequests:
         self._gossip = gossip
         self._trusting = trusting
         self._space = space
+        self._store = store
         self._gossiping = gossiping
         self._security = security
 
@@ -141,7 +145,14 @@ class NodeRequests:
             distrusting=distrusting,
             namesake=namesakes[-1] if namesakes else "",
             replacing=replacing,
+            is_new=await self._is_new(reference, request),
         )
+
+    async def _is_new(self, reference: str, request: CheckRequest) -> bool:
+        versions = self._gossip.joined_index().of_name(name_of(reference))
+        if not request.size_bytes or not all(map(is_withdrawn, versions)):
+            return False
+        return not await in_thread(self._store.has_alike, request.name, request.size_bytes)
 
     def _namesakes(self, reference: str) -> list[str]:
         """The versions of other names with the file name of a published one, but other files."""

@@ -291,6 +291,9 @@ class CheckReport(msgspec.Struct, frozen=True, kw_only=True):
     """Once it is published: the latest version of another name that has the same file name."""
     replacing: int = 0
     """How many of these nodes follow such a version too, and have one place for both."""
+    is_new: bool = False
+    """Whether the process has nothing that may be another version of it. It then takes a
+    provisional upload."""
 
 
 class PublicationEvent(msgspec.Struct, frozen=True):

@@ -31,7 +31,7 @@ OnChange = Callable[[Publication], None]
 
 
 def require_final(manifest: Manifest) -> None:
-    """Raises UsageError for a provisional manifest, which can be neither uploaded nor named."""
+    """Raises UsageError for a provisional manifest, which cannot be named."""
     if manifest.is_provisional:
         raise UsageError(
             f"{manifest.id} is provisional: {manifest.name!r} is still being read",

@@ -16,7 +16,6 @@ from strew.api.formats.values import (
     PriorityRequest,
     VerificationReport,
 )
-from strew.api.handlers.names import require_final
 from strew.api.server.bodies import body_of
 from strew.api.server.gate import Gate, Handler, check_readable, named_in, port_of, reference_of
 from strew.api.server.parsing import parse_manifest
@@ -137,7 +136,6 @@ class TransferHandlers:
         manifest = await parse_manifest(await body_of(request, MANIFEST_BYTES_MAX))
         if manifest.id != artifact:
             raise UsageError(f"the uploaded manifest is not that of {artifact}")
-        require_final(manifest)
         source = Address(str(request.remote), port_of(request))
         reference = named_in(request) or ""
         report = self._transfers.receive(manifest, source, reference)

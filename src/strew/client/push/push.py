@@ -15,11 +15,14 @@ from typing import Any, BinaryIO
 import msgspec
 
 from strew.api.client.client import NodeClient
+from strew.api.client.failover import bound
+from strew.api.formats.values import PriorityRequest
 from strew.client.connection import Deadline, connected
 from strew.client.machine.temp_folder import BLOCK_BYTES, size_of_input, spool, temporary_folder
 from strew.client.naming import PublishedName, own_signatory
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted, one_line, savings
+from strew.client.push.head_start import LARGE_BYTES, HeadStart
 from strew.client.push.images import name_for, withdraw_outdated
 from strew.client.push.last_push import last_push
 from strew.client.push.notice import UploadNotice
@@ -43,7 +46,7 @@ from strew.settings.setting import parse_zone
 from strew.settings.settings import Settings
 from strew.store.ingest.scanning import PLAIN, KeptAttributes, size_of
 from strew.store.system.textfile import expanded
-from strew.tasks import Step, in_detached_thread, stoppable
+from strew.tasks import Step, Tasks, in_detached_thread, stoppable
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -253,8 +256,13 @@ async def _uploaded(
     settings: Settings, source: LocalInput, out: Listener, tracker: NodeClient, notice: UploadNotice
 ) -> HandedOver:
     """Upload the artifact from this machine."""
-    uploaded = await upload(settings, tracker, source, out, notice)
-    return HandedOver(source.manifest.id, source.manifest.raw, *uploaded)
+    manifest = source.manifest
+    new_bytes, saved_bytes = await upload(settings, tracker, source, out, notice)
+    if (early := source.head_start) is not None:
+        notice.given_s = early.notice.given_s or notice.given_s
+        new_bytes = min(manifest.size_bytes, new_bytes + early.uploaded.new_bytes)
+        saved_bytes = min(new_bytes, saved_bytes + early.uploaded.saved_bytes)
+    return HandedOver(manifest.id, manifest.raw, new_bytes, saved_bytes)
 
 
 @asynccontextmanager
@@ -276,16 +284,27 @@ async def _ingested(
             path = folder / "input" / name.name.rpartition("/")[2]
             await check(tracker, name, path, 0, signatory)
             await spool_input(source, path, request, settings)
-        size_bytes = await in_detached_thread(size_of, path, kept.selection)
+        size_bytes, head_start = await in_detached_thread(size_of, path, kept.selection), None
         if size_bytes is not None:
             checked = await check(tracker, name, path.absolute(), size_bytes, signatory)
             reads_newest = checked.manifest_format >= NEWEST_FORMAT
             kept = replace(kept, format=NEWEST_FORMAT if reads_newest else 1)
-        async with (
-            ingested(path, folder / "store", out, kept) as ingest,
-            last_push(settings, name.name, ingest, request, kept) as last,
-        ):
-            yield msgspec.structs.replace(ingest, last=last)
+            if checked.is_new and size_bytes >= LARGE_BYTES and path.is_file():
+                origin, priority = (
+                    bound(tracker),
+                    PriorityRequest(request.background, settings.pack),
+                )
+                notice = UploadNotice(origin, name, signatory, priority)
+                head_start = HeadStart(settings, origin, notice)
+        async with AsyncExitStack() as stack:
+            async with Tasks() as meanwhile:
+                if head_start is not None:
+                    meanwhile.start(head_start.run(path, kept, folder / "head start"))
+                ingest = await stack.enter_async_context(
+                    ingested(path, folder / "store", out, kept)
+                )
+            async with last_push(settings, name.name, ingest, request, kept) as last:
+                yield msgspec.structs.replace(ingest, last=last, head_start=head_start)
 
 
 async def spool_input(source: BinaryIO, path: Path, request: Push, settings: Settings) -> None:

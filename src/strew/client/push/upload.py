@@ -53,6 +53,7 @@ from strew.tasks import in_thread
 
 if TYPE_CHECKING:
     from strew.agent.process import Process
+    from strew.client.push.head_start import HeadStart
     from strew.security.trust.signing import Signatory
     from strew.store.disk import DiskStore
     from strew.store.ingest.known import KnownDigests
@@ -82,6 +83,7 @@ class LocalInput(msgspec.Struct, frozen=True):
     manifest: Manifest
     store: DiskStore
     last: LastPush | None = None
+    head_start: HeadStart | None = None
 
 
 class Uploaded(NamedTuple):
@@ -172,26 +174,10 @@ async def upload(
         elif known.get("origin"):
             return Uploaded()
     await notice.before_sending(manifest.id)
-    with without_collection():
-        from strew.agent.process import open_process
-        from strew.agent.trust.trusting import trust_nobody
-
-    settings = msgspec.structs.replace(settings, listen=listen_towards(client.address), follow=())
-    key = fleet_key(settings, *settings.at)
     progress = out.progress()
     try:
-        async with open_process(
-            settings,
-            source.store,
-            key,
-            trackers=(client.address,),
-            announces=False,
-            trusting=trust_nobody(),
-            keyring=keyring_for(settings, key, settings.token or "", client.address),
-        ) as agent:
+        async with publishing_process(settings, client, source.store) as agent:
             warn_of_node_certificate(agent, out)
-            # if the origin is elsewhere, nodes of this machine download from this process
-            agent.port.exempts_own_machine = await _is_elsewhere(client.address, agent)
             if source.last is not None:
                 source.last.attach(agent.packs)
             first = await client.upload(manifest, agent.address[1], notice.name)
@@ -207,6 +193,31 @@ async def upload(
             )
     finally:
         progress.close()
+
+
+@asynccontextmanager
+async def publishing_process(
+    settings: Settings, client: NodeClient, store: DiskStore
+) -> AsyncIterator[Process]:
+    """A temporary node from which the origin can download what a store has."""
+    with without_collection():
+        from strew.agent.process import open_process
+        from strew.agent.trust.trusting import trust_nobody
+
+    settings = msgspec.structs.replace(settings, listen=listen_towards(client.address), follow=())
+    key = fleet_key(settings, *settings.at)
+    async with open_process(
+        settings,
+        store,
+        key,
+        trackers=(client.address,),
+        announces=False,
+        trusting=trust_nobody(),
+        keyring=keyring_for(settings, key, settings.token or "", client.address),
+    ) as agent:
+        # if the origin is elsewhere, nodes of this machine download from this process
+        agent.port.exempts_own_machine = await _is_elsewhere(client.address, agent)
+        yield agent
 
 
 async def is_intact_at(

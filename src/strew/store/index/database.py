@@ -263,6 +263,11 @@ class Index:
         """Artifacts with this file name, oldest first."""
         return self._rows(f"WHERE name=? AND {_NOT_CACHED} ORDER BY added_unix_s, number", name)
 
+    def has_alike(self, name: str, size_bytes: int) -> bool:
+        """Whether an artifact has this name or this size."""
+        query = "SELECT 1 FROM artifacts WHERE name=? OR size_bytes=? LIMIT 1"
+        return bool(self._run(query, (name, size_bytes)))
+
     def below(self, folder: str) -> list[IndexRow]:
         """Artifacts at a path below a folder."""
         start = os.fsencode(folder.rstrip("/"))
