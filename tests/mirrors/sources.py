@@ -43,6 +43,8 @@ class Source:
         """The next answer that reaches the first of these offsets breaks off there."""
         self.before: Callable[[BaseHTTPRequestHandler], object] = lambda _: None
         """Is called with each request, and may change it."""
+        self.received: dict[str, bytes] = {}
+        """The paths that take other methods than GET and HEAD, each with its last body."""
         self.has_ranges = True
         self.has_length = self.has_etag = True
         self._lock = threading.Lock()
@@ -57,9 +59,15 @@ class Source:
             do_HEAD = do_GET
 
             def do_POST(self) -> None:
-                self.close_connection = True
-                self.rfile.read(int(self.headers["Content-Length"]))
-                source._refuse(self, 405, {"Connection": "close"})
+                body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+                if self.path in source.received:
+                    source.received[self.path] = body
+                    source._answer(self)
+                else:
+                    self.close_connection = True
+                    source._refuse(self, 405, {"Connection": "close"})
+
+            do_PUT = do_PATCH = do_DELETE = do_POST
 
             def handle(self) -> None:
                 with contextlib.suppress(ConnectionError):  # a reader closes what it does not need
@@ -151,7 +159,7 @@ class Source:
             request.send_header("Connection", "close")
             request.close_connection = True
         request.end_headers()
-        if request.command == "GET":
+        if request.command != "HEAD":
             self._send(request, content, first, end)
 
     def _refuse(

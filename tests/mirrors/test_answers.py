@@ -40,7 +40,7 @@ from strew.mirrors.oci.images import ADMITTED_S, ANONYMOUS, Images, Rights
 from strew.mirrors.oci.lookups import Lookups
 from strew.mirrors.oci.registry import RegistryHandlers
 from strew.mirrors.serving.sending import read_all
-from strew.mirrors.sources.description import fresh_for_s
+from strew.mirrors.sources.caching import fresh_for_s
 from strew.mirrors.sources.logins import REFRESH_USER, Login
 from strew.mirrors.sources.registries import ANY_MANIFEST, CONTENT_DIGEST
 from strew.mirrors.sources.retries import SourceRefused

@@ -6,8 +6,8 @@ import pytest
 from yarl import URL
 
 from strew.errors import DeniedError, UsageError
-from strew.mirrors.service import url_in
 from strew.mirrors.sources.upstream import Allowed, Upstream
+from strew.mirrors.url import url_in
 from tests.mirrors.sources import Source
 
 
@@ -99,6 +99,9 @@ async def test_credentials_stay_with_the_host_they_are_for() -> None:
     [
         ("https://example.org/a%20b?x=1%2F2", "https://example.org/a%20b?x=1%2F2"),
         ("https:/example.org/file", "https://example.org/file"),
+        ("http%3A/example.org%3a8080/a%3Ab%2Fc", "http://example.org:8080/a%3Ab%2Fc"),
+        ("http%3A//%5B%3A%3A1%5D%3A81/a", "http://[::1]:81/a"),
+        ("https%3A%2F%2Fexample.org%2Fa%2520b%3Fx%3D1", "https://example.org/a%20b?x=1"),
         ("HTTP://example.org:8080/", "http://example.org:8080/"),
     ],
 )

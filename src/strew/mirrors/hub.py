@@ -1,8 +1,9 @@
 """Answers as a Hugging Face hub does, so that its clients need no more than HF_ENDPOINT.
 
-Headers need no request for the file's content. Answers never send a client elsewhere: no redirects,
-and nothing of Xet, for which clients ask the hub itself. No path of a request is passed on as it
-is: URLs are built from its checked parts.
+Files and their lists are cached. Headers need no request for the file's content. These answers
+never send a client elsewhere: no redirects, and nothing of Xet, for which clients ask the hub
+itself. Their URLs are built from the checked parts of the request. All other requests are passed on
+to the hub as they are, and never with this machine's token.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from strew.errors import (
     UsageError,
 )
 from strew.fleet_key import bearer_of
+from strew.mirrors.serving.forwarding import forward
 from strew.mirrors.serving.sending import refusal_of, response_to
 from strew.mirrors.sources.repositories import (
     KINDS,
@@ -37,6 +39,7 @@ from strew.mirrors.sources.repositories import (
     HubCaller,
     HubRepository,
     Repositories,
+    checked_path,
 )
 from strew.mirrors.sources.web import ERROR_CODE, ERROR_MESSAGE, REPO_COMMIT, Location
 
@@ -50,8 +53,11 @@ JOINED_WITHIN_S = 4.0
 """The pages of a list go out as one answer, up to these limits. It then links to the rest."""
 
 _WHAT = "revision|tree|refs|paths-info|xet-read-token"
+_UNCACHED = "auth-check|discussions|likers|lfs-files"
+"""What may follow a repository without an owner, and would be taken for its name."""
+
 _API = re.compile(
-    rf"api/(?P<kind>{'|'.join(KINDS)})/(?P<id>[^/]+(?:/(?!(?:{_WHAT})(?:/|$))[^/]+)?)"
+    rf"api/(?P<kind>{'|'.join(KINDS)})/(?P<id>[^/]+(?:/(?!(?:{_WHAT}|{_UNCACHED})(?:/|$))[^/]+)?)"
     rf"(?:/(?P<below>(?:{_WHAT})(?:/.*)?))?"
 )
 _FILE = re.compile(
@@ -93,15 +99,17 @@ class Hub:
         caller = HubCaller(_token_in(request))
         api = _API.fullmatch(path)
         parts = [unquote(part) for part in ((api and api["below"]) or "").split("/") if part]
-        if request.method == hdrs.METH_POST and parts[:1] != ["paths-info"]:
-            raise DeniedError("this is a read-only mirror", hint="unset HF_ENDPOINT to upload")
-        if api is None and (file := _FILE.fullmatch(path)):
+        reads = request.method in (hdrs.METH_GET, hdrs.METH_HEAD)
+        if reads and api is None and (file := _FILE.fullmatch(path)):
             repository = HubRepository(file["kind"] or "models", unquote(file["id"]))
             revision = unquote(file["revision"])
             snapshot = await self._repositories.snapshot(repository, revision, caller)
             return await self._file(request, snapshot, unquote(file["path"]))
-        if api is None or (parts[:1] == ["paths-info"] and request.method != hdrs.METH_POST):
-            raise NotFoundError("this node answers only what downloads need")
+        is_cached = request.method == hdrs.METH_POST if parts[:1] == ["paths-info"] else reads
+        if api is None or not is_cached:
+            checked_path(unquote(path))
+            hub = self._repositories
+            return await forward(request, hub.upstream, hub.base, "/hf/")
         if parts[:1] == ["xet-read-token"]:
             raise NotFoundError(
                 "the client has a list of files from the hub itself, and wants to use Xet",

@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 from aiohttp import hdrs, web
-from yarl import URL
 
 from strew import tasks
 from strew.api.formats.mirror_values import SourceRecord
@@ -23,7 +22,6 @@ from strew.errors import (
     NotFoundError,
     PeerError,
     UnavailableError,
-    UsageError,
 )
 from strew.mirrors.compat import imports as released_imports
 from strew.mirrors.compat.migration import Migration
@@ -44,12 +42,11 @@ from strew.mirrors.oci.registry import RegistryHandlers
 from strew.mirrors.serving.resumes import Resumes
 from strew.mirrors.serving.sending import Sender, read_all, refusal_of
 from strew.mirrors.sources.addresses import Sources
-from strew.mirrors.sources.description import fresh_for_s
 from strew.mirrors.sources.repositories import PAGE_BYTES_MAX, Page
-from strew.mirrors.sources.upstream import url_from
 from strew.mirrors.sources.web import Location
+from strew.mirrors.url import UrlMirror
 from strew.protocol.messages import PeerId
-from strew.security.access.routes import OCI_WRITES
+from strew.security.access.routes import HF_WRITES, OCI_WRITES
 from strew.settings.settings import Settings
 from strew.tasks import in_thread
 
@@ -80,8 +77,7 @@ class Mirrors:
             "copy": self._copy,
             "transfers": self._transfers,
             "url": self._url,
-            "hf": self._hf,
-            "hf-paths": self._hf,
+            **dict.fromkeys(("hf", "hf-paths", *HF_WRITES.values()), self._hf),
             **dict.fromkeys(("oci", *OCI_WRITES.values()), self._oci),
         }
 
@@ -108,14 +104,7 @@ class Mirrors:
         return self._running.host.member(peer) if self._running is not None else None
 
     async def _url(self, request: web.Request) -> web.StreamResponse:
-        """The content of the URL that follows `/url/`."""
-        running = self._admit(request, "url")
-        url = url_in(request.raw_path.removeprefix("/url/"))
-        try:
-            location = await running.sources.urls.location(url, fresh_for_s(request.headers))
-        except UnavailableError as error:
-            raise refusal_of(error) from None
-        return await running.send(request, location)
+        return await self._admit(request, "url").urls.answer(request)
 
     async def _hf(self, request: web.Request) -> web.StreamResponse:
         with reasons_for_clients():
@@ -169,21 +158,6 @@ class Mirrors:
         return self._running
 
 
-def url_in(text: str) -> URL:
-    """The URL in a request's path, with its query. Some programs and proxies make one slash of
-    two. Raises UsageError if it is not an http or https URL."""
-    scheme, _, rest = text.partition(":")
-    if scheme.lower() not in ("http", "https") or not rest.startswith("/"):
-        raise UsageError(
-            "what follows /url/ is not an http or https URL",
-            hint="write such as /url/https://example.org/file",
-        )
-    try:
-        return url_from(f"{scheme.lower()}://{rest.lstrip('/')}")
-    except ValueError:
-        raise UsageError("what follows /url/ is not a valid URL") from None
-
-
 class _Running:
     """What exists while the process runs."""
 
@@ -199,6 +173,7 @@ class _Running:
         self.contents = Contents(host, self.reports, self.migration.take)
         self.resumes = Resumes(settings.data_folder)
         self._sender = Sender(self.resumes)
+        self.urls = UrlMirror(self.sources.urls, self.contents, self._sender)
         self.images = Images(settings, self.contents, host.count_source_bytes, host.is_strict)
         asks_login = settings.oci_private == "challenge"
         evidence = Evidence(self.images.registries, host.image_pulls, asks_login=asks_login)
@@ -226,11 +201,11 @@ class _Running:
         await self.resumes.save()
 
     async def send(
-        self, request: web.Request, location: Location, record: SourceRecord | None = None
+        self, request: web.Request, location: Location, record: SourceRecord
     ) -> web.StreamResponse:
-        """Answer a program with a content. Raises HttpRefusal or StrewError if it cannot be had."""
+        """Answer with a file of the hub. Raises HttpRefusal or StrewError if it cannot be had."""
         self._sender.check(request, location)
-        with self.contents.open(AtLocation(location, fresh_for_s(request.headers))) as content:
+        with self.contents.open(AtLocation(location)) as content:
             try:
                 return await self._sender.send(request, content, location, record)
             except (PeerError, InputChangedError) as error:

@@ -88,7 +88,8 @@ class ReadingRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     `open` asks for a content that is up to date, `follow` for the one that is known; both wait
     while its revision is `seen`. `claim` asks for the lease without waiting. `read` renews it and
     reports the `state`; `leave` ends it, with a `refusal` if the source failed, and `is_wrong` if
-    its bytes were wrong or changed. `have` only reports what is `held`, as any request may.
+    its bytes were wrong or changed. `have` reports what is `held`, as any request may, and gets
+    the state of `key` without waiting.
 
     The caller is in the swarm of `provisional`, which its reader may have `left`, and has all bytes
     if `is_whole`. It `verifies` them by digests that it knows itself. Seeds that are `lost` did
@@ -97,7 +98,8 @@ class ReadingRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     reader and the asker counts.
 
     A reader that leaves `is_unanswered` if the source was away or out of its reach. A caller that
-    `may_check` would rather ask the source itself after that than wait for its turn."""
+    `may_check` would rather ask the source itself after that than wait for its turn. A reader that
+    leaves `is_unshared` if the source forbids sharing, so that the others need not take turns."""
 
     node: Peer
     act: ReadingAct
@@ -117,6 +119,7 @@ class ReadingRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     fresh_s: Annotated[float, msgspec.Meta(ge=0)] = FRESH_S
     is_unanswered: bool = False
     may_check: bool = False
+    is_unshared: bool = False
 
 
 class ReadingReport(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -80,7 +80,7 @@ from strew.security.access.joining import (
     RenewRequest,
 )
 from strew.security.access.links import SessionAnswer, SessionRequest
-from strew.security.access.routes import OCI_WRITES, Pass, Route
+from strew.security.access.routes import HF_WRITES, OCI_WRITES, Pass, Route
 from strew.telemetry.protocol import Telemetry, TelemetryWanted
 from strew.telemetry.recording import Recording
 from strew.telemetry.report import Report
@@ -213,7 +213,10 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "hf": DescribedOperation(
         "What a Hugging Face hub answers, for its clients.", ANY, also=(206, 304, 416)
     ),
-    "hf-paths": DescribedOperation("What a Hugging Face hub says of some paths.", Schema, ANY),
+    "hf-paths": DescribedOperation(
+        "What a Hugging Face hub says of some paths. Others are passed on to it.", Schema, ANY
+    ),
+    **dict.fromkeys(HF_WRITES.values(), DescribedOperation("Passed on to the hub.", ANY, ANY)),
     "oci": DescribedOperation(
         "What a container registry answers to pulls.", ANY, also=(206, 304, 307, 416)
     ),

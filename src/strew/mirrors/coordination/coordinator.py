@@ -119,6 +119,11 @@ class Coordinator:
             self._on_table()
         return answer
 
+    async def record(self, key: str) -> SourceRecord | None:
+        """The last that the fleet knows of a content, however old. It starts no download."""
+        state = (await self.ask(ReadingRequest(self.me, "have", key))).report.state
+        return state.record if state is not None else None
+
     async def once(self, key: str, request: Callable[[], Awaitable[tuple[str, float]]]) -> str:
         """A short answer that one node requests for all, and that reaches no disk. `request` gives
         it with the time for which other nodes are to get it. Raises what that raises."""

@@ -96,6 +96,8 @@ class _Entry:
     reported_s: float = -math.inf
     refusal: SourceRecord | None = None
     refused_s: float = -math.inf
+    unshared_s: float = -math.inf
+    """When a reader has last found that the source forbids sharing the content."""
     unanswered: dict[str, float] = field(default_factory=dict)
     """The last readers that have got no answer since the source gave one, and when they left."""
     failed: ArtifactId | None = None
@@ -175,7 +177,7 @@ class Leases:
             raise NotFoundError("this process is no tracker")
         self._heard_s[request.node.id] = self._now()
         if request.act == "have":
-            report = ReadingReport()
+            report = ReadingReport(state=self._trusted_state(request.key))
         elif request.act in ("read", "leave"):
             report = self._on_report(self._entry(request.key), request)
         else:
@@ -189,13 +191,18 @@ class Leases:
         entry, now = self._entries.get(key), self._now()
         if entry is None:
             return None
-        state = entry.state if entry.is_from_reader or not self._is_strict() else None
+        state = self._trusted_state(key)
         since_s = now - FRESH_S if is_current else -math.inf
         if state is not None and self._is_available(entry, now, (), None, since_s):
             peers = self._peers(entry, ())
             has_bytes = state.provisional is not None and state.final is None
             return state.record, [peer for peer in peers if peer.complete or has_bytes] or peers[:1]
         return (None, []) if now < entry.lease_ends_s() else None
+
+    def _trusted_state(self, key: str) -> ContentState | None:
+        """The state for a node that knows no digests."""
+        entry = self._entries.get(key)
+        return entry.state if entry and (entry.is_from_reader or not self._is_strict()) else None
 
     # --- questions -------------------------------------------------------------------------------
 
@@ -246,6 +253,8 @@ class Leases:
             return ReadingReport(state=state, revision=entry.revision, peers=tuple(peers))
         if entry.is_refused(node.id, now):
             return ReadingReport(refusal=entry.refusal)
+        if request.act == "open" and now - entry.unshared_s <= REFUSED_S:
+            return ReadingReport(reads=True)  # all at once; one that stores it claims the lease
         if request.may_check and state is not None and state.is_read and entry.has_failure(now):
             return ReadingReport(checks=True, state=state, peers=tuple(self._peers(entry, lost)))
         if not is_own and now < self._free_s(entry, request):
@@ -318,6 +327,9 @@ class Leases:
             self.downloads.read(entry.state.record, request.read_bytes)
         if request.refusal is not None:
             self._refuse(entry, request, now)
+        if request.is_unshared:
+            entry.unshared_s = now
+            self._set_state(entry, None)
         if request.is_unanswered:
             entry.unanswered.pop(node.id, None)
             others = list(entry.unanswered.items())[1 - UNANSWERED_MAX :]

@@ -135,6 +135,8 @@ class Content:
         self.users = 0
         self.left_s = asyncio.get_running_loop().time()
         """When the last user left."""
+        self.is_awaited = True
+        """False if its last user has turned to another content, and so will not resume this one."""
         self._check: Check | None = None
         """Set when it has seen all bytes."""
         self._changed = asyncio.Event()
@@ -165,6 +167,7 @@ class Content:
     def used(self) -> Iterator[None]:
         """Count as a user. The content and its holds last until the last user has left."""
         self.users += 1
+        self.is_awaited = True
         try:
             yield
         finally:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 
-from strew.api.formats.mirror_values import CompleteContent
+from strew.api.formats.mirror_values import CompleteContent, SourceRecord
 from strew.content.manifest import Manifest
 from strew.errors import (
     InputChangedError,
@@ -28,6 +28,7 @@ from strew.mirrors.engine.reading import SPOOLED_BYTES_MAX, Reading
 from strew.mirrors.engine.reports import Reports
 from strew.mirrors.engine.stored import StoredContents
 from strew.mirrors.host import Host
+from strew.mirrors.sources.caching import UnsharedError
 from strew.tasks import Tasks
 
 RUNNING_MAX = 1024
@@ -104,6 +105,17 @@ class Contents:
         content = self._latest.get((key, publishes))
         return content if content is not None and content.failure is None else None
 
+    async def record(self, key: str) -> SourceRecord | None:
+        """The record of a content that this node has or is getting. It starts no download."""
+        if (content := self.find(key)) is not None and content.record is not None:
+            return content.record
+        await self._before_lookup(key)
+        found = await StoredContents(self._host).find(key)
+        if found is None:
+            return None
+        with found.hold:
+            return found.content.record
+
     def has_failed_in_fleet(self, key: str) -> bool:
         """Whether the download from other nodes has failed, so that the next uses the source."""
         return key in self._failed_keys
@@ -176,6 +188,10 @@ class Contents:
             if content.stage is ContentStage.FOUND:
                 await StoredContents(self._host).forget(original.key)
             raise
+        except UnsharedError:
+            if intake.found is not None:
+                await StoredContents(self._host).forget(original.key)
+            raise
         if not intake.publishes:
             record, final = await content.described(), await content.stored()
             self._reports.add(CompleteContent(original.key, record, final))
@@ -190,7 +206,7 @@ class Contents:
         unanswered_for_s = self._host.now() - self._unanswered_s.get(key, -math.inf)
         try:
             await fetch.run(takes_outdated=unanswered_for_s < fresh_s)
-        except (OperatorError, TooLargeError):
+        except (OperatorError, TooLargeError, UnsharedError):
             raise
         except StrewError as error:
             is_strict = self._host.is_strict()
@@ -213,7 +229,7 @@ class Contents:
             now, download = self._host.now(), None if intake.publishes else intake.download
             if content.users or (download and download.is_fed and download.neighbours()):
                 needed_s = now
-            elif now - max(needed_s, content.left_s) > IDLE_S:
+            elif not content.is_awaited or now - max(needed_s, content.left_s) > IDLE_S:
                 raise UnavailableError("nobody waited for this content any more")
 
 

@@ -42,7 +42,7 @@ from strew.mirrors.engine.reading import (
     refusal_in,
 )
 from strew.mirrors.host import Download
-from strew.mirrors.sources.description import fresh_for_s
+from strew.mirrors.sources.caching import fresh_for_s
 from strew.mirrors.sources.retries import is_outage
 from strew.protocol.messages import PeerId
 from strew.tasks import Tasks, in_thread

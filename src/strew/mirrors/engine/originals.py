@@ -4,20 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import aclosing
-from typing import Protocol
+from typing import Protocol, Self
 
 from aiohttp import hdrs
 from msgspec import structs
 
 from strew.api.formats.mirror_values import FRESH_S, SourceRecord
 from strew.content.listing import Entry
+from strew.mirrors.sources.caching import UnsharedError, may_share
 from strew.mirrors.sources.description import VERSION_CHARS, Description
 from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.remote import FILE_MODE, Remote
 from strew.mirrors.sources.retries import Patience
 from strew.mirrors.sources.source import Source
 from strew.mirrors.sources.verifier import Verifier
-from strew.mirrors.sources.web import Location, headers_in
+from strew.mirrors.sources.web import CONTENT_BASE, Location, headers_in
 
 FILE_NAME = "content"
 """The name of every file of a mirror, so that equal bytes at two addresses are stored once."""
@@ -128,6 +129,33 @@ class AtLocation:
             await described[1].aclose()
 
 
+class AtUrl(AtLocation):
+    """A file of the URL mirror, whose source may forbid sharing it. `describe` then raises
+    UnsharedError, and leaves the unread answer in `unshared` until the end of `async with`."""
+
+    def __init__(self, location: Location, fresh_s: float) -> None:
+        super().__init__(location, fresh_s)
+        self.unshared: tuple[SourceRecord, Source] | None = None
+        self._has_program = True
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        self._has_program = False
+        if self.unshared is not None:
+            await self.unshared[1].aclose()
+
+    async def describe(self, earlier: SourceRecord | None, patience: Patience) -> SourceRecord:
+        record = await super().describe(earlier, patience)
+        if may_share(record.headers, is_admitted=self.location.known is not None):
+            return record
+        if self._has_program and self._described is not None:
+            answer = structs.replace(record, checked_unix_s=0.0)
+            self.unshared, self._described = (answer, self._described[1]), None
+        raise UnsharedError(f"{self.location.url.host} forbids sharing this content")
+
+
 class AtRemote:
     """What a command names by its address. The caller closes the Remote. `part_of` names it in
     lists of transfers."""
@@ -166,11 +194,10 @@ class AtRemote:
 def _renewed(record: SourceRecord, confirmation: Description) -> SourceRecord:
     """A record with the lifetime that the source gives it now (RFC 9111, section 4.3.4). Those of
     earlier releases have none."""
-    if hdrs.CACHE_CONTROL not in confirmation.headers:
-        return record
-    lifetime = (hdrs.CACHE_CONTROL, hdrs.AGE)
-    kept = {name: text for name, text in record.headers.items() if name not in lifetime}
-    return structs.replace(record, headers=kept | headers_in(confirmation.headers, lifetime))
+    renewed: list[str] = [hdrs.CACHE_CONTROL, hdrs.AGE, hdrs.EXPIRES, hdrs.VARY]
+    renewed += [CONTENT_BASE] if CONTENT_BASE in record.headers else []
+    kept = {name: text for name, text in record.headers.items() if name != hdrs.AGE}
+    return structs.replace(record, headers=kept | headers_in(confirmation.headers, renewed))
 
 
 def layout_of_file(size_bytes: int) -> tuple[Entry, list[Entry]]:

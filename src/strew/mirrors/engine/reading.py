@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import math
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from typing import Any
 
@@ -40,6 +40,7 @@ from strew.mirrors.engine.content import first_error
 from strew.mirrors.engine.intake import Intake, TooLargeError
 from strew.mirrors.engine.originals import Original
 from strew.mirrors.host import Feeding
+from strew.mirrors.sources.caching import UnsharedError
 from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.retries import BRIEF, ONCE, SourceRefused, is_limited, is_outage
 from strew.mirrors.sources.upstream import status_of
@@ -63,7 +64,7 @@ CHECKED_WITHIN_S = 7.0
 Ask = Callable[..., Awaitable[CoordinatorAnswer]]
 """Sends a request with this act and these fields to the coordinator."""
 
-_LOCAL_ERRORS = (OperatorError, TooLargeError, NotFoundError)
+_LOCAL_ERRORS = (OperatorError, TooLargeError, NotFoundError, UnsharedError)
 """After these another node goes on. NotFoundError: the download was stopped here."""
 
 _log = Logger(__name__)
@@ -300,7 +301,11 @@ class Reading:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LEAVE_WITHIN_S):
                 await self._tell(
-                    "leave", refusal=refusal, is_wrong=is_wrong, is_unanswered=self.is_unanswered
+                    "leave",
+                    refusal=refusal,
+                    is_wrong=is_wrong,
+                    is_unanswered=self.is_unanswered,
+                    is_unshared=isinstance(failure, UnsharedError),
                 )
         self._ask = None
         return refusal
@@ -311,9 +316,16 @@ async def describe_within(
 ) -> SourceRecord:
     """What the source has now. Raises UnavailableError if it does not answer in time, and
     StrewError if it refuses."""
+    async with answered_within(within_s):
+        return await original.describe(earlier, BRIEF if earlier is None else ONCE)
+
+
+@contextlib.asynccontextmanager
+async def answered_within(within_s: float) -> AsyncIterator[None]:
+    """Limit the wait for a source. Raises UnavailableError when the time is over."""
     try:
         async with asyncio.timeout(within_s):
-            return await original.describe(earlier, BRIEF if earlier is None else ONCE)
+            yield
     except TimeoutError:
         raise UnavailableError(
             f"the source has not answered within {within_s:.0f} s", hint="try again later"

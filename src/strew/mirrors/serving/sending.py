@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import socket
 import struct
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
 from http import HTTPStatus
@@ -18,6 +19,7 @@ from http import HTTPStatus
 from aiohttp import HttpVersion11, hdrs, web
 from msgspec import structs
 
+from strew import clocks
 from strew.api.formats.mirror_values import SourceRecord
 from strew.api.formats.problem import HttpRefusal
 from strew.api.handlers.files import POSITION_MAX, ByteRange, part_asked_for
@@ -31,10 +33,12 @@ from strew.errors import (
     UnavailableError,
 )
 from strew.logs import Logger
-from strew.mirrors.engine.content import Content
+from strew.mirrors.engine.content import Content, Verdict
 from strew.mirrors.serving.body import Body
-from strew.mirrors.serving.resumes import Resumes
+from strew.mirrors.serving.resumes import Resumes, Sent
+from strew.mirrors.sources.caching import age_s
 from strew.mirrors.sources.description import Description, unix_s
+from strew.mirrors.sources.prefetch import Pieces
 from strew.mirrors.sources.retries import SourceRefused
 from strew.mirrors.sources.upstream import status_of
 from strew.mirrors.sources.urls import without_signature
@@ -79,6 +83,48 @@ class Sender:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(DESCRIBED_WITHIN_S):
                     await content.described()
+
+        async def write(response: web.StreamResponse, part: ByteRange, sent: Sent) -> None:
+            await Body(request, response, content, location, record, part, sent).send()
+
+        return await self._respond(
+            request, location, record, content.verdict, write, has_ranges=has_ranges
+        )
+
+    async def relay(
+        self,
+        request: web.Request,
+        location: Location,
+        record: SourceRecord,
+        read: Callable[[ByteRange], Pieces],
+    ) -> web.StreamResponse:
+        """Like `send`, for bytes that are no content of the fleet. `read` gives a part of them."""
+
+        async def write(response: web.StreamResponse, part: ByteRange, sent: Sent) -> None:
+            offset = part.first
+            try:
+                async with aclosing(read(part)) as pieces:
+                    async for piece in pieces:
+                        offset += len(piece)
+                        sent.end_bytes = max(sent.end_bytes, offset)
+                        await response.write(piece)
+            except IntegrityError:
+                sent.verdict = Verdict(is_wrong=True)
+                raise
+
+        verdict = Verdict(is_right=True)
+        return await self._respond(request, location, for_program(record), verdict, write)
+
+    async def _respond(
+        self,
+        request: web.Request,
+        location: Location,
+        record: SourceRecord,
+        verdict: Verdict,
+        write: Callable[[web.StreamResponse, ByteRange, Sent], Awaitable[None]],
+        *,
+        has_ranges: bool = True,
+    ) -> web.StreamResponse:
         name, version = _name_of(request, location), location.expected.digest or record.version
         response, part = response_to(request, record, has_ranges=has_ranges)
         has_body = request.method == hdrs.METH_GET and response.status not in (304, 412)
@@ -87,12 +133,12 @@ class Sender:
         await response.prepare(request)
         if not has_body or part is None:
             return response
-        sent = self._resumes.begin(name, version, content.verdict, part)
+        sent = self._resumes.begin(name, version, verdict, part)
         is_whole = part == (0, record.size_bytes)
         sent.is_download |= is_whole
         is_complete = False
         try:
-            await Body(request, response, content, location, record, part, sent).send()
+            await write(response, part, sent)
             await response.write_eof()
             is_complete = True
         except (StrewError, OSError) as error:
@@ -130,18 +176,28 @@ class Sender:
 def _name_of(request: web.Request, location: Location) -> str:
     """Stands for the client and the file, whatever its version."""
     file = request.path if location.expected.digest else without_signature(location.url)
-    return f"{source_of(request)} {file}"
+    return f"{source_of(request)} {file}{location.variant}"
 
 
 async def _record_for(request: web.Request, content: Content) -> SourceRecord:
-    """What the source said. Another node may have passed that on, so its headers are checked."""
+    """What the source said; for a range with the size, if that is known in time."""
     record = await content.described()
     if record.size_bytes is None and hdrs.RANGE in request.headers:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(DESCRIBED_WITHIN_S):
                 await content.verified()
         record = await content.described()
-    return structs.replace(record, headers=headers_in(record.headers, DESCRIBING))
+    return for_program(record)
+
+
+def for_program(record: SourceRecord) -> SourceRecord:
+    """A record with its present age (RFC 9111, section 4.2.3). Another node may have passed it on,
+    so its headers are checked."""
+    headers = headers_in(record.headers, DESCRIBING)
+    if record.checked_unix_s:
+        stored_s = max(0.0, clocks.unix_s() - record.checked_unix_s)
+        headers[hdrs.AGE] = str(int(age_s(headers) + stored_s))
+    return structs.replace(record, headers=headers)
 
 
 async def read_all(content: Content, bytes_max: int) -> bytes:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import math
-import re
 import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -24,9 +23,11 @@ JOINED_CHARS_MAX = 8000
 """Clients refuse a header of more than 8 KiB."""
 
 _LISTS = frozenset(
-    ("cache-control", "content-encoding", "link", "pragma", "ratelimit", "ratelimit-policy")
+    (
+        *("cache-control", "content-encoding", "content-language", "link", "pragma"),
+        *("ratelimit", "ratelimit-policy", "vary"),
+    )
 )
-_QUOTED_LIST = re.compile(r'"[^"]*,[^"]*"')
 
 
 class Expected(NamedTuple):
@@ -142,26 +143,6 @@ def value_of(headers: Mapping[str, str], name: str) -> str:
         if len(joined) + len(line) < JOINED_CHARS_MAX:
             joined += f", {line}"
     return joined
-
-
-def fresh_for_s(headers: Mapping[str, str]) -> float:
-    """For how long a request or an answer lets a shared cache use a content without asking the
-    source (RFC 9111, sections 4.2 and 5.2). It is infinite if the headers set no limit."""
-    header = value_of(headers, hdrs.CACHE_CONTROL) or value_of(headers, hdrs.PRAGMA)
-    directives = (part.partition("=") for part in _QUOTED_LIST.sub("", header).lower().split(","))
-    values = {name.strip(): value for name, _, value in directives}
-    if values.keys() & {"no-cache", "no-store", "private"}:
-        return 0.0
-    limit = values.get("s-maxage", values.get("max-age"))
-    if limit is None:
-        return math.inf
-    return max(0.0, _seconds_in(limit) - _seconds_in(headers.get(hdrs.AGE, "")))
-
-
-def _seconds_in(text: str) -> float:
-    """The number in a header; 0 if it is not valid."""
-    digits = text.strip(' \t"')
-    return float(digits[:12]) if digits.isascii() and digits.isdecimal() else 0.0
 
 
 def unix_s(http_date: str) -> float | None:

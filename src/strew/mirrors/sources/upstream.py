@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import os
+import re
 import socket
 import ssl
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Collection, Mapping, Sequence
@@ -55,6 +56,7 @@ KNOWN_S = 60.0
 KNOWN_MAX = 1000
 
 _REDIRECTS = frozenset((301, 302, 303, 307, 308))
+_PUBLIC = re.compile("accept(-.*)?|user-agent|range|if-.*|content-type", re.IGNORECASE)
 _UNQUOTED = "%/?:@!$&'()*+,;=[]"
 _NAT64 = ipaddress.IPv6Network("64:ff9b::/96")
 _COMPANY = tuple(
@@ -230,7 +232,7 @@ class Upstream:
         headers: Mapping[str, str],
         *,
         method: str = hdrs.METH_GET,
-        body: bytes | None = None,
+        body: bytes | AsyncIterable[bytes] | None = None,
         follows: Follows = always,
         via: Sequence[URL] = (),
     ) -> AsyncIterator[aiohttp.ClientResponse]:
@@ -238,11 +240,10 @@ class Upstream:
         for a registry, `via` has that registry and then the servers that have led from it to `url`.
 
         Raises DeniedError for a host that may not be read, or UnavailableError."""
-        sent = {
-            hdrs.ACCEPT_ENCODING: "identity",
-            hdrs.USER_AGENT: f"strew/{__version__}",
-            **headers,
-        }
+        defaults = {hdrs.ACCEPT_ENCODING: "identity", hdrs.USER_AGENT: f"strew/{__version__}"}
+        given = {name.lower() for name in headers}
+        sent = {str(name): text for name, text in defaults.items() if name.lower() not in given}
+        sent |= headers
         proxy: Proxy | None = None
         try:
             for _ in range(REDIRECTS_MAX + 1):
@@ -272,7 +273,7 @@ class Upstream:
                         yield answer
                         return
                     if target.origin() != url.origin():
-                        sent.pop(hdrs.AUTHORIZATION, None)
+                        sent = without_secrets(sent)
                     url = target
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
             raise unreadable(url.host or "", error, proxy) from None
@@ -335,6 +336,11 @@ def _session(resolver: AbstractResolver) -> aiohttp.ClientSession:
         auto_decompress=False,
         read_bufsize=READ_BYTES,
     )
+
+
+def without_secrets(headers: Mapping[str, str]) -> dict[str, str]:
+    """The headers of a request that may follow a redirect to another server."""
+    return {name: text for name, text in headers.items() if _PUBLIC.fullmatch(name)}
 
 
 def url_from(text: str) -> URL:

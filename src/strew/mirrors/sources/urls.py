@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Mapping
 from dataclasses import replace
 from urllib.parse import unquote
 
@@ -19,7 +20,8 @@ from yarl import URL
 from strew.api.formats.mirror_values import PART_OF_MAX
 from strew.content.paths import broken_name_rule
 from strew.limits.bounded import BoundedMap
-from strew.mirrors.sources.description import Description, Expected, fresh_for_s
+from strew.mirrors.sources.caching import fresh_for_s
+from strew.mirrors.sources.description import Description, Expected
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.remote import Remote, RemoteFile
 from strew.mirrors.sources.source import FIRST_RANGE_BYTES
@@ -67,11 +69,13 @@ class Urls:
         """End the checks that are under way."""
         await self._checked.close()
 
-    async def location(self, url: URL, fresh_s: float = CHECKED_S) -> Location:
-        """Where a mirror gets this URL. A signed one is checked first, unless that was done within
-        `fresh_s`. Raises StrewError if the URL may not be read, or if that check fails."""
+    async def location(self, url: URL, fresh_s: float, headers: Mapping[str, str]) -> Location:
+        """Where a mirror gets the content of this URL that the headers select. A signed URL is
+        checked first, unless that was done within `fresh_s`. Raises StrewError if the URL may not
+        be read, or if that check fails."""
         self._upstream.check(url)
-        location = Location(self._upstream, url, str(url.with_query(None))[:PART_OF_MAX])
+        part_of = str(url.with_query(None))[:PART_OF_MAX]
+        location = Location(self._upstream, url, part_of, headers=headers)
         unsigned = without_signature(url)
         if unsigned is url:
             return location

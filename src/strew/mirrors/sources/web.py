@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing
 from dataclasses import dataclass, field
 from email.utils import formatdate
+from functools import reduce
 from typing import Protocol
 from urllib.parse import quote
 
@@ -18,11 +19,12 @@ from aiohttp import hdrs
 from yarl import URL
 
 from strew.errors import UnavailableError
+from strew.mirrors.sources.caching import after_redirect, with_max_age
 from strew.mirrors.sources.description import NOTHING_KNOWN, Description, Expected, value_of
 from strew.mirrors.sources.retries import BRIEF, BUSY, RATE_LIMIT, Patience, SourceRefused
 from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer, Unchanged
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
-from strew.mirrors.sources.upstream import Follows, unreadable, url_from
+from strew.mirrors.sources.upstream import Follows, unreadable, url_from, without_secrets
 from strew.net.window import SourceWindows
 
 DESCRIBING = (
@@ -31,12 +33,18 @@ DESCRIBING = (
     hdrs.CONTENT_TYPE,
     hdrs.CONTENT_ENCODING,
     hdrs.CONTENT_DISPOSITION,
+    hdrs.CONTENT_LANGUAGE,
     hdrs.DATE,
     hdrs.ETAG,
+    hdrs.EXPIRES,
     hdrs.LAST_MODIFIED,
     hdrs.LINK,
+    hdrs.VARY,
 )
 """The headers of a Description."""
+
+CONTENT_BASE = "Content-Base"
+"""Added to them for a page of links: the URL to which redirects have led, without its query."""
 
 ERROR_CODE, ERROR_MESSAGE, REPO_COMMIT = "X-Error-Code", "X-Error-Message", "X-Repo-Commit"
 
@@ -48,6 +56,10 @@ REFUSING = (
 
 REASON_CHARS_MAX = 200
 
+_WITHOUT_HEAD = frozenset((400, 401, 403, 404, 405, 501))
+"""How servers answer a HEAD if they know only GET, or redirect to a link that is signed for it."""
+
+_PAGE = re.compile(r"text/html|[^;]*\+(html|json)", re.IGNORECASE)
 _RANGE = re.compile(r"bytes[ =]([0-9]{1,18})-([0-9]{1,18})/([0-9]{1,18})", re.ASCII | re.IGNORECASE)
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f]")
 _NEXT = re.compile(r'<([^<>]+)>\s*;\s*rel="?next\b')
@@ -78,7 +90,9 @@ class Location:
 
     `patience` is for the first answer of the source, if programs have another way to it. A
     content that `is_for_runtimes` goes to programs that wait for minutes without a byte, and that
-    compare its digest themselves. The reading ends with ProtocolError beyond `bytes_max`."""
+    compare its digest themselves. The reading ends with ProtocolError beyond `bytes_max`.
+
+    `headers` are sent with each request, and select one of the contents of the URL."""
 
     upstream: Opener
     url: URL = field(repr=False)
@@ -93,12 +107,18 @@ class Location:
     patience: Patience | None = None
     is_for_runtimes: bool = False
     bytes_max: int | None = None
+    headers: Mapping[str, str] = field(default_factory=dict, repr=False, hash=False)
 
     @property
     def key(self) -> str:
         """Names the content in the fleet. Whoever was given this location may read what is stored
         under its key."""
-        return hashlib.sha256((self.identity or str(self.url)).encode()).hexdigest()
+        return hashlib.sha256(f"{self.identity or self.url}{self.variant}".encode()).hexdigest()
+
+    @property
+    def variant(self) -> str:
+        """Tells the contents of one URL apart; empty for the one that no header selects."""
+        return "".join(f"\n{name}: {text}" for name, text in self.headers.items())
 
     def source(self, known: Description | None = None) -> Source:
         """A reader of the content; with `known`, of that version."""
@@ -121,6 +141,10 @@ class Location:
         async with aclosing(self.source()) as source:
             return await source.describe(first_bytes=1, patience=BRIEF)
 
+    async def head(self) -> Description:
+        """Describe the content without reading it. Raises what `first_answer` raises."""
+        return await _Web(self).head() or await self.first_answer()
+
 
 class _Web:
     """See source.Endpoint."""
@@ -129,9 +153,12 @@ class _Web:
         self._upstream = location.upstream
         self._url = location.url
         self._token = location.token
+        self._selecting = location.headers
         self._target: URL | None = None
         """Where the last redirect led. Later ranges go there: hubs count every redirect as a
         request, and an address such as /latest may move."""
+        self._redirects: dict[URL, dict[str, str]] = {}
+        """The headers of the redirects that have led there."""
         self._renewing = asyncio.Lock()
 
     @property
@@ -143,6 +170,16 @@ class _Web:
         assert isinstance(answer, SourceAnswer)
         return answer
 
+    async def head(self) -> Description | None:
+        """The answer to a HEAD; None if a GET may get a better one."""
+        async with AsyncExitStack() as stack:
+            response = await self._response(stack, {}, hdrs.METH_HEAD)
+            if response.status in _WITHOUT_HEAD:
+                return None
+            if response.status != 200:
+                raise refusal_in(response, self.name)
+            return self._described(response, response.content_length)
+
     async def get_if_changed(
         self, earlier: Description, end: int | None
     ) -> SourceAnswer | Unchanged:
@@ -153,7 +190,7 @@ class _Web:
             # If-Modified-Since would miss an older file that was put back.
             async with AsyncExitStack() as stack:
                 head = await self._response(stack, {}, hdrs.METH_HEAD)
-                found = _described(head, head.content_length)
+                found = self._described(head, head.content_length)
                 if head.status == 200 and earlier.is_current(found):
                     return Unchanged(found)
         return await self._get(headers)
@@ -165,7 +202,7 @@ class _Web:
             condition = headers.get(hdrs.IF_NONE_MATCH, "").removeprefix("W/")
             if response.status == 304 and condition:
                 if response.headers.get(hdrs.ETAG, condition).removeprefix("W/") == condition:
-                    return Unchanged(_described(response, None))
+                    return Unchanged(self._described(response, None))
             elif response.status == 200:
                 return self._answer(stack, response, None, response.content_length)
             elif response.status not in (206, 416) or hdrs.RANGE not in headers:
@@ -190,11 +227,24 @@ class _Web:
         self._target = response.url if response.url != self._url else None
         is_chunked = "chunked" in response.headers.get(hdrs.TRANSFER_ENCODING, "").lower()
         has_framing = is_chunked or response.content_length is not None
-        description = _described(response, size_bytes)
+        description = self._described(response, size_bytes)
         transport = response.connection.transport if response.connection is not None else None
         sock = transport.get_extra_info("socket") if transport is not None else None
         body = self._body(response, stack.enter_context(self._upstream.windows.reading(sock)))
         return SourceAnswer(description, span, body, stack.pop_all().aclose, has_framing)
+
+    def _described(self, response: aiohttp.ClientResponse, size_bytes: int | None) -> Description:
+        headers = reduce(after_redirect, self._redirects.values(), _describing(response))
+        is_page = response.status == 304 or _PAGE.match(headers.get(hdrs.CONTENT_TYPE, ""))
+        if self._selecting and is_page:
+            headers[CONTENT_BASE] = str(response.url.with_query(None))
+        return Description.from_answer(size_bytes, headers, _digest_in(response))
+
+    def _follows(self, redirect: aiohttp.ClientResponse, _target: URL) -> bool:
+        if redirect.url == self._url:
+            self._redirects.clear()
+        self._redirects[redirect.url] = _describing(redirect)
+        return True
 
     async def _body(
         self, response: aiohttp.ClientResponse, count: Callable[[int], None]
@@ -209,7 +259,10 @@ class _Web:
         """The response to one request; `stack` closes it."""
 
         async def request(url: URL, token: str) -> aiohttp.ClientResponse:
-            opening = self._upstream.open(url, headers | bearer(token), method=method)
+            sent = {**self._selecting, **headers, **bearer(token)}
+            if url.origin() != self._url.origin():
+                sent = without_secrets(sent)
+            opening = self._upstream.open(url, sent, method=method, follows=self._follows)
             return await stack.enter_async_context(opening)
 
         for may_renew in (True, False):
@@ -217,7 +270,7 @@ class _Web:
                 break
             try:
                 is_own = target.origin() == self._url.origin()
-                response = await request(target, self._token if is_own else "")
+                response = await request(target, self._token)
             except BaseException:
                 self._target = None
                 raise
@@ -245,7 +298,9 @@ class _Web:
             if self._target != refused:
                 return
             opening = self._upstream.open(
-                self._url, bearer(self._token), follows=lambda _, to: to.origin() == origin
+                self._url,
+                {**self._selecting, **bearer(self._token)},
+                follows=lambda _, to: to.origin() == origin,
             )
             async with opening as response:
                 if response.status in BUSY:
@@ -301,10 +356,10 @@ def _range(first: int, end: int | None) -> dict[str, str]:
     return {hdrs.RANGE: f"bytes={first}-{'' if end is None else end - 1}"}
 
 
-def _described(response: aiohttp.ClientResponse, size_bytes: int | None) -> Description:
+def _describing(response: aiohttp.ClientResponse) -> dict[str, str]:
     headers = headers_in(response.headers, DESCRIBING)
     headers.setdefault(str(hdrs.DATE), formatdate(usegmt=True))
-    return Description.from_answer(size_bytes, headers, _digest_in(response))
+    return with_max_age(headers)
 
 
 def headers_in(headers: Mapping[str, str], names: Iterable[str]) -> dict[str, str]:

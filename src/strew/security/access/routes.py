@@ -72,6 +72,9 @@ _V1 = "/api/v1"
 _NAME = "{name:.+}/{tag}"
 _OCI = "/v2/{path:.*}"
 
+HF_WRITES: Final = {method: f"hf-{method.lower()}" for method in ("PUT", "PATCH", "DELETE")}
+"""By method: the operations that the hub's mirror only passes on."""
+
 OCI_WRITES: Final = {
     method: f"oci-{method.lower()}" for method in ("POST", "PUT", "PATCH", "DELETE")
 }
@@ -118,6 +121,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/url/{url:.+}", "url", Pass.MIRROR, held=True),
     Route("GET", "/hf/{path:.*}", "hf", Pass.MIRROR, held=True),
     Route("POST", "/hf/{path:.*}", "hf-paths", Pass.MIRROR),
+    *(Route(method, "/hf/{path:.*}", op, Pass.MIRROR) for method, op in HF_WRITES.items()),
     Route("GET", _OCI, "oci", Pass.MIRROR, held=True),
     *(Route(method, _OCI, op, Pass.MIRROR) for method, op in OCI_WRITES.items()),
     # for nodes
