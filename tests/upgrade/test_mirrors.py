@@ -64,6 +64,24 @@ def test_nodes_of_later_releases_share_a_reading(
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("is_tracker_released", [False, True])
+def test_a_file_that_may_not_be_stored_reaches_nodes_of_both_versions(
+    tmp_path: Path, last: tuple[str, ...], is_tracker_released: bool
+) -> None:
+    with Members(tmp_path) as fleet, Source({}) as source:
+        source.headers["Cache-Control"] = "no-store"
+        tracker = fleet.tracker("tracker", wrapped=last if is_tracker_released else ())
+        new = fleet.member("new", *MIRROR, by=[tracker.at])
+        old = fleet.member("old", *MIRROR, by=[tracker.at], wrapped=last)
+        fleet.all_know()
+        for path, nodes in (("/one", (old, new)), ("/two", (new, old))):
+            source.files[path] = content(1)
+            assert [read(node, source.url(path)) for node in nodes] == [content(1)] * 2
+            source.files[path] = content(2)
+            assert read(new, source.url(path)) == content(2)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("old", "warning"),
     [("node", "so 1 in eu will not fetch the image"), ("tracker", "only 1 of 2 mirrors")],
