@@ -173,8 +173,9 @@ class Disks:
         return fd
 
     def _close(self, fd: int) -> None:
-        self.owners.pop(fd, None)
-        posix.close(fd)
+        """A finalizer may call this after the end of the world, which has closed the file."""
+        if self.owners.pop(fd, None) is not None or not self._scheduler.is_over:
+            posix.close(fd)
 
     def _writing(self, fd: int, length_bytes: int, end_bytes: int | None, waits: bool) -> None:
         status = posix.stat(fd)

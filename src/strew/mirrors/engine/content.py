@@ -79,13 +79,13 @@ class Check:
     """Hashes a content from its first byte, in the caller's thread.
 
     It compares the digests that this node knows itself. Without these it computes the SHA-256 of a
-    file, and compares that with the record, as soon as that has one. All methods raise
-    IntegrityError if the content is wrong."""
+    file that programs read, and compares that with the record, as soon as that has one. All methods
+    raise IntegrityError if the content is wrong."""
 
     def __init__(self, original: Original, record: SourceRecord) -> None:
         self._verifier = original.verifier()
         self._record = record
-        self._sha256 = None if original.digest or original.is_folder else hashlib.sha256()
+        self._sha256 = hashlib.sha256() if original.is_streamed and not original.digest else None
         self.offset_bytes = 0
 
     def update(self, data: bytes) -> None:

@@ -175,7 +175,7 @@ class Contents:
         await self._before_lookup(original.key)
         await intake.look_up()
         # other nodes could not tell whether a folder without digests is right
-        is_alone |= intake.publishes or (original.is_folder and not original.digest)
+        is_alone |= intake.publishes or not (original.is_streamed or original.digest)
         try:
             if intake.found is not None and original.is_fixed:
                 await intake.reuse()
