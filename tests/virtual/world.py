@@ -169,6 +169,8 @@ class World:
 
         return {
             (gc, "isenabled"): lambda: True,  # else a command would freeze all, and enable it
+            (gc, "callbacks"): [],  # those of killed processes would slow down all later tests
+            (gc, "set_threshold"): lambda *_: None,
             (gossiping, "LOCAL_ADDRESSES"): Path(os.devnull),  # those of the real machine
             (gossiping, "LOCAL_IPV6_ADDRESSES"): Path(os.devnull),
             (os, "getpid"): lambda: own().pid,

@@ -92,11 +92,11 @@ def rare_full_collections() -> Iterator[None]:
             gc.set_threshold(*thresholds[:2], 0 if has_grown else FULL_COLLECTION_AFTER)
 
     gc.set_threshold(*thresholds[:2], FULL_COLLECTION_AFTER)
-    gc.callbacks.append(on_collection)
+    (callbacks := gc.callbacks).append(on_collection)
     try:
         yield
     finally:
-        gc.callbacks.remove(on_collection)
+        callbacks.remove(on_collection)
         gc.set_threshold(*thresholds)
 
 
