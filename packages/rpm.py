@@ -52,14 +52,16 @@ if [ "$1" = 0 ]; then
 """
 
 CHOOSE_PYTHON = """\
+fits='import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))'
 for python in python3 python3.12 python3.11; do
-  if /usr/bin/$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+  if /usr/bin/$python -c "$fits" 2>/dev/null; then
     ln -sfn /usr/bin/$python /usr/lib/strew/bin/python
     break
   fi
 done
 """
-"""RHEL 9 has newer versions of Python beside its own, which is too old."""
+"""Takes the first of PYTHONS that it finds. The system's own may be too old, as in RHEL 9, or too
+new."""
 
 MACROS = {
     "__os_install_post": "%{nil}",  # it strips and compiles with tools of this machine
