@@ -311,15 +311,22 @@ def test_a_service_reads_a_bucket_with_the_credentials_in_etc(
 
 @pytest.mark.faults
 @pytest.mark.long
-def test_a_node_reads_a_registry_with_the_logins_in_etc(machines: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_a_node_reads_a_registry_with_the_logins_in_etc(
+    is_renewed: bool, machines: Path, tmp_path: Path
+) -> None:
     with Registry(tmp_path / "registry", has_login=True) as registry:
         pushed = registry.push("app:1", image(layer(1, 1000)))
         settings = {"mirror": "oci", "mirror_upstream": registry.url, "oci_private": "own"}
         service = Service(machines / "a", "node", **settings)
         file = service.root / "etc/strew/registries.json"
-        shutil.copy(Path(docker_config(tmp_path, {registry.at: NODE}), "config.json"), file)
+        logins = Path(docker_config(tmp_path, {registry.at: NODE}), "config.json").read_text()
+        file.write_text("{}" if is_renewed else logins)
         file.chmod(0o600)
         with service:
+            if is_renewed:
+                file.write_text(logins)
+                os.chown(file, service.data.stat().st_uid, -1)
             url = f"http://{service.address}/v2/app/manifests/1?ns={registry.at}"
             with urllib.request.urlopen(url, timeout=60) as answer:
                 assert answer.read() == pushed.data

@@ -3,11 +3,13 @@
 import base64
 import json
 import os
+from unittest import mock
 
 import pytest
 
 from strew.content.image import parse_image
 from strew.errors import ConfigurationError
+from strew.mirrors.sources import logins
 from strew.mirrors.sources.logins import REFRESH_USER, Login, login_in, login_of_machine
 
 ALICE = Login("alice", "pass:word")
@@ -64,6 +66,31 @@ def test_a_service_finds_the_credential_of_its_unit(tmp_path):
     (tmp_path / "registries.json").write_text(json.dumps({"auths": {"ghcr.io": auth()}}))
     environ = {"CREDENTIALS_DIRECTORY": str(tmp_path), "HOME": str(tmp_path)}
     assert login_of_machine(parse_image("ghcr.io/org/app").repository, environ) == ALICE
+
+
+def test_a_service_takes_a_renewed_login_or_says_that_it_cannot(tmp_path, monkeypatch):
+    copy, original = tmp_path / "registries.json", tmp_path / "etc/registries.json"
+    copy.write_text(json.dumps({"auths": {"ghcr.io": auth("old")}}))
+    os.utime(copy, (0, 0))
+    original.parent.mkdir()
+    original.write_text(json.dumps({"auths": {"ghcr.io": auth()}}))
+    monkeypatch.setattr(logins, "UNIT_LOGINS", original)
+    environ = {"CREDENTIALS_DIRECTORY": str(tmp_path), "HOME": str(tmp_path)}
+    repository = parse_image("ghcr.io/org/app").repository
+    assert login_of_machine(repository, environ) == ALICE
+    with mock.patch("os.access", return_value=False), mock.patch.object(logins, "_log") as log:
+        assert login_of_machine(repository, environ).user == "old"
+    assert "chown strew" in log.warning.call_args.kwargs["hint"]
+
+
+def test_a_helper_that_hangs_is_named_with_its_time(tmp_path, monkeypatch):
+    helper = tmp_path / "docker-credential-test"
+    helper.write_text("#!/bin/sh\nexec tail -f /dev/null\n")
+    helper.chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    monkeypatch.setattr(logins, "HELPER_WITHIN_S", 0.05)
+    with pytest.raises(ConfigurationError, match=r"within 0\.05 s"):
+        found(tmp_path, {"credHelpers": {"ghcr.io": "test"}})
 
 
 def test_an_identity_token_is_a_refresh_token(tmp_path):

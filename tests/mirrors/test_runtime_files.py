@@ -511,6 +511,31 @@ def test_a_registry_whose_images_need_signatures_is_left_out(
     assert causes == [True] * (len(REGISTRIES) - len(mirrored))
 
 
+VENDOR = "usr/share/containers"
+BLOCK = "[[registry]]\nlocation = 'docker.io'\nblocked = true"
+SIGNED_ONLY = '{"default": [{"type": "signedBy"}]}'
+
+
+@pytest.mark.parametrize(
+    ("files", "is_mirrored"),
+    [
+        ({f"{VENDOR}/registries.conf": BLOCK}, False),
+        ({f"{VENDOR}/registries.conf": BLOCK, MAIN: ""}, True),
+        ({f"{VENDOR}/registries.conf.d/1.conf": BLOCK, MAIN: ""}, False),
+        ({f"{VENDOR}/registries.conf.d/1.conf": BLOCK, f"{DROP_INS}/1.conf": ""}, True),
+        ({f"{VENDOR}/registries.conf.d/z.conf": BLOCK.replace("true", "false")}, False),
+        ({"etc/containers/registries.rootless.conf.d/1000/1.conf": BLOCK}, False),
+        ({f"{VENDOR}/policy.json": SIGNED_ONLY}, False),
+        ({f"{VENDOR}/policy.json": SIGNED_ONLY, "etc/containers/policy.json": "{}"}, True),
+    ],
+)
+def test_the_files_of_podman_6_count(
+    tmp_path: Path, files: dict[str, str], is_mirrored: bool
+) -> None:
+    write(tmp_path, files)
+    assert ("docker.io" in install(Podman, tmp_path).registries) == is_mirrored
+
+
 def test_podman_reaches_a_node_on_ipv6_by_name(tmp_path: Path) -> None:
     install(Podman, tmp_path, MIRROR._replace(address=Address("::1", 7301)))
     assert tables(tmp_path)["docker.io"]["mirror"][0]["location"] == "localhost:7301/docker.io"

@@ -18,9 +18,12 @@ from strew.mirrors.runtimes.files import Files
 from strew.mirrors.runtimes.runtime import Coverage, Mirror, Runtime, left_out
 
 _SYSTEM = Path("/etc/containers")
+_VENDOR = Path("/usr/share/containers")
+"""Read since podman 6, like the drop-ins for some users."""
 _CRIO = Path("/etc/crio")
 _MAIN = "registries.conf"
 _DROP_INS = "registries.conf.d"
+_FOR_SOME_USERS = ("registries.root*.conf.d/*.conf", "registries.rootless.conf.d/*/*.conf")
 _LINKS = ("strew-ca.crt", "strew-client.cert", "strew-client.key")
 """To the `Certificates`, which the node renews. The endings are those of containers-certs.d(5)."""
 
@@ -131,7 +134,8 @@ class Podman(Runtime):
     def _policy_with_signatures(self, prefix: str) -> Path | None:
         """A containers-policy.json(5) that requires signatures for images of this registry. podman
         would take such an image from the mirror, and then reject it."""
-        for folder in (self._folder, _SYSTEM, _CRIO):
+        is_replaced = self.files.text(_SYSTEM / "policy.json") is not None
+        for folder in (self._folder, _SYSTEM if is_replaced else _VENDOR, _CRIO):
             with suppress(ValueError, RecursionError):  # podman reports that itself
                 policy = json.loads(self.files.text(folder / "policy.json") or "{}")
                 if _SIGNED.search(json.dumps(_requirements(policy, prefix.partition("/")[0]))):
@@ -140,21 +144,41 @@ class Podman(Runtime):
 
     def _entries(self) -> tuple[dict[str, Entry], dict[str, Path]]:
         """The tables that are in force by their prefixes, and the files of those that strew's file
-        cannot replace. A user's registries.conf hides all files of the system."""
-        is_alone = self.files.text(self._folder / _MAIN) is not None
-        folders = dict.fromkeys((self._folder if is_alone else _SYSTEM, self._folder))
-        paths = [next(iter(folders)) / _MAIN]
-        for folder in folders:
-            paths += self.files.matching(folder / _DROP_INS / "*.conf")
+        cannot replace. It does not repeat a table for all users that is meant for some."""
+        for_some = [
+            path
+            for folder in (_VENDOR, _SYSTEM)
+            for pattern in _FOR_SOME_USERS
+            for path in self.files.matching(folder / pattern)
+        ]
+        paths, later = self._files_in_order()
         entries: dict[str, Entry] = {}
         fixed: dict[str, Path] = {}
-        for path in paths:
+        for path in (*paths, *for_some):
             # the first table of a file counts, and the last file
             found = {entry["prefix"]: entry for entry in reversed(self._entries_in(path))}
             entries |= dict(reversed(found.items()))
-            if path.parent == self._path.parent and path.name >= self._path.name:
+            if path in later or path in for_some:
                 fixed |= dict.fromkeys(found, self.files.real(path))
         return entries, fixed
+
+    def _files_in_order(self) -> tuple[list[Path], list[Path]]:
+        """The files that podman reads, and those of them that do not come before strew's.
+
+        Before podman 6, a user's registries.conf hides all files of the system, and drop-ins are
+        read folder by folder. Since then they are read by name, and hide those of the same name in
+        earlier folders. Files of the vendor are taken as the sign of that version."""
+        folders = list(dict.fromkeys((_VENDOR, _SYSTEM, self._folder)))
+        mains = [path / _MAIN for path in folders if self.files.text(path / _MAIN) is not None]
+        found = {folder: self.files.matching(folder / _DROP_INS / "*.conf") for folder in folders}
+        drop_ins = [path for paths in found.values() for path in paths]
+        beside = found[self._folder]
+        if _VENDOR / _MAIN in mains or found[_VENDOR]:
+            by_name = {path.name: path for path in drop_ins}
+            drop_ins = beside = [by_name[name] for name in sorted(by_name)]
+        elif self._folder / _MAIN in mains:
+            drop_ins = beside
+        return mains[-1:] + drop_ins, [path for path in beside if path.name >= self._path.name]
 
     def _entries_in(self, path: Path) -> list[Entry]:
         values = marked.folded(marked.parsed(self.files, path))

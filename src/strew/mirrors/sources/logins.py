@@ -9,6 +9,7 @@ import os
 import re
 import subprocess
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
@@ -17,16 +18,20 @@ import msgspec
 
 from strew.content.image import DOCKER_HUB, Repository, parse_registry
 from strew.errors import ConfigurationError, UsageError
+from strew.logs import Logger
 from strew.settings.config import CREDENTIALS
 from strew.store.system.textfile import decode_text
 
-HELPER_WITHIN_S = 5.0
+_log = Logger(__name__)
+
+HELPER_WITHIN_S = 30.0
+"""A helper may have to renew a token. Docker sets no limit, but a pull waits for this."""
 
 REFRESH_USER = "<token>"
 """The user of a login whose secret is an OAuth refresh token, as credential helpers name it."""
 
-UNIT_LOGINS_FILE = "registries.json"
-"""A credential of the systemd units."""
+UNIT_LOGINS = Path("/etc/strew/registries.json")
+"""The systemd units also get a copy of it as a credential, which is made at their start."""
 
 _DOCKER_HUB_KEY = "https://index.docker.io/v1/"
 _OAUTH_KEYS = (f"{_DOCKER_HUB_KEY}access-token", f"{_DOCKER_HUB_KEY}refresh-token")
@@ -118,10 +123,11 @@ def _login_in(
     if file.credsstore and registry not in helpers and scope in ("", registry):
         try:
             return _from_helper(file.credsstore, registry) or written
-        except ConfigurationError:
+        except ConfigurationError as error:
             # The store is asked about every registry. Its failure must not keep public images away.
             if registry in logins and written is None:
                 raise
+            _log.warning("a credential helper has failed", reason=str(error))
     return written
 
 
@@ -137,13 +143,26 @@ def _paths(environ: Mapping[str, str]) -> Iterator[Path]:
     if file or folder:
         return
     if CREDENTIALS in environ:
-        yield Path(environ[CREDENTIALS], UNIT_LOGINS_FILE)
+        yield _file_of_unit(Path(environ[CREDENTIALS], UNIT_LOGINS.name))
     runtime = environ.get("XDG_RUNTIME_DIR")
     yield Path(
         f"{runtime}/containers" if runtime else f"/run/containers/{os.getuid()}", "auth.json"
     )
     yield Path(environ.get("XDG_CONFIG_HOME") or home / ".config", "containers/auth.json")
     yield home / ".docker/config.json"
+
+
+def _file_of_unit(copy: Path) -> Path:
+    """The file itself if the service may read it, since systemd does not renew its copy."""
+    if os.access(UNIT_LOGINS, os.R_OK):
+        return UNIT_LOGINS
+    with suppress(OSError):
+        if UNIT_LOGINS.stat().st_ctime > copy.stat().st_mtime:
+            _log.warning(
+                "the logins have changed, but this service may not read them and uses the old ones",
+                hint=f"run 'chown strew {UNIT_LOGINS}' after each login",
+            )
+    return copy
 
 
 def _read(path: Path) -> tuple[_AuthFile, dict[str, Login | None]]:
@@ -207,6 +226,10 @@ def _from_helper(name: str, registry: str) -> Login | None:
         raise ConfigurationError(
             f"the credential helper {program} is missing",
             hint="install it in the PATH of that process",
+        ) from None
+    except subprocess.TimeoutExpired:
+        raise ConfigurationError(
+            f"{program} gave no login for {registry} within {HELPER_WITHIN_S:g} s", hint=hint
         ) from None
     except (OSError, subprocess.SubprocessError, msgspec.DecodeError, UnicodeDecodeError):
         # its output may have secrets
