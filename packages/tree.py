@@ -32,6 +32,9 @@ GLIBC = (28, 24, 17, 12, 5)
 """Libraries are taken that were built for these versions 2.x of glibc, the oldest that any of the
 Pythons above comes with being 2.34."""
 
+AWS_SERVICES = ("s3", "signin", "sso", "sso-oidc", "sts")
+"""Those that strew needs of the hundreds that botocore describes."""
+
 EXTRAS = "top,otel,postgres,cloud"
 """All that a running strew can ask for, since pip cannot add one later. The image has the same,
 and the driver for Kubernetes."""
@@ -149,6 +152,9 @@ def _install_wheels(
             shutil.copytree(target / shared, tree / "usr" / shared, dirs_exist_ok=True)
         for needless in (target / "bin", target / "share"):
             shutil.rmtree(needless, ignore_errors=True)
+        for service in (target / "botocore/data").glob("*/"):
+            if service.is_dir() and service.name not in AWS_SERVICES:
+                shutil.rmtree(service)
         for dist_info in target.glob("*.dist-info"):
             _shorten(dist_info)
         shutil.copytree(target, packages, dirs_exist_ok=True)

@@ -15,6 +15,7 @@ NEVER = {
     "fsspec",
     "rich",
     "psycopg",
+    "botocore",
     "obstore",
     "opentelemetry",
     "strew_experiments",

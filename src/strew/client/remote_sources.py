@@ -1,4 +1,4 @@
-"""Imports: the process at --at reads a URL, an S3 bucket or a model."""
+"""Imports: the process at --at reads a URL, a bucket or a model."""
 
 import asyncio
 import contextlib
@@ -16,13 +16,11 @@ from strew.client.output.text import one_line
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.paths import broken_name_rule, display_name
-from strew.content.reference import Name
+from strew.content.reference import BUCKET_SCHEMES, SOURCE_SCHEMES, Name, unknown_scheme
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import NotFoundError, ProtocolError, StrewError, UsageError, quoted
 from strew.settings.hub import ENDPOINT, hub_in
 from strew.tasks import in_thread
-
-SCHEMES = ("https://", "http://", "s3://", "hf://")
 
 HOLD_EVERY_S = 15.0
 """Well within strew.mirrors.imports.imports.UNWANTED_S."""
@@ -30,7 +28,18 @@ HOLD_EVERY_S = 15.0
 
 def is_address(text: str) -> bool:
     """Whether the text is an address for the process at --at to read, rather than a path."""
-    return text.lower().startswith(SCHEMES)
+    return _scheme_of(text) in SOURCE_SCHEMES
+
+
+def check_scheme(source: str) -> None:
+    """Raise UsageError if a source is an address of a kind that strew does not read."""
+    if (scheme := _scheme_of(source)) and not is_address(source) and not os.path.lexists(source):
+        raise unknown_scheme(scheme)
+
+
+def _scheme_of(text: str) -> str:
+    found = re.match(r"([a-z][a-z0-9+.-]*)://", text.lower())
+    return found[1] if found else ""
 
 
 def unversioned(address: str) -> str:
@@ -38,7 +47,7 @@ def unversioned(address: str) -> str:
     scheme, _, rest = address.strip().partition("://")
     if scheme.lower() == "hf":
         rest = re.sub(r"@(refs/(pr|convert)/)?[^/]*", "", rest, count=1)
-    elif scheme.lower() != "s3":
+    elif scheme.lower() not in BUCKET_SCHEMES:
         rest = unquote(re.split("[?#]", rest)[0])
     return f"{scheme.lower()}://{rest.rstrip('/')}"
 

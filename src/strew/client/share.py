@@ -4,7 +4,6 @@ The source is published at that node as `strew push` does it. A path is served f
 """
 
 import asyncio
-import os
 import secrets
 import socket
 from collections.abc import AsyncIterator
@@ -26,13 +25,13 @@ from strew.client.push.known_digests import known_digests
 from strew.client.push.last_push import LastPush, last_push
 from strew.client.push.push import Push, is_path, run_push, spool_input
 from strew.client.push.upload import LocalInput, ingested
-from strew.client.remote_sources import is_address
+from strew.client.remote_sources import check_scheme, is_address
 from strew.client.tickets.fleet import NAME, TicketFleet, all_interfaces, fleet_settings, hosts_of
 from strew.client.tickets.ticket import Ticket
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.paths import broken_name_rule
-from strew.content.reference import LOCALHOST, Address
+from strew.content.reference import BUCKET_SCHEMES, LOCALHOST, Address
 from strew.errors import InputChangedError, UsageError, quoted
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from strew.net.listening import ALL_V4, ALL_V6
@@ -118,6 +117,7 @@ async def shared(request: Share, own: Settings, out: Listener) -> AsyncIterator[
     UnavailableError if the port cannot be used."""
     key, push = FleetKey(secrets.token_bytes(SECRET_BYTES)), replace(request.push, name=str(NAME))
     source = push.source if isinstance(push.source, str) else ""
+    check_scheme(source)
     async with AsyncExitStack() as stack:
         need_bytes = 0 if is_path(source) else None
         folder = stack.enter_context(temporary_folder(own.data, need_bytes, own.keep_free))
@@ -230,13 +230,13 @@ class _PushReport:
 async def _allowing(address: str, settings: Settings) -> Settings:
     """Settings with which the node may read an address that its own user has typed: from that host,
     wherever it is, and from the hosts on the internet to which it redirects."""
-    from strew.mirrors.sources.aws import profile_in
+    from strew.mirrors.sources.buckets import access_to
 
     allowed = ["*", *settings.mirror_upstream]
     with suppress(OSError, ValueError):  # reading it fails with a better message
         url = urlsplit(address)
-        if url.scheme == "s3":
-            url = urlsplit((await in_thread(profile_in, os.environ)).config.get("endpoint", ""))
+        if url.scheme in BUCKET_SCHEMES:
+            url = urlsplit(str((await in_thread(access_to, address)).endpoint))
         if url.scheme.startswith("http") and url.hostname:
             allowed += await _ip_addresses(url.hostname)
     return structs.replace(settings, mirror_upstream=tuple(allowed))

@@ -89,6 +89,10 @@ _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*://")
 _FORMS = "write NAME:TAG, blake3:<64 hex digits> or strew://HOST:PORT/NAME:TAG"
 _ALPHABET = "use ASCII letters, digits and . _ -, a letter or digit first"
 
+BUCKET_SCHEMES = ("s3", "gs", "az")
+SOURCE_SCHEMES = ("https", "http", *BUCKET_SCHEMES, "hf")
+"""Of the addresses outside the fleet from which files are read."""
+
 
 class Name(NamedTuple):
     """A published NAME:TAG; `str()` gives it back as typed."""
@@ -138,6 +142,15 @@ def parse_reference(text: str, tag: str = LATEST) -> Reference:
     if "://" in text:
         raise UsageError(f"{quoted(text)}: not a strew link", hint=_FORMS)
     return parse_name(text, tag)
+
+
+def unknown_scheme(scheme: str) -> UsageError:
+    """The refusal of an address that strew cannot read files from."""
+    known = ", ".join(f"{known}://" for known in SOURCE_SCHEMES)
+    return UsageError(
+        f"cannot read files from {quoted(f'{scheme}://')} addresses",
+        hint=f"strew reads {known}; download anything else first, and give its path",
+    )
 
 
 def is_ticket(text: str) -> bool:

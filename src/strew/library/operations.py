@@ -171,7 +171,8 @@ def push(
     """Publish a file or a folder, as `strew push` does.
 
     Args:
-        path: A path, an address (https://, s3://, hf://, oci://), or the id of a stored artifact.
+        path: A path, an address (https://, s3://, gs://, az://, hf://, oci://), or the id of a
+            stored artifact.
         name: NAME:TAG to publish it under. The default is its file name with the tag "latest".
         include: One pattern or several, such as "*.json". Only files that match are published.
         exclude: Patterns of files to leave out, even if they are included.

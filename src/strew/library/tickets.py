@@ -108,7 +108,7 @@ def share(
     """Serve a file or a folder without a fleet during a `with` block, as `strew share` does.
 
     Args:
-        path: A path, or an address (https://, s3://, hf://).
+        path: A path, or an address (https://, s3://, gs://, az://, hf://).
         listen: An address, or a port such as ":7311". The default is any free port.
         tls: Whether the files travel encrypted. They are verified either way.
         base: The path of the version that the machines have, to send them patches.

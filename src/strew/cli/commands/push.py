@@ -58,8 +58,8 @@ app = command_app(
     "It is uploaded to the tracker (--at; in a fleet without one, to any node), which distributes "
     "it meanwhile. Nodes that follow NAME:TAG install it once it is complete. This machine is not "
     "needed after the upload. "
-    "The tracker reads addresses (https://, s3://BUCKET/PREFIX/, hf://ORG/MODEL@REVISION) itself, "
-    "with the credentials of its machine.\n\n"
+    "The tracker reads addresses (https://, s3://BUCKET/PREFIX/, gs://, az://, "
+    "hf://ORG/MODEL@REVISION) itself, with the credentials of its machine.\n\n"
     "A container image (oci://REGISTRY/NAME:TAG) needs no NAME:TAG. Nodes with --mirror oci fetch "
     "its layers, so that a later pull finds them there.",
 )

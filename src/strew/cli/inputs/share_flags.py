@@ -16,8 +16,8 @@ from strew.settings.quantity import parse_size
 from strew.settings.setting import parse_listen
 
 SOURCE = Parameter(
-    help="PATH of a file or folder, - for standard input, an address (https://, s3://, hf://), or "
-    "the id (blake3:...) of an artifact in the fleet at --at.",
+    help="PATH of a file or folder, - for standard input, an address (https://, s3://, gs://, "
+    "az://, hf://), or the id (blake3:...) of an artifact in the fleet at --at.",
     allow_leading_hyphen=True,
 )
 

@@ -27,7 +27,14 @@ from strew.client.push.tracker_steps import HandedOver, Pushing
 from strew.client.push.upload import LocalInput, check, ingested, is_intact_at, upload
 from strew.client.release.rollout import require_staging
 from strew.client.release.waves import WaveRule
-from strew.client.remote_sources import Import, digest_in, file_name_in, is_address, name_in
+from strew.client.remote_sources import (
+    Import,
+    check_scheme,
+    digest_in,
+    file_name_in,
+    is_address,
+    name_in,
+)
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.image import Image, parse_image
 from strew.content.manifest import NEWEST_FORMAT
@@ -117,6 +124,8 @@ async def run_push(
     source = request.source
     if isinstance(source, str) and is_image_address(source):
         return await _push_image(parse_image(source), request, settings, out, limit)
+    if isinstance(source, str):
+        check_scheme(source)
     name = _name_for(source, request.name)
     if is_image_name(str(name)):
         raise UsageError(f"{name} is reserved for images", hint="choose another name")

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
+from strew.content.reference import BUCKET_SCHEMES, unknown_scheme
 from strew.content.selection import EVERYTHING, Selection
 from strew.errors import UsageError
 from strew.mirrors.sources import buckets
@@ -77,16 +79,17 @@ class Sources:
             return await retried(finding, _RATE_LIMITS_ONLY)
         remote = await self._at_server(scheme, address, sha256)
         try:
-            return await in_thread(remote.selected, selection)
+            part = await in_thread(replace(remote, warnings=()).selected, selection)
+            return replace(part, warnings=remote.warnings + part.warnings)
         except BaseException:
             await remote.aclose()
             raise
 
     async def _at_server(self, scheme: str, address: str, sha256: str) -> Remote:
-        if scheme == "s3":
+        if scheme in BUCKET_SCHEMES:
             return await buckets.at_bucket(self.upstream, address, self._find_stored)
         if scheme not in ("http", "https"):
-            raise UsageError(f"cannot read {scheme[:20]!a} addresses")
+            raise unknown_scheme(scheme)
         try:
             url = url_from(address)
         except ValueError:

@@ -1,127 +1,188 @@
-"""Region, endpoint and credentials for S3, from where the AWS tools take them.
-
-The library finds those in variables, web identities and the role of the instance by itself. What
-stands in ~/.aws is read here.
-"""
+"""The endpoint, region and credentials for S3. botocore resolves them, as it does for boto3 and the
+command `aws`. It reads no objects."""
 
 from __future__ import annotations
 
-import configparser
-import json
 import os
+import re
 import shlex
 import shutil
-import subprocess
-from collections.abc import Mapping
-from datetime import UTC, datetime
-from typing import Any, NamedTuple
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from botocore import UNSIGNED, exceptions
+from botocore.config import Config
+from botocore.credentials import ProcessProvider
+from botocore.session import Session
 
 from strew.errors import ConfigurationError
+from strew.mirrors.sources.cloud import Access, endpoint_from, is_on
 
-REGION = "us-east-1"
-"""Of a machine that has none configured."""
+AWS_HOST = "s3.amazonaws.com"
+"""Stands for all public endpoints of AWS in --mirror-upstream."""
 
-COMMAND_WITHIN_S = 60.0
+CREDENTIALS_LAST = timedelta(minutes=6)
+"""The library asks again 5 minutes before this. botocore renews them 10 minutes or more ahead."""
 
-_INDIRECT = ("role_arn", "sso_session", "sso_start_url", "login_session")
-"""Keys of profiles whose credentials only the `aws` command can get."""
+_AT_AWS = re.compile(r"s3[.-]([\w.-]+\.)?amazonaws\.com(\.cn)?")
+_HINT = "it uses AWS_* variables, ~/.aws or its role; set AWS_SKIP_SIGNATURE to true to use none"
 
-
-class Profile(NamedTuple):
-    """`config` is for the library. `command` prints credentials, if the profile has none itself."""
-
-    name: str
-    config: dict[str, str]
-    command: tuple[str, ...] = ()
-
-    def credentials(self) -> dict[str, Any]:
-        """Run the command, as for `credential_process`. Raises ConfigurationError if it prints
-        no credentials."""
-        try:
-            done = subprocess.run(
-                self.command,
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                timeout=COMMAND_WITHIN_S,
-                check=True,
-            )
-            found = json.loads(done.stdout)
-            expires = found.get("Expiration")
-            return {
-                "access_key_id": found["AccessKeyId"],
-                "secret_access_key": found["SecretAccessKey"],
-                "token": found.get("SessionToken"),
-                "expires_at": datetime.fromisoformat(expires).astimezone(UTC) if expires else None,
-            }
-        except (
-            *(OSError, subprocess.SubprocessError),
-            *(ValueError, KeyError, TypeError, AttributeError),
-        ):
-            # its output may have secrets
-            raise ConfigurationError(
-                f"{self.command[0]!a} gave no credentials for the AWS profile {self.name!a}",
-                hint="run it as the user of that process to see why",
-            ) from None
+_FOR_THE_COMMAND = ("mfa_serial", "login_session")
+"""Keys of profiles for which a person logs in with the command `aws`, which keeps the result."""
 
 
-def profile_in(environ: Mapping[str, str]) -> Profile:
-    """The chosen profile, where no variable says otherwise. Raises ConfigurationError if it is
-    missing or cannot be used."""
-    name = environ.get("AWS_PROFILE") or "default"
-    written = _section(environ, name)
-    config = {
-        "region": environ.get("AWS_REGION")
-        or environ.get("AWS_DEFAULT_REGION")
-        or written.get("region", REGION),
-        "endpoint": environ.get("AWS_ENDPOINT_URL_S3")
-        or environ.get("AWS_ENDPOINT_URL")
-        or written.get("endpoint_url", ""),
+class _Planned(Exception):
+    """Stops a request before it is signed. It has the URL, the region and the kind of signature."""
+
+
+def access_to(bucket: str, region: str = "") -> Access:
+    """To be called in a thread. Raises ConfigurationError if the settings cannot be used."""
+    session = Session()
+    with _explaining():
+        # The command `aws` and the other SDKs read AWS_REGION, which botocore may not.
+        if region := region or os.environ.get("AWS_REGION", ""):
+            session.set_config_variable("region", region)
+        with closing(_client(session)) as client:
+            url, region, signature = _planned_request(client, bucket)
+            endpoint = endpoint_from(client.meta.endpoint_url, "S3")
+            of_s3 = client.meta.config.s3 or {}
+    host = endpoint.host or ""
+    service = AWS_HOST if _AT_AWS.fullmatch(host) else host
+    if is_on(os.environ.get("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")) and service != AWS_HOST:
+        url = str(endpoint).rstrip("/")  # the library's way to say that it includes the bucket
+    config = {"region": region, "endpoint": url, "aws_endpoint_url_s3": url}
+    config["virtual_hosted_style_request"] = "true"  # so the library adds only the key to that URL
+    if signature == "v4-s3express":
+        config["s3_express"] = "true"
+    left_out = {
+        "signature_version": signature not in ("v4", "s3v4", "v4-s3express"),
+        "max_bandwidth": "max_bandwidth" in of_s3,
     }
-    command: tuple[str, ...] = ()
-    is_unsigned = environ.get("AWS_SKIP_SIGNATURE", "").lower() in ("true", "1", "yes", "on")
-    if not environ.get("AWS_ACCESS_KEY_ID") and not is_unsigned:
-        if not written and name != "default":
-            raise ConfigurationError(
-                f"the AWS profile {name!a} does not exist on that machine",
-                hint="check AWS_PROFILE; AWS_CONFIG_FILE names the file for a service",
-            )
-        command = _command(name, written, environ)
-        if not command:
-            config["access_key_id"] = written.get("aws_access_key_id", "")
-            config["secret_access_key"] = written.get("aws_secret_access_key", "")
-            config["session_token"] = written.get("aws_session_token", "")
-    return Profile(name, {key: value for key, value in config.items() if value}, command)
+    is_unsigned = is_on(os.environ.get("AWS_SKIP_SIGNATURE"))
+    if not is_unsigned and not os.environ.get("AWS_ACCESS_KEY_ID"):
+        _leave_logins_to_the_command(session)
+    at_aws = (AWS_HOST, f"{bucket}.{AWS_HOST}") if service == AWS_HOST else ()
+    return Access(
+        kind="S3Store",
+        bucket=bucket,
+        endpoint=endpoint,
+        service=service,
+        upstreams=(f"{bucket}.{host}", host, *at_aws),
+        config=config,
+        client_options=_authorities(session),
+        credentials=None if is_unsigned else partial(_credentials, session),
+        credentials_hint=_HINT,
+        relocated=partial(_relocated, session, bucket, region),
+        warnings=tuple(f"the AWS setting {key} is not used" for key in left_out if left_out[key]),
+    )
 
 
-def _command(name: str, written: Mapping[str, str], environ: Mapping[str, str]) -> tuple[str, ...]:
-    if indirect := next((key for key in _INDIRECT if key in written), None):
-        program = shutil.which("aws", path=environ.get("PATH"))
-        if program is None:
-            raise ConfigurationError(
-                f"the AWS profile {name!a} has {indirect}, which needs the command 'aws'",
-                hint="install it on that machine, or set AWS_ACCESS_KEY_ID for that process",
-            )
-        return (program, "configure", "export-credentials", "--profile", name)
-    if "aws_access_key_id" in written:
-        return ()
+def _client(session: Session, config: Config | None = None) -> Any:
+    """A client that looks for no credentials. AWS_ENDPOINT is a variable of the library, and counts
+    where botocore would ask AWS."""
+    create = partial(
+        session.create_client, "s3", aws_access_key_id="-", aws_secret_access_key="-", config=config
+    )
+    client, other = create(), os.environ.get("AWS_ENDPOINT")
+    if other and _AT_AWS.fullmatch(endpoint_from(client.meta.endpoint_url, "S3").host or ""):
+        return create(endpoint_url=other)
+    return client
+
+
+def _planned_request(client: Any, bucket: str) -> tuple[str, str, str]:
+    """The URL of a bucket, and the region and kind of its signatures. Nothing is sent."""
+
+    def stop(request: Any, region_name: str, signature_version: str, **_: Any) -> None:
+        region = request.context.get("signing", {}).get("region", region_name)
+        raise _Planned(request.url.removesuffix("/key"), region, signature_version)
+
+    client.meta.events.register_first("before-sign.s3", stop)
     try:
-        return tuple(shlex.split(written.get("credential_process", "")))
-    except ValueError as error:
-        raise ConfigurationError(f"credential_process of the profile {name!a}: {error}") from None
+        client.head_object(Bucket=bucket, Key="key")
+    except _Planned as planned:
+        return planned.args
+    raise AssertionError("botocore has sent a request without signing it")
 
 
-def _section(environ: Mapping[str, str], name: str) -> dict[str, str]:
-    """What both files say about a profile."""
-    files = {"AWS_CONFIG_FILE": "config", "AWS_SHARED_CREDENTIALS_FILE": "credentials"}
-    written: dict[str, str] = {}
-    for variable, usual in files.items():
-        path = os.path.expanduser(environ.get(variable) or f"~/.aws/{usual}")
-        parser = configparser.RawConfigParser(strict=False)
+def _relocated(session: Session, bucket: str, tried: str) -> Access | None:
+    """S3 names the region of a bucket to everybody, even as it refuses the request."""
+    once = {"total_max_attempts": 1}
+    config = Config(signature_version=UNSIGNED, retries=once, connect_timeout=5, read_timeout=5)
+    with closing(_client(session, config)) as client:
         try:
-            parser.read(path, "utf-8-sig")
-        except (configparser.Error, UnicodeDecodeError):
-            continue
-        for section in (name, f"profile {name}"):
-            if parser.has_section(section):
-                written |= dict(parser.items(section))
-    return written
+            answer = client.head_bucket(Bucket=bucket)
+        except exceptions.ClientError as error:
+            answer = error.response
+        except exceptions.BotoCoreError:
+            return None
+    region = answer["ResponseMetadata"]["HTTPHeaders"].get("x-amz-bucket-region", tried)
+    return access_to(bucket, region) if region != tried else None
+
+
+def _authorities(session: Session) -> dict[str, bytes]:
+    path = session.get_config_variable("ca_bundle") or os.environ.get("REQUESTS_CA_BUNDLE")
+    try:
+        return {"root_certificate": Path(path).expanduser().read_bytes()} if path else {}
+    except OSError as error:
+        raise ConfigurationError(
+            f"cannot read the CA bundle {path!a}: {error.strerror}",
+            hint="check AWS_CA_BUNDLE, ca_bundle in the AWS profile, and REQUESTS_CA_BUNDLE",
+        ) from None
+
+
+def _leave_logins_to_the_command(session: Session) -> None:
+    """botocore would ask for a code on the terminal, which a service does not have."""
+    profiles = dict(session.full_config["profiles"])
+    name = source = session.profile or "default"
+    keys: set[str] = set()
+    while profile := profiles.pop(source, None):
+        keys |= profile.keys() - (set() if "role_arn" in profile else {"mfa_serial"})
+        source = profile.get("source_profile")
+    key = next((key for key in _FOR_THE_COMMAND if key in keys), None)
+    if key is None:
+        return
+    if shutil.which("aws") is None:
+        raise ConfigurationError(
+            f"the AWS profile {name!a} has {key}, which needs the command 'aws'",
+            hint="install it on that machine, or set AWS_ACCESS_KEY_ID for that process",
+        )
+    command = shlex.join(("aws", "configure", "export-credentials", "--profile", name))
+    provider = ProcessProvider(name, lambda: {"profiles": {name: {"credential_process": command}}})
+    session.get_component("credential_provider").insert_after("env", provider)
+
+
+def _credentials(session: Session) -> dict[str, Any]:
+    with _explaining():
+        try:
+            found = session.get_credentials()
+            current = found and found.get_frozen_credentials()
+        except (exceptions.CredentialRetrievalError, ValueError, TypeError, AttributeError):
+            # These quote what a program has printed, which may have secrets.
+            raise ConfigurationError(
+                f"the AWS profile {session.profile or 'default'!a} gave no credentials",
+                hint="run 'aws sts get-caller-identity' as the user of that process to see why",
+            ) from None
+    if current is None:
+        raise ConfigurationError("that machine has no credentials for S3", hint=_HINT)
+    return {
+        "access_key_id": current.access_key,
+        "secret_access_key": current.secret_key,
+        "token": current.token or None,
+        "expires_at": datetime.now(UTC) + CREDENTIALS_LAST,
+    }
+
+
+@contextmanager
+def _explaining() -> Iterator[None]:
+    try:
+        yield
+    except (exceptions.BotoCoreError, exceptions.ClientError, OSError, ValueError) as error:
+        reason = " ".join(str(error).split())[:300]
+        raise ConfigurationError(
+            f"the AWS settings of that machine do not work: {reason}",
+            hint="check AWS_* and ~/.aws; AWS_CONFIG_FILE names the file for a service",
+        ) from None

@@ -1,11 +1,11 @@
-"""Objects in S3 and in stores that speak like it. Needs the extra: pip install 'strew[cloud]'."""
+"""Objects in S3, Google Cloud Storage and Azure Blob Storage. Needs the extra `cloud`."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
 import importlib.util
-import os
 import re
 from collections.abc import AsyncGenerator, Iterable, Mapping
 from dataclasses import replace
@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 from aiohttp import hdrs
-from yarl import URL
 
 from strew.errors import (
     ConfigurationError,
@@ -24,7 +23,8 @@ from strew.errors import (
     UnavailableError,
     UsageError,
 )
-from strew.mirrors.sources.aws import Profile, profile_in
+from strew.mirrors.sources import azure, gcs
+from strew.mirrors.sources.cloud import Access
 from strew.mirrors.sources.description import Description, Expected
 from strew.mirrors.sources.remote import (
     FILES_AT_ONCE,
@@ -36,15 +36,19 @@ from strew.mirrors.sources.remote import (
 from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import READ_BYTES, Upstream
-from strew.tasks import in_thread, together
+from strew.tasks import in_detached_thread, in_thread, together
 
 if TYPE_CHECKING:
-    from obstore.store import S3Store
+    from obstore.store import ObjectStore
 
-BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]", re.ASCII)
+BUCKET = re.compile(r"[\w$][\w.-]{0,254}", re.ASCII)
+"""Wide enough for every store: each has rules of its own. Azure has containers such as $web."""
 
-LIBRARY_RETRIES = 3
-"""Of each request, within a second or two. A `Source` adds its own, with longer pauses."""
+CREDENTIALS_WITHIN_S = 60.0
+
+_OTHER_REGION = "PermanentRedirect|AuthorizationHeaderMalformed|configured region"
+_MAY_BE_ELSEWHERE = re.compile(f"{_OTHER_REGION}|400 Bad Request")
+"""What S3 answers in the wrong region. The answer to HEAD has no body that would say more."""
 
 _HADOOP_FOLDER = "_$folder$"
 _INVALID_KEY = re.compile(r'Path "(.*)" contained|Error parsing Path "(.*)":')
@@ -53,12 +57,29 @@ Listed = Mapping[str, Any]
 """An object as the library lists it."""
 
 
-def split(address: str) -> tuple[str, str]:
-    """Bucket and key or prefix of s3://BUCKET/KEY. Raises UsageError if it is not valid."""
-    bucket, _, key = address.partition("://")[2].partition("/")
+def split(address: str) -> tuple[str, str, str]:
+    """The parts of SCHEME://BUCKET/KEY. Raises UsageError if it is not valid."""
+    scheme, _, rest = address.partition("://")
+    bucket, _, key = rest.partition("/")
     if not BUCKET.fullmatch(bucket):
-        raise UsageError(f"{address[:200]!a} names no bucket", hint="write s3://BUCKET/KEY")
-    return bucket, key
+        raise UsageError(f"{address[:200]!a} names no bucket", hint=f"write {scheme}://BUCKET/KEY")
+    return scheme.lower(), bucket, key
+
+
+def access_to(address: str) -> Access:
+    """How this machine reaches the bucket of an address. To be called in a thread. Raises
+    UsageError or ConfigurationError."""
+    scheme, bucket, _ = split(address)
+    if not all(map(importlib.util.find_spec, ("obstore", "botocore"))):
+        raise ConfigurationError(
+            f"this process cannot read {scheme}:// addresses",
+            hint="pip install 'strew[cloud]' there, and restart it",
+        )
+    if scheme == "s3":
+        from strew.mirrors.sources import aws
+
+        return aws.access_to(bucket)
+    return gcs.access_to(bucket) if scheme == "gs" else azure.access_to(bucket)
 
 
 async def at_bucket(
@@ -66,51 +87,48 @@ async def at_bucket(
 ) -> Remote:
     """An object, or all below a prefix as a folder, if `upstream` allows its host. Raises
     StrewError if it is missing or cannot be read."""
-    bucket, key = split(address)
-    profile = await in_thread(profile_in, os.environ)
-    # Whoever started this process said where the store is, so its address is not checked.
-    host = URL(profile.config.get("endpoint", "")).host or "s3.amazonaws.com"
+
+    async def read(access: Access) -> Remote:
+        access.check(upstream.allowed)
+        remote = await _Bucket(await _opened(access), access, upstream, find_stored).remote(address)
+        return replace(remote, warnings=access.warnings)
+
+    access = await in_thread(access_to, address)
     try:
-        upstream.allowed.check_host(host)
-    except DeniedError:
-        upstream.allowed.check_host(f"{bucket}.{host}")
-    if importlib.util.find_spec("obstore") is None:
-        raise ConfigurationError(
-            "this process cannot read s3:// addresses",
-            hint="pip install 'strew[cloud]' there, and restart it",
-        )
-    try:
-        store = await in_thread(_store, bucket, profile)
-        return await _Bucket(store, bucket, host, upstream, find_stored).remote(key)
+        try:
+            return await read(access)
+        except Exception as error:
+            if _MAY_BE_ELSEWHERE.search(str(error)) and (
+                relocated := await in_thread(access.relocated)
+            ):
+                return await read(relocated)
+            raise
     except Exception as error:
-        raise _explained(error, bucket) from None
+        raise _explained(error, access.bucket, access) from None
 
 
-def _store(bucket: str, profile: Profile) -> S3Store:
-    from obstore.store import S3Store
-
-    options: dict[str, Any] = {
-        "config": profile.config,
-        "client_options": {"allow_http": profile.config.get("endpoint", "").startswith("http://")},
-        "retry_config": {"max_retries": LIBRARY_RETRIES},
-    }
-    if profile.command:
-        first = [profile.credentials()]  # here, so that a failure keeps its message
-        options["credential_provider"] = lambda: first.pop() if first else profile.credentials()
-    return S3Store(bucket, **options)
+async def _opened(access: Access) -> ObjectStore:
+    try:
+        async with asyncio.timeout(CREDENTIALS_WITHIN_S):
+            return await in_detached_thread(access.open)
+    except TimeoutError:
+        raise ConfigurationError(
+            f"that machine has got no credentials within {CREDENTIALS_WITHIN_S:.0f} s",
+            hint=access.credentials_hint,
+        ) from None
 
 
 class _Bucket(msgspec.Struct, frozen=True):
-    store: S3Store
-    name: str
-    host: str
+    store: ObjectStore
+    access: Access
     upstream: Upstream
     find_stored: FindStored | None
 
-    async def remote(self, key: str) -> Remote:
-        """What is at a key. An empty object with others below it stands for their folder."""
+    async def remote(self, address: str) -> Remote:
+        """An empty object with others below it stands for their folder."""
+        _, bucket, key = split(address)
         prefix = key.rstrip("/")
-        name = prefix.rpartition("/")[2] or self.name
+        name = prefix.rpartition("/")[2] or bucket
         single = await self._head(key) if prefix and key == prefix else None
         objects: dict[str, Listed] = {}
         if single is None:
@@ -122,8 +140,7 @@ class _Bucket(msgspec.Struct, frozen=True):
             remote = Remote.file(self._mark([single]), self._file(name, single))
             return replace(remote, released_mark=_version(single))
         if not objects:
-            where = f"s3://{self.name}/{key[:200]}"
-            raise NotFoundError(f"nothing is at {where}", hint="check the address")
+            raise NotFoundError(f"nothing is at {address[:300]}", hint="check the address")
         markers = await self._folder_markers(objects)
         return await in_thread(self._folder, prefix, name, objects, markers)
 
@@ -177,7 +194,7 @@ class _Bucket(msgspec.Struct, frozen=True):
         return markers
 
     def _file(self, path: str, found: Listed) -> RemoteFile:
-        endpoint: Endpoint = _Object(self.store, found["path"])
+        endpoint: Endpoint = _Object(self.store, self.access, found["path"])
         description, key = _described(found), ""
         if self.find_stored is not None and description.has_validator:
             key = f"object {self._mark([found])}"
@@ -190,7 +207,7 @@ class _Bucket(msgspec.Struct, frozen=True):
         for found in objects:
             marks = (found["path"], found["size"], found["e_tag"], str(found["last_modified"]))
             digest.update(repr(marks).encode())
-        return f"{self.host} {self.name} {digest.hexdigest()}"
+        return f"{self.access.service} {self.access.bucket} {digest.hexdigest()}"
 
 
 def _version(found: Listed) -> str:
@@ -206,7 +223,8 @@ def _described(found: Listed) -> Description:
 class _Object(msgspec.Struct, frozen=True):
     """See source.Endpoint."""
 
-    store: S3Store
+    store: ObjectStore
+    access: Access
     key: str
 
     @property
@@ -222,7 +240,7 @@ class _Object(msgspec.Struct, frozen=True):
         try:
             result = await obstore.get_async(self.store, self.key, options=options)
         except Exception as error:
-            raise _explained(error, self.key) from None
+            raise _explained(error, self.key, self.access) from None
         description, span = _described(result.meta), result.range
         body = self._body(result.stream(READ_BYTES))
         return SourceAnswer(description, span if options else None, body, body.aclose)
@@ -235,10 +253,10 @@ class _Object(msgspec.Struct, frozen=True):
             async for piece in stream:
                 yield bytes(piece)
         except Exception as error:
-            raise _explained(error, self.key) from None
+            raise _explained(error, self.key, self.access) from None
 
 
-def _explained(error: Exception, where: str) -> StrewError:
+def _explained(error: Exception, where: str, access: Access) -> StrewError:
     """An error of the library, or of the store behind it, in strew's words."""
     from obstore import exceptions
 
@@ -247,16 +265,35 @@ def _explained(error: Exception, where: str) -> StrewError:
         return error
     if isinstance(error, exceptions.PreconditionError) or "<Code>InvalidRange<" in text:
         return InputChangedError(f"{where} changed while it was read", hint="try again")
-    if isinstance(error, FileNotFoundError) or "<Code>NoSuchBucket<" in text:
+    if re.search("TokenRequest|AzureCli", text):
+        return UnavailableError(
+            f"that machine has got no credentials for {where}: {_reason_in(text)}",
+            hint=access.credentials_hint,
+        )
+    if isinstance(error, FileNotFoundError) or re.search("NoSuchBucket<|ContainerNotFound<", text):
         return NotFoundError(f"{where} is not there", hint="check the address")
     if "<Code>InvalidObjectState<" in text:
         return DeniedError(
             f"{where} is archived in a storage class such as Glacier",
             hint="restore it first: aws s3api restore-object",
         )
+    if "<Code>BlobArchived<" in text:
+        return DeniedError(
+            f"{where} is archived", hint="restore it first: az storage blob set-tier"
+        )
+    if "MissingContentLength" in text:
+        return UsageError(
+            f"the store sends {where} without a length",
+            hint="if it has 'Content-Encoding: gzip', give it 'Cache-Control: no-transform'",
+        )
+    if "InvalidCertificate" in text:
+        return ConfigurationError(
+            f"that machine does not trust the certificate of {access.endpoint.host}",
+            hint="name its authority in SSL_CERT_FILE, or for S3 in AWS_CA_BUNDLE",
+        )
     if "No CA certificates" in text:
         return ConfigurationError(
-            "that machine has no CA certificates, which reading from S3 needs",
+            "that machine has no CA certificates, which reading a bucket needs",
             hint="install the package ca-certificates there",
         )
     if invalid := _INVALID_KEY.search(text):
@@ -264,15 +301,21 @@ def _explained(error: Exception, where: str) -> StrewError:
             f"cannot publish the key {(invalid[1] or invalid[2])[:200]!a}: it is no path of a file",
             hint="rename it, without '//', '.', '..' and control characters",
         )
-    if re.search("PermanentRedirect|AuthorizationHeaderMalformed|configured region", text):
+    if re.search(_OTHER_REGION, text):
         return UsageError(f"{where} is in another region", hint="set AWS_REGION for that process")
     is_denied = isinstance(
         error, exceptions.PermissionDeniedError | exceptions.UnauthenticatedError
     )
-    if is_denied or re.search("403 Forbidden|<Code>(ExpiredToken|InvalidToken)<", text):
+    if is_denied or re.search(
+        "401 Unauthorized|403 Forbidden|<Code>(ExpiredToken|InvalidToken)<", text
+    ):
         return DeniedError(
             f"the credentials of that machine may not read {where}",
-            hint="it uses AWS_* variables, ~/.aws or its role; AWS_SKIP_SIGNATURE=true uses none",
+            hint=access.credentials_hint,
         )
-    reason = text.partition("\n")[0][:200]
-    return UnavailableError(f"{where} cannot be read: {reason}")
+    return UnavailableError(f"{where} cannot be read: {_reason_in(text)}")
+
+
+def _reason_in(text: str) -> str:
+    """The first line of an error, without the queries of URLs, in which Azure has its secret."""
+    return re.sub(r"\?\S+", "", text.partition("\n")[0])[:300]
