@@ -50,7 +50,13 @@ def access_to(bucket: str, region: str = "") -> Access:
             url, region, signature = _planned_request(client, bucket)
             endpoint = endpoint_from(client.meta.endpoint_url, "S3")
             of_s3 = client.meta.config.s3 or {}
+        if not session.get_config_variable("region"):
+            session.set_config_variable("region", region)  # for roles: only S3 has a default
     host = endpoint.host or ""
+    # With the virtual style, botocore may put the bucket in front of an IP address.
+    has_no_host = host.replace(".", "").isdecimal() and f"//{bucket}.{host}" in url
+    if has_no_host:
+        url = str(endpoint / bucket)
     service = AWS_HOST if _AT_AWS.fullmatch(host) else host
     if is_on(os.environ.get("AWS_VIRTUAL_HOSTED_STYLE_REQUEST")) and service != AWS_HOST:
         url = str(endpoint).rstrip("/")  # the library's way to say that it includes the bucket
@@ -59,6 +65,7 @@ def access_to(bucket: str, region: str = "") -> Access:
     if signature == "v4-s3express":
         config["s3_express"] = "true"
     left_out = {
+        "addressing_style": has_no_host,
         "signature_version": signature not in ("v4", "s3v4", "v4-s3express"),
         "max_bandwidth": "max_bandwidth" in of_s3,
     }
