@@ -33,6 +33,7 @@ from strew.mirrors.sources.remote import (
     check_count,
     folders_above,
 )
+from strew.mirrors.sources.retries import SourceRefused
 from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import READ_BYTES, Upstream
@@ -313,6 +314,8 @@ def _explained(error: Exception, where: str, access: Access) -> StrewError:
             f"the credentials of that machine may not read {where}",
             hint=access.credentials_hint,
         )
+    if busy := re.search("(429|503) (Too Many Requests|Service Unavailable)", text):
+        return SourceRefused(int(busy[1]), f"{where} cannot be read: the store answers {busy[0]}")
     return UnavailableError(f"{where} cannot be read: {_reason_in(text)}")
 
 
