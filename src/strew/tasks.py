@@ -141,20 +141,26 @@ class ReadAhead:
     def __init__(self, tasks: Tasks, source: AsyncGenerator[bytes, None], ahead_bytes: int) -> None:
         self.taken_bytes = 0
         self._read_bytes = 0
+        self._ahead_bytes = ahead_bytes
         self._pieces: list[bytes] = []
         self._has_ended = False
         self._error: Exception | None = None
         self._arrived, self._taken = asyncio.Event(), asyncio.Event()
-        tasks.start(self._read(source, ahead_bytes))
+        tasks.start(self._read(source))
 
-    async def _read(self, source: AsyncGenerator[bytes, None], ahead_bytes: int) -> None:
+    @property
+    def is_full(self) -> bool:
+        """Whether the source waits for the consumer."""
+        return self._read_bytes - self.taken_bytes > self._ahead_bytes
+
+    async def _read(self, source: AsyncGenerator[bytes, None]) -> None:
         try:
             async with contextlib.aclosing(source):
                 async for piece in source:
                     self._pieces.append(piece)
                     self._read_bytes += len(piece)
                     self._arrived.set()
-                    if self._read_bytes - self.taken_bytes > ahead_bytes:
+                    if self.is_full:
                         self._taken.clear()
                         await self._taken.wait()
         except Exception as error:

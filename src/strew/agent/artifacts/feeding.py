@@ -44,6 +44,9 @@ manifest's entries."""
 
 OnData = Callable[[bytes], object]
 
+_Write = Callable[[bytes], list[int]]
+"""Stores the next bytes, and returns the chunks that can be sent now."""
+
 
 def long_chunk_bytes(machines: int, size_bytes: int) -> int:
     """The longest provisional chunks that suit a fleet. 0 for one that needs trees, where a chunk
@@ -150,11 +153,20 @@ class Feed:
 
         Raises the errors of `read`, after which another call goes on. Raises InputChangedError if
         it gives too much, or other bytes than an earlier reader got, and DiskError."""
-        await self._take_known(on_data)
+
+        def all_steps(data: bytes) -> list[int]:
+            on_data(data)
+            return self._writer.write(data)
+
+        await self._take_known(all_steps)
         if self.offset_bytes == self.manifest.size_bytes:
             return
-        async with Tasks() as tasks:  # each step works in a thread while the others do
+        async with Tasks() as tasks:
             arrived = ReadAhead(tasks, self._by_chunks(read), STEP_BYTES)
+            while pieces := await arrived.take():
+                await self._write(all_steps, pieces)
+                if arrived.is_full:  # one thread is too slow, so each step gets its own
+                    break
             verified = ReadAhead(tasks, _through(on_data, arrived), STEP_BYTES)
             cut = ReadAhead(tasks, _through(self._writer.cut, verified), STEP_BYTES)
             while pieces := await cut.take():
@@ -176,7 +188,7 @@ class Feed:
         if pieces:
             yield b"".join(pieces)
 
-    async def _take_known(self, on_data: OnData) -> None:
+    async def _take_known(self, write: _Write) -> None:
         """Go through what earlier readers got, as far as it is here or at a peer without a gap."""
         manifest, transfer = self.manifest, self.transfer
         while (offset_bytes := self.offset_bytes) < manifest.size_bytes:
@@ -189,10 +201,9 @@ class Feed:
             data = await in_thread(self._store.read_range, manifest.id, offset_bytes, length_bytes)
             if not data:
                 return
-            await in_thread(on_data, data)
-            await self._write(self._writer.write, [data])
+            await self._write(write, [data])
 
-    async def _write(self, write: Callable[[bytes], list[int]], pieces: list[bytes]) -> None:
+    async def _write(self, write: _Write, pieces: list[bytes]) -> None:
         self.wish.require_running()
         ready = await in_thread(lambda: [index for piece in pieces for index in write(piece)])
         if ready:
