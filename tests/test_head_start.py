@@ -7,12 +7,13 @@ import time
 import pytest
 
 from strew.store import disk
+from strew.store.system.reserve import RESERVE_BYTES
 from tests.test_enrolling import TRACKER, Computer
 from tests.virtual.disks import used_bytes
 
 pytestmark = pytest.mark.virtual
 
-SIZE, RATE, HASHING_S = 12_000_000, 1e6, 6.0
+SIZE, RATE, HASHING_S = 6_000_000, 5e5, 6.0
 DATA = random.Random(1).randbytes(SIZE)
 
 
@@ -40,9 +41,9 @@ class Fleet:
         return json.loads(said.splitlines()[-1]) | {"took_s": time.monotonic() - began_s}
 
     def copies(self):
-        """On the tracker and each node. A data folder's reserve is less than half of one."""
+        """On the tracker and each node."""
         machines = (it.machine for it in (self.tracker, *self.nodes))
-        return [round(used_bytes(machine) / SIZE - 0.3) for machine in machines]
+        return [round((used_bytes(machine) - RESERVE_BYTES) / SIZE - 0.1) for machine in machines]
 
 
 @pytest.fixture
@@ -62,7 +63,7 @@ def fleet(virtual, monkeypatch):
 def test_hashing_costs_no_time_and_later_pushes_reuse_the_file(fleet):
     first = fleet.push()
     assert 1 < first["took_s"] * RATE / SIZE < 1.2 and first["new_bytes"] == SIZE
-    assert fleet.copies() == [1, 1, 1]
+    assert fleet.copies() == [1, 1, 1] and 0.99 < first["origin_sent_ratio"] < 1.1
     fleet.file = fleet.file.rename(fleet.file.with_name("renamed"))
     assert fleet.push("other:1")["new_bytes"] == 0
     fleet.file = fleet.file.with_name("next")

@@ -21,6 +21,7 @@ import pytest
 from strew.errors import ProtocolError
 from strew.mirrors.serving.indexes import rewritten
 from strew.mirrors.sources.caching import fresh_for_s, with_max_age
+from tests.cli.processes import until
 from tests.members import Members, Process
 from tests.mirrors.pulls import Answer, request
 from tests.mirrors.sources import Source
@@ -144,6 +145,17 @@ def test_a_program_can_avoid_the_cache_or_the_source(nodes: list[Process], sourc
     assert ask(nodes[0], source, Cache_Control="only-if-cached").status == 504
     assert ask(nodes[0], source).body == ask(nodes[0], source, Cache_Control="only-if-cached").body
     assert len(source.requests) == 2
+
+
+def test_a_file_that_its_source_has_deleted_is_forgotten(
+    nodes: list[Process], source: Source
+) -> None:
+    """Else an outage of the source would bring it back."""
+    assert ask(nodes[0], source).body == FILE
+    del source.files["/file"]
+    until(lambda: ask(nodes[0], source, Cache_Control="no-cache").status == 404, "the new answer")
+    fail(source)
+    assert ask(nodes[0], source, "HEAD").status == 503
 
 
 async def test_nodes_do_not_take_turns_for_what_is_not_shared() -> None:

@@ -27,6 +27,7 @@ class Server:
     each_rate: float = 2e6
     link_rate: float = 1e12
     allowed: int = 1000
+    status: int = 503
     has_ranges: bool = True
     running: int = 0
     refusals: int = 0
@@ -65,7 +66,7 @@ class File:
         await asyncio.sleep(random.uniform(0.04, 0.06))
         if server.running >= server.allowed:
             server.refusals += 1
-            raise SourceRefused(503, "")
+            raise SourceRefused(server.status, "")
         body = self.body(end - first)
         span = (first, end) if server.has_ranges else None
         return SourceAnswer(self.known, span, body, body.aclose)
@@ -107,6 +108,19 @@ async def test_a_source_that_objects_gets_fewer(allowed, sizes):
     server = Server(allowed=allowed)
     assert await server.read(sizes) < 2 * (sum(sizes) / 2e6 + 30) / allowed
     assert server.refusals < 0.1 * len(server.seen)
+
+
+@pytest.mark.parametrize("allowed", [2, 8])
+async def test_a_limit_may_also_answer_403(allowed):
+    assert await Server(allowed=allowed, status=403).read([100_000_000]) < 100 / allowed
+
+
+async def test_a_permission_that_ends_is_not_taken_for_a_limit_for_long():
+    server, began_s = Server(status=403), time.monotonic()
+    asyncio.get_running_loop().call_later(2, setattr, server, "allowed", 0)
+    with pytest.raises(SourceRefused):
+        await server.read(LARGE)
+    assert time.monotonic() - began_s < 15
 
 
 async def test_a_source_that_refuses_all_is_given_up_in_time():

@@ -487,7 +487,7 @@ class Artifacts:
         is_download = owned.life.state in IN_SWARM
         if is_download:
             self._carry(owned)
-        counters = owned.carried if is_download else {}
+        counters = owned.carried if is_download or terms.chunks is Chunks.NONE else {}
         self._swarms.open(owned.manifest, self._chunks(owned, terms), terms, counters)
         transfer = self.running.get(owned.artifact)
         if transfer is not None and (is_download or terms.chunks is Chunks.NONE):

@@ -456,7 +456,8 @@ class Gate:
         is_key, publishes = grant.by == BY_FLEET_KEY, grant.role is Role.PUBLISH
         if not self._is_locked:
             way: Way = "publishes" if is_key and publishes else "key" if is_key else "token"
-            self._note_caller(request, way if _is_secured(request) else "plain")
+            if request.transport is not None:  # else nothing tells whether it had TLS
+                self._note_caller(request, way if _is_secured(request) else "plain")
         elif is_key:
             certified = request.get_extra_info(CERTIFIED)
             if certified is None:

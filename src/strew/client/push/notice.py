@@ -49,7 +49,7 @@ class UploadNotice:
         self._prioritised: set[ArtifactId] = set()
         self.given_s: float | None = None
         """When the process first took it, by the event loop's clock."""
-        self._client = client
+        self.client = client
         self._signatory = signatory
         self._now = asyncio.get_running_loop().time
         self._begun_s: float | None = None
@@ -71,7 +71,7 @@ class UploadNotice:
             return
         self._prioritised.add(artifact)
         try:
-            await self._client.set_priority(artifact, self.name, self._priority)
+            await self.client.set_priority(artifact, self.name, self._priority)
         except (NotFoundError, ProtocolError, UsageError):  # an older process has no such route
             self.is_priority_refused = True
 
@@ -88,7 +88,7 @@ class UploadNotice:
         self._sent_s = self._now()
         try:
             request = NoticeRequest(manifest.id, await self._signed(manifest))
-            await self._client.give_notice(self.name, request)
+            await self.client.give_notice(self.name, request)
         except MovedError:
             raise
         except StrewError:
@@ -100,7 +100,7 @@ class UploadNotice:
             return None
         last = 0
         with contextlib.suppress(NotFoundError):
-            last = (await self._client.resolve(self.name)).version
+            last = (await self.client.resolve(self.name)).version
         now_s = clocks.unix_s()
         version = next_version(last, now_s)
         return self._signatory.sign_notice(str(self.name), manifest, version, now_s)

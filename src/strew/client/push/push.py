@@ -22,7 +22,7 @@ from strew.client.machine.temp_folder import BLOCK_BYTES, size_of_input, spool, 
 from strew.client.naming import PublishedName, own_signatory
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted, one_line, savings
-from strew.client.push.head_start import LARGE_BYTES, HeadStart
+from strew.client.push.head_start import LARGE_BYTES, upload_unhashed
 from strew.client.push.images import name_for, withdraw_outdated
 from strew.client.push.last_push import last_push
 from strew.client.push.notice import UploadNotice
@@ -265,13 +265,9 @@ async def _uploaded(
     settings: Settings, source: LocalInput, out: Listener, tracker: NodeClient, notice: UploadNotice
 ) -> HandedOver:
     """Upload the artifact from this machine."""
-    manifest = source.manifest
-    new_bytes, saved_bytes = await upload(settings, tracker, source, out, notice)
-    if (early := source.head_start) is not None:
-        notice.given_s = early.notice.given_s or notice.given_s
-        new_bytes = min(manifest.size_bytes, new_bytes + early.uploaded.new_bytes)
-        saved_bytes = min(new_bytes, saved_bytes + early.uploaded.saved_bytes)
-    return HandedOver(manifest.id, manifest.raw, new_bytes, saved_bytes)
+    uploaded = await upload(settings, tracker, source, out, notice)
+    notice.given_s = source.begun_s or notice.given_s
+    return HandedOver(source.manifest.id, source.manifest.raw, *uploaded)
 
 
 @asynccontextmanager
@@ -293,27 +289,21 @@ async def _ingested(
             path = folder / "input" / name.name.rpartition("/")[2]
             await check(tracker, name, path, 0, signatory)
             await spool_input(source, path, request, settings)
-        size_bytes, head_start = await in_detached_thread(size_of, path, kept.selection), None
+        size_bytes, starts_early = await in_detached_thread(size_of, path, kept.selection), False
         if size_bytes is not None:
             checked = await check(tracker, name, path.absolute(), size_bytes, signatory)
             reads_newest = checked.manifest_format >= NEWEST_FORMAT
             kept = replace(kept, format=NEWEST_FORMAT if reads_newest else 1)
-            if checked.is_new and size_bytes >= LARGE_BYTES and path.is_file():
-                origin, priority = (
-                    bound(tracker),
-                    PriorityRequest(request.background, settings.pack),
-                )
-                notice = UploadNotice(origin, name, signatory, priority)
-                head_start = HeadStart(settings, origin, notice)
-        async with AsyncExitStack() as stack:
-            async with Tasks() as meanwhile:
-                if head_start is not None:
-                    meanwhile.start(head_start.run(path, kept, folder / "head start"))
-                ingest = await stack.enter_async_context(
-                    ingested(path, folder / "store", out, kept)
-                )
-            async with last_push(settings, name.name, ingest, request, kept) as last:
-                yield msgspec.structs.replace(ingest, last=last, head_start=head_start)
+            starts_early = checked.is_new and size_bytes >= LARGE_BYTES and path.is_file()
+        priority = PriorityRequest(request.background, settings.pack)
+        notice = UploadNotice(bound(tracker), name, signatory, priority)
+        async with Tasks() as early:
+            if starts_early:
+                early.start(upload_unhashed(settings, notice, path, kept, folder / "unhashed"))
+            async with ingested(path, folder / "store", out, kept) as ingest:
+                await early.aclose()
+                async with last_push(settings, name.name, ingest, request, kept) as last:
+                    yield msgspec.structs.replace(ingest, last=last, begun_s=notice.given_s)
 
 
 async def spool_input(source: BinaryIO, path: Path, request: Push, settings: Settings) -> None:

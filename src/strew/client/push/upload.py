@@ -53,7 +53,6 @@ from strew.tasks import in_thread
 
 if TYPE_CHECKING:
     from strew.agent.process import Process
-    from strew.client.push.head_start import HeadStart
     from strew.security.trust.signing import Signatory
     from strew.store.disk import DiskStore
     from strew.store.ingest.known import KnownDigests
@@ -83,7 +82,8 @@ class LocalInput(msgspec.Struct, frozen=True):
     manifest: Manifest
     store: DiskStore
     last: LastPush | None = None
-    head_start: HeadStart | None = None
+    begun_s: float | None = None
+    """When it began to travel unhashed (`head_start`), by the event loop's clock."""
 
 
 class Uploaded(NamedTuple):
@@ -188,7 +188,7 @@ async def upload(
                 out.warn(f"--base {source.last.given!r} is not the origin's last version: no patch")
             # the origin's transfer may have begun with a push that was interrupted
             return Uploaded(
-                max(0, last.fetched_bytes - first.fetched_bytes),
+                min(manifest.size_bytes, max(0, last.fetched_bytes - first.fetched_bytes)),
                 max(0, last.saved_bytes - first.saved_bytes),
             )
     finally:

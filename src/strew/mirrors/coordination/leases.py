@@ -36,6 +36,7 @@ from strew.discovery.gossip.protocol import Member, MemberState
 from strew.errors import NotFoundError
 from strew.limits.bounded import BoundedMap, evicted
 from strew.mirrors.coordination.downloads import Downloads
+from strew.mirrors.sources.retries import GONE
 from strew.protocol.messages import PeerId
 
 RENEW_S = 1.0
@@ -351,7 +352,10 @@ class Leases:
         entry.refusal, entry.is_wrong = request.refusal, request.is_wrong
         entry.refused_s = -math.inf if request.is_wrong else now
         entry.failed = request.provisional
-        if entry.state is not None and entry.state.final is None:
+        is_gone = request.refusal is not None and request.refusal.status in GONE
+        if (state := entry.state) and (
+            not state.final or (is_gone and state.record.checked_unix_s)
+        ):
             self._set_state(entry, None)
 
     def _set_state(self, entry: _Entry, state: ContentState | None) -> None:

@@ -29,6 +29,7 @@ from strew.mirrors.engine.reports import Reports
 from strew.mirrors.engine.stored import StoredContents
 from strew.mirrors.host import Host
 from strew.mirrors.sources.caching import UnsharedError
+from strew.mirrors.sources.retries import GONE, SourceRefused
 from strew.tasks import Tasks
 
 RUNNING_MAX = 1024
@@ -188,8 +189,9 @@ class Contents:
             if content.stage is ContentStage.FOUND:
                 await StoredContents(self._host).forget(original.key)
             raise
-        except UnsharedError:
-            if intake.found is not None:
+        except (UnsharedError, SourceRefused) as error:
+            is_withdrawn = isinstance(error, UnsharedError) or error.status in GONE
+            if is_withdrawn and intake.found is not None:
                 await StoredContents(self._host).forget(original.key)
             raise
         if not intake.publishes:

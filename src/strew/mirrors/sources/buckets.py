@@ -33,7 +33,7 @@ from strew.mirrors.sources.remote import (
     check_count,
     folders_above,
 )
-from strew.mirrors.sources.retries import SourceRefused
+from strew.mirrors.sources.retries import LONG, Retries, SourceRefused
 from strew.mirrors.sources.source import Endpoint, Source, SourceAnswer
 from strew.mirrors.sources.stored_first import FindStored, StoredFirst
 from strew.mirrors.sources.upstream import READ_BYTES, Upstream
@@ -88,7 +88,15 @@ async def at_bucket(
 ) -> Remote:
     """An object, or all below a prefix as a folder, if `upstream` allows its host. Raises
     StrewError if it is missing or cannot be read."""
+    retries = Retries(LONG)
+    while True:
+        try:
+            return await _list(upstream, address, find_stored)
+        except SourceRefused as busy:
+            await retries.wait(busy)
 
+
+async def _list(upstream: Upstream, address: str, find_stored: FindStored | None) -> Remote:
     async def read(access: Access) -> Remote:
         access.check(upstream.allowed)
         remote = await _Bucket(await _opened(access), access, upstream, find_stored).remote(address)
@@ -314,8 +322,8 @@ def _explained(error: Exception, where: str, access: Access) -> StrewError:
             f"the credentials of that machine may not read {where}",
             hint=access.credentials_hint,
         )
-    if busy := re.search("(429|503) (Too Many Requests|Service Unavailable)", text):
-        return SourceRefused(int(busy[1]), f"{where} cannot be read: the store answers {busy[0]}")
+    if busy := re.search(r"status code: (429|5\d\d)", text):
+        return SourceRefused(int(busy[1]), f"{where} cannot be read: the store answers {busy[1]}")
     return UnavailableError(f"{where} cannot be read: {_reason_in(text)}")
 
 

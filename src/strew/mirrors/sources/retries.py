@@ -21,6 +21,8 @@ BUSY = frozenset((408, 425, 429, *range(500, 600)))
 """Statuses after which the same request may succeed. Proxies and content delivery networks have
 their own for a dead origin, such as 521."""
 
+GONE = frozenset((404, 410))
+
 HIDDEN = frozenset((401, 403, 404))
 """How sources answer a caller that may not see something."""
 
@@ -73,7 +75,7 @@ class SourceRefused(UnavailableError):
 
     def for_command(self) -> StrewError:
         """The error with the exit code that fits the status."""
-        if self.status in (404, 410):
+        if self.status in GONE:
             return NotFoundError(f"{self.message}: no such file", hint="check the address")
         if self.status in (401, 403):
             return DeniedError(
@@ -98,7 +100,7 @@ def is_limited(error: BaseException | None) -> bool:
 
 def is_objection(error: BaseException) -> bool:
     """Whether fewer requests at once may help. S3 and nginx say that with a bare 503."""
-    return is_limited(error) or (isinstance(error, SourceRefused) and error.status == 503)
+    return is_limited(error) or (isinstance(error, SourceRefused) and error.status in (503, 509))
 
 
 def _after_s(status: int, headers: Mapping[str, str]) -> float | None:

@@ -24,6 +24,7 @@ from strew.errors import InputChangedError, ProtocolError, UnavailableError
 from strew.mirrors.sources.description import NOTHING_KNOWN, VERSION_CHARS, Description, Expected
 from strew.mirrors.sources.prefetch import Pieces, Segment, in_order
 from strew.mirrors.sources.retries import (
+    BACKOFF,
     LONG,
     ONCE,
     Patience,
@@ -95,6 +96,11 @@ class NoRanges(SourceRefused):
     @property
     def is_outage(self) -> bool:
         return False
+
+
+def _is_forbidden(error: UnavailableError) -> bool:
+    """Some servers answer 403 to a connection too many, after they have sent the first bytes."""
+    return isinstance(error, SourceRefused) and error.status == 403
 
 
 class _Given:
@@ -279,6 +285,9 @@ class Source:
                 except UnavailableError as error:
                     if is_objection(error):
                         on_objection()
+                    elif offset and _is_forbidden(error) and on_objection():
+                        await asyncio.sleep(BACKOFF.first_s)
+                        continue
                     await retries.wait(error)
 
     def _has_ended(self, offset: int, end: int | None) -> bool:

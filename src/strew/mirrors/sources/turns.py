@@ -13,6 +13,7 @@ import heapq
 import itertools
 from collections.abc import AsyncIterator, Callable, Generator
 from contextlib import asynccontextmanager
+from functools import partial
 
 from strew import clocks
 
@@ -46,7 +47,7 @@ class Turns:
         """While this is true, ranges are short, so that rounds end soon."""
         self.next_place: Callable[[], int] = itertools.count().__next__
         """The place in the queue for one more part, which keeps it for all its requests."""
-        self._running = 0
+        self._running = self._falls = 0
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
         self._rest_rounds = REST_ROUNDS_MIN
         self._begin(self._search())
@@ -57,15 +58,15 @@ class Turns:
         return self.at_once + SPARE_PARTS
 
     @asynccontextmanager
-    async def turn(self, place: int) -> AsyncIterator[Callable[[], None]]:
-        """Wait for a turn. The caller gets a function to call if the source objects."""
+    async def turn(self, place: int) -> AsyncIterator[Callable[[], bool]]:
+        """Wait for a turn. The caller gets a function to call if the source objects, which says
+        whether fewer requests follow."""
         given = asyncio.get_running_loop().create_future()
         heapq.heappush(self._waiting, (place, given))
         self._give()
         try:
             await given
-            at_once = self.at_once
-            yield lambda: self._fall_below(at_once)
+            yield partial(self._fall, self._falls)
         finally:
             if not given.cancel() and not given.cancelled():
                 self._running -= 1
@@ -86,11 +87,14 @@ class Turns:
                 self._running += 1
                 given.set_result(None)
 
-    def _fall_below(self, refused: int) -> None:
-        """Many refusals of requests that began on one step cost only that step."""
-        if self.at_once >= refused:
+    def _fall(self, falls: int) -> bool:
+        """A request was refused that began after so many `falls`. All that run at one time cost
+        only one step."""
+        if self._falls == falls and self.at_once > 1:
+            self._falls += 1
             self.at_once = _below(self.at_once)
             self._begin(self._search(rests_first=True))
+        return self._falls > falls
 
     def _begin(self, search: Search) -> None:
         self._searching = search
@@ -129,4 +133,4 @@ class Turns:
 
 
 def _below(step: int) -> int:
-    return STEPS[max(0, STEPS.index(step) - 1)]
+    return STEPS[STEPS.index(step) - 1]

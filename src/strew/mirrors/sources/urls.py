@@ -24,6 +24,7 @@ from strew.mirrors.sources.caching import fresh_for_s
 from strew.mirrors.sources.description import Description, Expected
 from strew.mirrors.sources.recent import Recent
 from strew.mirrors.sources.remote import Remote, RemoteFile
+from strew.mirrors.sources.retries import SourceRefused
 from strew.mirrors.sources.source import FIRST_RANGE_BYTES
 from strew.mirrors.sources.upstream import Upstream
 from strew.mirrors.sources.web import Location
@@ -100,7 +101,12 @@ class Urls:
         source = Location(self._upstream, url, expected=Expected(sha256=sha256)).source()
         try:
             earlier = self._published.get(address)
-            found = await source.describe(earlier, first_bytes=FIRST_RANGE_BYTES)
+            try:
+                found = await source.describe(earlier, first_bytes=FIRST_RANGE_BYTES)
+            except SourceRefused as refusal:
+                if refusal.status != 403:
+                    raise
+                found = await source.describe(earlier)  # some servers forbid only ranges
             self._published[address] = found
             expected = Expected(found.size_bytes, sha256 or found.sha256)
             file = RemoteFile(file_name(url, found), expected, source)
