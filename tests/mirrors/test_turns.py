@@ -99,7 +99,7 @@ async def test_a_source_that_limits_each_connection_gets_64(sizes, best_s):
 async def test_a_link_is_filled_with_no_more_requests_than_it_needs(link_rate, at_most):
     server = Server(link_rate=link_rate)
     assert await server.read([300_000_000]) < 1.1 * 300e6 / link_rate
-    assert statistics.median(server.seen) <= at_most
+    assert statistics.median(server.seen) <= at_most and max(server.seen) <= 3 * at_most
 
 
 @pytest.mark.parametrize("allowed", [1, 2, 10])

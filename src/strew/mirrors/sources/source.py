@@ -276,6 +276,7 @@ class Source:
                             async for piece in pieces:
                                 offset += len(piece)
                                 retries.reset()
+                                turns.on_arrived(len(piece))
                                 yield piece
                         if self.size_bytes is None and not self._has_ended(offset, end):
                             await self._learn_size(answer, offset)

@@ -3,7 +3,7 @@
 More requests are faster if the source limits each connection, or is far away. If the link or this
 machine is the limit, they only fill queues, and delay what this node sends to the fleet. So their
 number rises while that pays, and falls when the source objects. The rate is measured in *rounds* of
-as many parts as run at once, at the moment when their bytes are used.
+as many parts as run at once.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ import itertools
 from collections.abc import AsyncIterator, Callable, Generator
 from contextlib import asynccontextmanager
 from functools import partial
+from typing import NamedTuple
 
 from strew import clocks
 
@@ -21,8 +22,12 @@ STEPS = (1, 2, 3, 8, 24, 64)
 FEW = 3
 """A reading begins with so many requests, and has fewer only if the source objects."""
 
-FASTER_RATIO = 1.25
-"""A step up is kept if it gains so much."""
+GAIN_EXPONENT = 0.4
+"""A step to N times the requests is kept if it gains this power of N: half as much again from 3 to
+8. Lower: chance leads to steps that fill queues; higher: more of a link stays unused."""
+
+REST_PARTS = 256
+"""Each search delays the fleet a little, so the next one waits at least for so many parts."""
 
 REST_ROUNDS_MIN, REST_ROUNDS_MAX = 16, 128
 """Between two searches for the best step; the time doubles after each. Lower: more time is spent on
@@ -34,8 +39,16 @@ SPARE_PARTS = 16
 SHORT_BYTES = 256 << 10
 """A shorter part counts as this long, because its request costs more time than its bytes."""
 
-Search = Generator[None, float, None]
-"""Is sent the rate of each round."""
+
+class _Rates(NamedTuple):
+    """Of one round. Parts are used in bursts, so that rate can exceed the link's. The rate of
+    arrival can exceed this machine's while the window fills."""
+
+    arrived: float
+    used: float
+
+
+Search = Generator[None, _Rates, None]
 
 
 class Turns:
@@ -72,12 +85,17 @@ class Turns:
                 self._running -= 1
                 self._give()
 
+    def on_arrived(self, size_bytes: int) -> None:
+        """The source has sent a piece."""
+        self._arrived_bytes += size_bytes
+
     def on_used(self, size_bytes: int) -> None:
         """All bytes of a part were passed on."""
         self._parts += 1
-        self._bytes += max(size_bytes, SHORT_BYTES)
+        self._used_bytes += max(size_bytes, SHORT_BYTES)
+        self._arrived_bytes += max(0, SHORT_BYTES - size_bytes)
         if self._parts >= self.at_once and (took_s := clocks.monotonic_s() - self._since_s) > 0:
-            self._searching.send(self._bytes / took_s)
+            self._searching.send(_Rates(self._arrived_bytes / took_s, self._used_bytes / took_s))
             self._begin_round()
 
     def _give(self) -> None:
@@ -102,7 +120,8 @@ class Turns:
         self._begin_round()
 
     def _begin_round(self) -> None:
-        self._since_s, self._parts, self._bytes = clocks.monotonic_s(), 0, 0
+        self._since_s = clocks.monotonic_s()
+        self._parts = self._arrived_bytes = self._used_bytes = 0
         self._give()
 
     def _search(self, *, rests_first: bool = False) -> Search:
@@ -110,24 +129,25 @@ class Turns:
             yield from self._rest()
         while True:
             yield from self._climb()
-            yield from self._rest()
+            yield from self._rest(REST_PARTS)
             if (before := self.at_once) > FEW:
                 self.at_once = _below(before)
                 for _ in range(-(-before // self.at_once)):  # until what was begun is used
                     yield
 
     def _climb(self) -> Search:
-        rate = yield
+        rates = yield
         for step in STEPS[STEPS.index(self.at_once) + 1 :]:
-            self.at_once, wanted = step, rate * FASTER_RATIO
+            wanted = rates.arrived * (step / self.at_once) ** GAIN_EXPONENT
+            self.at_once = step
             # the first round of a step also opens its connections, so it gets a second one
-            if (rate := (yield)) < wanted and (rate := (yield)) < wanted:
+            if min(rates := (yield)) < wanted and min(rates := (yield)) < wanted:
                 self.at_once = _below(step)
                 return
 
-    def _rest(self) -> Search:
+    def _rest(self, parts: int = 0) -> Search:
         self.is_starting = False
-        for _ in range(self._rest_rounds):
+        for _ in range(max(self._rest_rounds, parts // self.at_once)):
             yield
         self._rest_rounds = min(REST_ROUNDS_MAX, 2 * self._rest_rounds)
 
