@@ -17,7 +17,9 @@ from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import pytest
+from msgspec import structs
 
+from strew.api.formats.mirror_values import CompleteContent, ContentState, SourceRecord
 from strew.errors import ProtocolError
 from strew.mirrors.serving.indexes import rewritten
 from strew.mirrors.sources.caching import fresh_for_s, with_max_age
@@ -25,7 +27,7 @@ from tests.cli.processes import until
 from tests.members import Members, Process
 from tests.mirrors.pulls import Answer, request
 from tests.mirrors.sources import Source
-from tests.mirrors.test_leases import Table
+from tests.mirrors.test_leases import COMPLETE, FINAL, KEY, Table
 from tests.mirrors.test_url import CUT, MIRROR, WITHIN_S, content, read_by_all, saved_by, through
 from tests.programs import program
 
@@ -152,10 +154,21 @@ def test_a_file_that_its_source_has_deleted_is_forgotten(
 ) -> None:
     """Else an outage of the source would bring it back."""
     assert ask(nodes[0], source).body == FILE
+    until(lambda: source.url("/file") in saved_by(nodes[0]), "the stored file")
     del source.files["/file"]
     until(lambda: ask(nodes[0], source, Cache_Control="no-cache").status == 404, "the new answer")
     fail(source)
     assert ask(nodes[0], source, "HEAD").status == 503
+
+
+async def test_a_late_report_does_not_bring_a_deleted_file_back() -> None:
+    table, record = Table(), structs.replace(COMPLETE, checked_unix_s=1.0)
+    await table.ask(1, "open")
+    await table.ask(1, "leave", refusal=SourceRecord("0", status=404))
+    await table.ask(2, "have", held=(CompleteContent(KEY, record, FINAL),))
+    assert (await table.ask(3, "have")).state is None
+    await table.read(2, ContentState(record, final=FINAL))
+    assert (await table.ask(3, "have")).state is not None
 
 
 async def test_nodes_do_not_take_turns_for_what_is_not_shared() -> None:

@@ -97,6 +97,8 @@ class _Entry:
     reported_s: float = -math.inf
     refusal: SourceRecord | None = None
     refused_s: float = -math.inf
+    is_gone: bool = False
+    """The source has deleted it, so the copies that nodes report do not count."""
     unshared_s: float = -math.inf
     """When a reader has last found that the source forbids sharing the content."""
     unanswered: dict[str, float] = field(default_factory=dict)
@@ -323,6 +325,7 @@ class Leases:
                 entry.checked_s, entry.fresh_s = now, request.fresh_s
             self._set_state(entry, state)
             entry.is_from_reader, entry.refused_s, entry.unanswered = True, -math.inf, {}
+            entry.is_gone = False
             self._count(request.key, entry, node.id, is_done=request.is_whole)
         if entry.state is not None:
             self.downloads.read(entry.state.record, request.read_bytes)
@@ -353,6 +356,7 @@ class Leases:
         entry.refused_s = -math.inf if request.is_wrong else now
         entry.failed = request.provisional
         is_gone = request.refusal is not None and request.refusal.status in GONE
+        entry.is_gone |= is_gone
         if (state := entry.state) and (
             not state.final or (is_gone and state.record.checked_unix_s)
         ):
@@ -376,7 +380,8 @@ class Leases:
 
     def _add_seed(self, entry: _Entry, stored: CompleteContent, node: Peer) -> None:
         if self._is_news(entry, stored):
-            self._set_state(entry, ContentState(stored.record, final=stored.final))
+            if not (entry.is_gone and stored.record.checked_unix_s):
+                self._set_state(entry, ContentState(stored.record, final=stored.final))
             entry.is_from_reader, entry.checked_s = False, -math.inf
             entry.refused_s = -math.inf  # this answer may be later than the refusal
         if entry.state is None or entry.state.final != stored.final:
