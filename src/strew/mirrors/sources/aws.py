@@ -9,7 +9,7 @@ import shlex
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ from botocore.config import Config
 from botocore.credentials import ProcessProvider
 from botocore.session import Session
 
+from strew import clocks
 from strew.errors import ConfigurationError
 from strew.mirrors.sources.cloud import Access, endpoint_from, is_on
 
@@ -179,7 +180,7 @@ def _credentials(session: Session) -> dict[str, Any]:
         "access_key_id": current.access_key,
         "secret_access_key": current.secret_key,
         "token": current.token or None,
-        "expires_at": datetime.now(UTC) + CREDENTIALS_LAST,
+        "expires_at": clocks.utc_now() + CREDENTIALS_LAST,
     }
 
 
