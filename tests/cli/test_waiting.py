@@ -8,6 +8,7 @@ import pytest
 
 from strew.client.fleet import waiting
 from strew.protocol.releases import number_of
+from strew.telemetry.stragglers import PORT_CLOSED
 from tests.cli.scripted import NEVER, NEW, OLD, OTHER, Machine, Tracker
 
 PUSH = ("push", NEW, "app:2")
@@ -36,6 +37,32 @@ def with_releases(*scripts: dict[str, Any], away: tuple[Machine, ...] = ()) -> T
 def test_a_deadline_says_how_far_the_push_came() -> None:
     done = Tracker(Machine(1)).run(*PUSH, "--expect", "5", "--deadline", "3s", "--json")
     assert (done.code, done.final["message"]) == (10, "1 of 5 expected nodes have it after 3 s")
+
+
+@pytest.mark.parametrize(
+    ("meanwhile", "code"),
+    [
+        ({"cause": "ended", "why": "it has stopped, or cannot be reached", "heard_s": 99.0}, 0),
+        ({"cause": "cut-off", "state": "waiting"}, 0),
+        ({"cause": "no-holder"}, 0),
+        ({"cause": "ended", "why": f"silent: {PORT_CLOSED}", "heard_s": 99.0}, 8),
+        ({"state": "paused"}, 8),
+        ({"state": "waiting"}, 8),
+    ],
+)
+def test_a_link_that_is_away_is_waited_for_until_the_deadline(meanwhile, code) -> None:
+    def push(*words: str) -> int:
+        return Tracker(Machine(1, done_s=100.0, stuck=meanwhile)).run(*PUSH, "--wait", *words).code
+
+    assert (push(), push("--deadline", "3m")) == (8, code)
+
+
+@pytest.mark.parametrize(("deadline", "code"), [("3m", 0), ("90s", 10)])
+def test_the_link_to_the_tracker_is_waited_for_until_the_deadline(deadline, code) -> None:
+    tracker = Tracker(Machine(1, done_s=10.0))
+    tracker.outage = (2.0, 100.0)
+    done = tracker.run(*PUSH, "--wait", "--deadline", deadline)
+    assert (done.code, "has not answered for" in done.err) == (code, bool(code))
 
 
 def test_the_progress_counts_expected_nodes_that_have_not_come() -> None:

@@ -79,6 +79,7 @@ INSTALLING: Final = "installing the files"
 SITE_LINK: Final = "it waits for the link of its site"
 """Also instead of a cause: the machine keeps up with what enters its site."""
 
+PORT_CLOSED: Final = "the process has stopped, the port is closed"
 DOCTOR: Final = "run 'strew doctor' there: it tests ports, packet sizes and the disk"
 
 
@@ -213,7 +214,7 @@ def _silence(machine: Observation) -> Diagnosis:
         case "refused":
             return Diagnosis(
                 "ended",
-                f"{silent}: the process has stopped, the port is closed",
+                f"{silent}: {PORT_CLOSED}",
                 "start it again" + ("" if is_source else "; it resumes the download"),
             )
         case "cut-off":

@@ -96,13 +96,14 @@ async def poll(
     errors: Errors = NO_ANSWER,
     *,
     wake: asyncio.Event | None = None,
+    within_s: float | None = None,
 ) -> AsyncIterator[_T]:
     """Yield the result of a request again and again; see `retrying`. `pauses` gets each result, as
     large reports are asked for less often. Setting `wake` ends a pause."""
     wake = wake or asyncio.Event()
     for number in count(1):
         wake.clear()
-        report = await retrying(request, errors)
+        report = await retrying(request, errors, within_s)
         yield report
         with suppress(TimeoutError):
             async with asyncio.timeout(pauses(report).pause_s(number)):

@@ -5,7 +5,8 @@ to, and those that were away then and return, or reconnect to a tracker that has
 --expect, all nodes that follow it. Nodes that keep one version of each file are no longer expected
 once a later one was published. A node is done when it has reported so since the publication. It has
 failed when it reports a failure, or makes no progress for the times in strew.client.fleet.waiting.
-Slow nodes are waited for. Times are seconds of a monotonic clock.
+Slow nodes are waited for. If the user has given a deadline, so are nodes whose link may be away.
+Times are seconds of a monotonic clock.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from strew.client.fleet.waiting import Machine, Roster, StallTimer
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
 from strew.protocol.releases import HOOK_FAILED
-from strew.telemetry.stragglers import DOCTOR, FAILED, parted
+from strew.telemetry.stragglers import DOCTOR, FAILED, PORT_CLOSED, parted
 
 SILENT = frozenset(("stalled", "cut-off", "ended"))
 """Causes of machines that do not report any more."""
@@ -46,8 +47,16 @@ class ExpectedNodes(Roster[ExpectedNode]):
     `published_s` is None if the artifact already had the name: then reports from before count.
     """
 
-    def __init__(self, now: float, published_s: float | None, expected: int | None = None) -> None:
+    def __init__(
+        self,
+        now: float,
+        published_s: float | None,
+        expected: int | None = None,
+        *,
+        has_deadline: bool = False,
+    ) -> None:
         super().__init__()
+        self._has_deadline = has_deadline
         self._began_s = now
         self._published_s = published_s
         self._expected = expected
@@ -164,6 +173,8 @@ class ExpectedNodes(Roster[ExpectedNode]):
 
     def _has_failed(self, expected: ExpectedNode, now: float) -> bool:
         node, idle_s = expected.node, expected.download.idle_s(now)
+        if self._has_deadline and _may_be_cut_off(expected, now):
+            return False
         if now - expected.listed_s > waiting.RECONNECT_S:
             return True
         if expected.failed_before and now - self._began_s < waiting.RETRY_S:
@@ -178,6 +189,15 @@ class ExpectedNodes(Roster[ExpectedNode]):
         if node.state in ("waiting", "seeding") or unreached:
             return idle_s >= waiting.START_S
         return idle_s >= waiting.STALLED_S
+
+
+def _may_be_cut_off(expected: ExpectedNode, now: float) -> bool:
+    """Whether a link that is away would explain all that is known of a node."""
+    node = expected.node
+    if node.state in ("failed", "paused") or node.why.endswith(PORT_CLOSED):
+        return False
+    is_unheard = node.cause in SILENT or now - expected.listed_s + node.heard_s > GONE_S
+    return is_unheard or node.state == "fetching"
 
 
 def _cause(expected: ExpectedNode, now: float) -> tuple[str, str]:

@@ -12,7 +12,7 @@ import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport, SwarmSummary
-from strew.client.connection import Reached
+from strew.client.connection import Deadline, Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
 from strew.client.fleet.away import away_from, finish
@@ -56,7 +56,12 @@ class _Received(NamedTuple):
 class FleetWait:
     """The wait of one push. `expected` is the number given by --expect."""
 
-    def __init__(self, pushing: Pushing, published: PublishedName, expected: int | None) -> None:
+    def __init__(
+        self, pushing: Pushing, published: PublishedName, expected: int | None, limit: Deadline
+    ) -> None:
+        has_deadline = limit.within_s is not None
+        self._tracker_s = math.inf if has_deadline else None
+        """How long a tracker that does not answer is waited for; None is the usual time."""
         self._pushing = pushing
         self._publication = published.publication
         self._artifact = published.publication.artifact
@@ -67,7 +72,9 @@ class FleetWait:
         self._now = asyncio.get_running_loop().time
         self._updated_s = self._now()
         self._limits_due_s = self._updated_s + LIMITS_AFTER_S
-        self._nodes = ExpectedNodes(self._updated_s, published.requested_s, expected)
+        self._nodes = ExpectedNodes(
+            self._updated_s, published.requested_s, expected, has_deadline=has_deadline
+        )
         self._replaced = ""
         """What happened to the name in the meantime, if it no longer means the artifact."""
 
@@ -150,8 +157,14 @@ class FleetWait:
         if self._is_activating and self._pushing.activation is not None:
             return self._pushing.activation.rollout.reached()
         nodes = self._nodes
-        nodes.judge(self._now())
-        return Reached(f"{nodes.done} of {nodes.total} expected nodes have it", self._remedy())
+        nodes.judge(self._updated_s)
+        silent_s = self._now() - self._updated_s
+        remedy = self._remedy()
+        if silent_s > waiting.RESTART_S:
+            remedy = (
+                f"tracker {self._pushing.tracker.address} has not answered for {silent_s:.0f} s"
+            )
+        return Reached(f"{nodes.done} of {nodes.total} expected nodes have it", remedy)
 
     async def _show_transfer(self) -> tuple[SwarmReport, float]:
         """Show the transfer until it is over. Returns its last report, and how many times its size
@@ -172,7 +185,7 @@ class FleetWait:
                 watch.origin_sent_ratio = sent_bytes / size_bytes if size_bytes else 0.0
                 return report, watch.origin_sent_ratio
         except asyncio.CancelledError:  # by --deadline or Ctrl-C
-            nodes.judge(self._now())
+            nodes.judge(self._updated_s)
             self._warn_of_missing()
             raise
 
@@ -190,7 +203,10 @@ class FleetWait:
 
         async with Tasks() as tasks:
             events = tasks.submit(_follow_events(client, artifact, seems_over), name="waiting")
-            async for report in waiting.poll(lambda: self._update(client), pauses, wake=seems_over):
+            ask = partial(self._update, client)
+            async for report in waiting.poll(
+                ask, pauses, wake=seems_over, within_s=self._tracker_s
+            ):
                 progress.update(str(name), _progress_of(nodes, report))
                 is_over = nodes.is_over(self._updated_s)
                 if not is_over and self._updated_s >= self._limits_due_s:
@@ -199,7 +215,7 @@ class FleetWait:
                     self._replaced = f"was replaced: nodes install {report.newer[-1]} instead"
                 elif not (is_over and 0 < nodes.total <= nodes.done and not nodes.replaced):
                     self._replaced = await waiting.retrying(
-                        partial(_replaced, client, artifact, name, report)
+                        partial(_replaced, client, artifact, name, report), within_s=self._tracker_s
                     )
                 if is_over or self._replaced:
                     break
@@ -208,7 +224,9 @@ class FleetWait:
     async def _note_limits(self, client: NodeClient, report: SwarmReport) -> None:
         """Name the rate limits of the sites that take part, once."""
         if sites := {node.site for node in report.nodes if node.site}:
-            limited = await waiting.retrying(partial(limited_sites, client))
+            limited = await waiting.retrying(
+                partial(limited_sites, client), within_s=self._tracker_s
+            )
             for line in limit_lines(site for site in limited if site.name in sites):
                 self._out.note(line)
             self._limits_due_s = math.inf
@@ -225,8 +243,9 @@ class FleetWait:
 
     async def _update(self, client: NodeClient) -> SwarmReport:
         """Ask for a report, and apply it as of the time of the request."""
-        self._updated_s = self._now()
+        asked_s = self._now()
         report = await _swarm_report(client, self._artifact, self._name)
+        self._updated_s = asked_s
         self._nodes.update(report, self._updated_s)
         return report
 

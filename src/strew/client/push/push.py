@@ -207,7 +207,7 @@ async def _finish(
         return 0
     from strew.client.push.fleet_wait import FleetWait  # only now: the upload would begin later
 
-    wait = FleetWait(pushing, published, request.expect)
+    wait = FleetWait(pushing, published, request.expect, limit)
     limit.reached = wait.reached
     return await wait.run(facts, fails_if_away=request.fail_if_away, to_count=to_count)
 
