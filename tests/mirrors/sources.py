@@ -172,7 +172,7 @@ class Source:
         request.end_headers()
 
     def _send(self, request: BaseHTTPRequestHandler, content: bytes, first: int, end: int) -> None:
-        began_s = time.monotonic()
+        began_s, rate = time.monotonic(), self.rate
         at = first
         while at < end:
             upto = min(end, at + PIECE_BYTES)
@@ -193,5 +193,5 @@ class Source:
                 self.sent_bytes += upto - at
                 self.last_s = time.monotonic()
             at = upto
-            if self.rate:
-                time.sleep(max(0.0, began_s + (at - first) / self.rate - time.monotonic()))
+            if rate:
+                time.sleep(max(0.0, began_s + (at - first) / rate - time.monotonic()))

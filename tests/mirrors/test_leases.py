@@ -227,3 +227,32 @@ async def test_nodes_that_wait_share_an_answer_however_short_it_lasts() -> None:
     for report in await asyncio.gather(*waiting):
         assert (report.reads, report.state, report.peers) == (False, answer, ())
     assert (await table.ask(4, "open")).reads
+
+
+# --- a slow reader in another site ----------------------------------------------------------------
+
+
+async def reading_slowly(reader: int) -> Table:
+    """Nodes below 10 are in the tracker's site. The reader gets 1000 bytes a second."""
+    table = Table()
+    table.leases = Leases(lambda: table.now, is_tracker=True, is_near=lambda node: node < id_of(10))
+    await table.read(reader, BEGUN)
+    table.now = 2.0
+    await table.ask(reader, "read", state=BEGUN, read_bytes=2000)
+    return table
+
+
+async def test_one_node_of_a_site_tries_the_source_and_takes_over_if_it_is_faster() -> None:
+    table = await reading_slowly(10)
+    offers = [await table.ask(node, "follow", may_try=True) for node in (20, 21, 1, 2)]
+    assert [offer.to_beat_bytes_per_s for offer in offers] == [2000, 0, 2000, 0]
+    assert not (await table.ask(2, "follow", is_faster=True)).reads
+    taken = await table.ask(1, "follow", is_faster=True)
+    assert (taken.reads, taken.state) == (True, BEGUN)
+    assert not (await table.ask(20, "follow", is_faster=True)).reads
+    assert not (await table.ask(10, "claim")).reads
+
+
+async def test_a_reader_beside_the_tracker_is_not_challenged() -> None:
+    table = await reading_slowly(1)
+    assert not (await table.ask(20, "follow", may_try=True)).to_beat_bytes_per_s

@@ -466,6 +466,25 @@ def test_another_node_goes_on_when_the_reader_dies(tmp_path: Path) -> None:
 
 @pytest.mark.faults
 @pytest.mark.virtual
+def test_a_faster_site_takes_the_source_over_from_a_slow_branch(tmp_path: Path) -> None:
+    whole = content(13, 6_000_000)
+    with Members(tmp_path) as fleet, Source({"/file": whole}, rate=100e3) as source:
+        tracker = fleet.tracker("tracker", "--zone", "dc/all")
+        branch, centre = (
+            fleet.member(site, *MIRROR, "--zone", f"{site}/all", by=[tracker.at])
+            for site in ("branch", "dc")
+        )
+        fleet.all_know()
+        with opened(branch, source.url("/file")) as slow:
+            begun = slow.read(1)
+            source.rate = 0.0  # for the answers that begin from now on
+            assert read(centre, source.url("/file")) == whole
+            assert begun + slow.read() == whole
+        assert 0 < source_bytes(branch) < len(whole) // 4
+
+
+@pytest.mark.faults
+@pytest.mark.virtual
 def test_others_go_on_when_the_member_that_decides_dies(tmp_path: Path) -> None:
     """Without a tracker: the one that has run for the longest time, which may also be the reader.
     What it alone had is read again."""

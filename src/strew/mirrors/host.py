@@ -174,13 +174,17 @@ class Feeding:
     def __init__(self, feed: Feed, download: Download) -> None:
         self._feed = feed
         self.download = download
-        self.key = feed.key
+        self.key, self.manifest = feed.key, feed.manifest
         feed.transfer.reader_keys.add(feed.key)
 
     async def fill(self, read: Read, on_data: OnData) -> None:
         """Store and send out all bytes. `read` gives those from an offset on, and `on_data` gets
         all of them in a thread. Raises what these raise, InputChangedError or DiskError."""
         await self._feed.fill(read, on_data)
+
+    def give_up(self) -> None:
+        """Stop being the origin. The chunks stay if another download holds them."""
+        self._feed.wish.release()
 
     async def finish(self) -> Download:
         """Convert to the final artifact, whose manifest peers can get from now on. The caller
@@ -304,6 +308,16 @@ class Host:
         """What gossip knows of a node."""
         node = self._process.node
         return node.gossip.member(peer) if node is not None and node.gossip is not None else None
+
+    def is_far(self, peer: PeerId) -> bool:
+        """Whether a node is connected, and in another site."""
+        node = self._process.node
+        return node is not None and node.sites.is_far(peer)
+
+    def is_near(self, peer: PeerId) -> bool:
+        """Whether a node is this one, or is connected and in its site."""
+        node = self._process.node
+        return node is not None and (peer == node.me or peer in node.sites.peers(far=False))
 
     def older_members(self) -> list[Member]:
         """The members that have run for longer than this node, the oldest first."""

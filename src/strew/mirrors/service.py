@@ -58,7 +58,13 @@ class Mirrors:
     def __init__(self, settings: Settings, *, is_tracker: bool = False) -> None:
         self._settings = settings
         now = asyncio.get_running_loop().time
-        self._leases = Leases(now, self._member, is_tracker=is_tracker, is_strict=self._is_strict)
+        self._leases = Leases(
+            now,
+            self._member,
+            is_tracker=is_tracker,
+            is_strict=self._is_strict,
+            is_near=self._is_near,
+        )
         self._released = ReleasedLeases(
             now, self._leases, is_tracker=is_tracker, is_strict=self._is_strict
         )
@@ -99,6 +105,9 @@ class Mirrors:
         finally:
             self._running = None
             await running.close()
+
+    def _is_near(self, peer: PeerId) -> bool:
+        return self._running is not None and self._running.host.is_near(peer)
 
     def _member(self, peer: PeerId) -> Member | None:
         return self._running.host.member(peer) if self._running is not None else None

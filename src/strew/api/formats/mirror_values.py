@@ -99,7 +99,10 @@ class ReadingRequest(msgspec.Struct, frozen=True, omit_defaults=True):
 
     A reader that leaves `is_unanswered` if the source was away or out of its reach. A caller that
     `may_check` would rather ask the source itself after that than wait for its turn. A reader that
-    leaves `is_unshared` if the source forbids sharing, so that the others need not take turns."""
+    leaves `is_unshared` if the source forbids sharing, so that the others need not take turns.
+
+    A caller that `may_try` waits for a reader in another site, and offers to try the source. One
+    that `is_faster` has reached the rate that it was told, and wants the lease."""
 
     node: Peer
     act: ReadingAct
@@ -120,6 +123,8 @@ class ReadingRequest(msgspec.Struct, frozen=True, omit_defaults=True):
     is_unanswered: bool = False
     may_check: bool = False
     is_unshared: bool = False
+    may_try: bool = False
+    is_faster: bool = False
 
 
 class ReadingReport(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -128,7 +133,8 @@ class ReadingReport(msgspec.Struct, frozen=True, omit_defaults=True):
     again. Another `table` than before does not know what the caller has.
 
     `checks`: the `state` is outdated, and a reader has got no answer from the source. The caller is
-    to use that state only if it gets no answer either."""
+    to use that state only if it gets no answer either. A caller that gets `to_beat_bytes_per_s` is
+    to try whether the source sends to it at that rate."""
 
     table: str = ""
     reads: bool = False
@@ -138,6 +144,7 @@ class ReadingReport(msgspec.Struct, frozen=True, omit_defaults=True):
     peers: tuple[Peer, ...] = ()
     refusal: SourceRecord | None = None
     is_wrong: bool = False
+    to_beat_bytes_per_s: Annotated[float, msgspec.Meta(ge=0)] = 0.0
 
 
 # --- the same for nodes of release 49a1eb0 -------------------------------------------------------

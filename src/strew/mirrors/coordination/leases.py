@@ -7,6 +7,9 @@ the next one what they have and what they are reading.
 Only an answer of the source makes a content up to date. A reader that gets none may be the only
 node without a way to the source, so its failure does not speak for the others. Of the versions that
 nodes have, the table names the one that the source has confirmed last.
+
+A reader outside the tracker's site may be behind a slow link. One node of each other site may try
+the source, and gets the lease if it is much faster.
 """
 
 from __future__ import annotations
@@ -80,6 +83,22 @@ CONTENTS_MAX = 50_000
 NODES_MAX = 200_000
 """Participants and seeds remembered, over all contents: 50 MB. Contents are forgotten for it."""
 
+FASTER = 2.0
+"""A node takes the lease if it reads so many times as fast. Lower: equal sites take turns."""
+
+TRIALS_MAX = 3
+"""Zones that may try the source against one reader, besides the tracker's site."""
+
+
+@dataclass(slots=True)
+class _Turn:
+    """What one reader has read since it got the lease, and the nodes that may try to beat it, by
+    their zones. None stands for the tracker's site."""
+
+    began_s: float = 0.0
+    read_bytes: int = 0
+    trials: dict[str | None, str] = field(default_factory=dict)
+
 
 @dataclass(slots=True, eq=False)
 class _Entry:
@@ -94,6 +113,7 @@ class _Entry:
     """When the source last said that this is its content."""
     fresh_s: float = FRESH_S
     reader: Peer | None = None
+    turn: _Turn = field(default_factory=_Turn)
     reported_s: float = -math.inf
     refusal: SourceRecord | None = None
     refused_s: float = -math.inf
@@ -150,7 +170,7 @@ class _Entry:
 class Leases:
     """The table of one process. If it `is_strict`, what a node without the lease says of a content
     is passed on only to nodes that know its digests themselves. `member` looks a node up in
-    gossip."""
+    gossip, and `is_near` says whether one is known to be in the site of this process."""
 
     def __init__(
         self,
@@ -159,7 +179,9 @@ class Leases:
         *,
         is_tracker: bool = False,
         is_strict: Callable[[], bool] = bool,
+        is_near: Callable[[PeerId], bool] = lambda _: False,
     ) -> None:
+        self._is_near = is_near
         self._now = now
         self._member = member
         self._heard_s: BoundedMap[str, float] = BoundedMap(NODES_MAX)
@@ -245,6 +267,9 @@ class Leases:
         is_trusted = entry.is_from_reader or request.verifies or not self._is_strict()
         state = entry.state if is_trusted else None
         is_own = entry.reader is not None and entry.reader.id == node.id
+        is_being_read = state is not None and not state.is_read and not is_own
+        if is_being_read and request.is_faster and node.id in entry.turn.trials.values():
+            return self._lease(entry, request, state, now)
         if (
             state is not None
             and (state.is_read or not is_own)
@@ -252,8 +277,11 @@ class Leases:
         ):
             if request.seen == entry.revision and not is_last:
                 return None
-            peers = self._peers(entry, lost)
-            return ReadingReport(state=state, revision=entry.revision, peers=tuple(peers))
+            to_beat = self._allow_trial(entry, node) if is_being_read and request.may_try else 0.0
+            peers = tuple(self._peers(entry, lost))
+            return ReadingReport(
+                state=state, revision=entry.revision, peers=peers, to_beat_bytes_per_s=to_beat
+            )
         if entry.is_refused(node.id, now):
             return ReadingReport(refusal=entry.refusal)
         if request.act == "open" and now - entry.unshared_s <= REFUSED_S:
@@ -262,10 +290,31 @@ class Leases:
             return ReadingReport(checks=True, state=state, peers=tuple(self._peers(entry, lost)))
         if not is_own and now < self._free_s(entry, request):
             return None
-        peers = self._peers(entry, lost) if state is not None else []
-        entry.reader, entry.reported_s = node, now
+        return self._lease(entry, request, state, now)
+
+    def _lease(
+        self, entry: _Entry, request: ReadingRequest, state: ContentState | None, now: float
+    ) -> ReadingReport:
+        """Make the asker the reader."""
+        peers = self._peers(entry, request.lost) if state is not None else []
+        entry.reader, entry.reported_s, entry.turn = request.node, now, _Turn(now)
         entry.unplanned = dict.fromkeys(entry.participants)
         return ReadingReport(reads=True, state=state, peers=tuple(peers))
+
+    def _allow_trial(self, entry: _Entry, node: Peer) -> float:
+        """The rate at which this node would get the lease; 0 if it is not to try the source."""
+        turn = entry.turn
+        read_s = entry.reported_s - turn.began_s
+        if entry.reader is None or self._is_with_tracker(entry.reader) or read_s <= 0.0:
+            return 0.0
+        zone = None if self._is_with_tracker(node) else node.zone
+        if zone in turn.trials or (zone is not None and len(turn.trials) >= TRIALS_MAX):
+            return 0.0
+        turn.trials[zone] = node.id
+        return FASTER * turn.read_bytes / read_s
+
+    def _is_with_tracker(self, node: Peer) -> bool:
+        return self._is_tracker and self._is_near(PeerId(node.id))
 
     def _free_s(self, entry: _Entry, request: ReadingRequest) -> float:
         """From when on the asker may have the lease."""
@@ -320,6 +369,7 @@ class Leases:
         if entry.reader is None or entry.reader.id != node.id:
             return ReadingReport()
         entry.reported_s = now
+        entry.turn.read_bytes += request.read_bytes
         if state is not None:
             if state.record.complete and (state != entry.state or state.is_read):
                 entry.checked_s, entry.fresh_s = now, request.fresh_s

@@ -41,6 +41,7 @@ from strew.mirrors.engine.reading import (
     describe_within,
     refusal_in,
 )
+from strew.mirrors.engine.trial import Trial
 from strew.mirrors.host import Download
 from strew.mirrors.sources.caching import fresh_for_s
 from strew.mirrors.sources.retries import is_outage
@@ -90,6 +91,8 @@ class Fetch:
         """Readers that this node has had a link to."""
         self._left: PeerId | None = None
         """The reader, if it has left the swarm."""
+        self._trials: dict[PeerId, Trial] = {}
+        """By the readers in other sites."""
         self._is_contradicted = False
         """The source has another version than the coordinator names, so the lease is wanted."""
         self.is_reading = False
@@ -111,14 +114,20 @@ class Fetch:
                 return
             found = (intake.found.content,) if intake.found is not None else ()
             lost = tuple(self._lost)[-LOST_MAX:]
+            trial = self._due_trial()
             answer = await self._ask(
                 act,
                 held=found,
-                seen=self._seen,
+                seen=0 if trial else self._seen,
                 lost=lost,
                 left=self._left,
                 may_check=may_check and act == "open",
+                may_try=trial is not None,
             )
+            if trial is not None:
+                trial.is_offered, to_beat = True, answer.report.to_beat_bytes_per_s
+                if to_beat and await trial.beats(to_beat):
+                    answer = await self._ask("follow", is_faster=True)
             report = answer.report
             if report.refusal is not None:
                 if report.is_wrong:
@@ -299,6 +308,19 @@ class Fetch:
             idle_s = now - since_s
             if download.unknown_seals != unknown_seals or self._is_stalled(download, idle_s):
                 return
+            if self._due_trial() is not None:
+                return
+
+    def _due_trial(self) -> Trial | None:
+        """The trial against the reader, if that is in another site and keeps programs waiting."""
+        content, now = self._content, self._host.now()
+        if not (self._named and self._intake.is_provisional and content.original.is_streamed):
+            return None
+        reader = self._named[0].id
+        if not self._host.is_far(reader):
+            return None
+        trial = self._trials.setdefault(reader, Trial(content, now))
+        return trial if trial.is_due(now) else None
 
     def _is_stalled(self, download: Download, idle_s: float) -> bool:
         """Whether the coordinator is to be asked for news. It also notes which peers are lost."""

@@ -65,6 +65,7 @@ class Intake:
         self._stopping = stopping
         self._group = group
         self._stack = stack
+        self._feeding: Feeding | None = None
         self._promised: ArtifactId | None = None
         """A final artifact of which programs got a part before its seeds were lost."""
 
@@ -191,13 +192,21 @@ class Intake:
     async def open_feed(
         self, opening: AbstractAsyncContextManager[Feeding]
     ) -> tuple[Feeding, Check]:
-        """Let programs read a provisional artifact that the caller fills and hashes. It stays open
-        if the lease is lost, as its chunks are still of use."""
-        feeding = await self._stack.enter_async_context(opening)
+        """Let programs read a provisional artifact that the caller fills and hashes."""
+        feeding = self._feeding = await self._stack.enter_async_context(opening)
         self.download = self.content.provisional = feeding.download
         self.content.read_from(feeding.download)
         self.stop_hashing()
         return feeding, self.content.new_check()
+
+    def follow_next_reader(self) -> None:
+        """Get the rest from the node that has taken the lease. An origin would not ask other
+        sites for it."""
+        feeding, self._feeding = self._feeding, None
+        if feeding is not None:
+            self.join(feeding.manifest, ())
+            feeding.give_up()
+        self.start_hashing()
 
     async def store_feed(self, feeding: Feeding) -> None:
         """Convert a feed that has all bytes, and store the result."""

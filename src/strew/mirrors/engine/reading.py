@@ -108,7 +108,7 @@ class Reading:
                     await self._begin(offered)
                 renewing.cancel()
         except* _LeaseLost:
-            self._intake.start_hashing()
+            self._intake.follow_next_reader()
         except* StrewError as errors:
             failure = first_error(errors)
         finally:
