@@ -89,6 +89,9 @@ class Node:
     def tell(self, event):
         self.told.append(event)
 
+    def participation(self, swarm):
+        return None
+
     def spawn(self, coroutine):
         self.tasks.append(asyncio.ensure_future(coroutine))
         return self.tasks[-1]
@@ -213,7 +216,7 @@ async def test_each_peer_gets_the_shortest_form_that_it_takes(node, receiver):
         (node.link(takes_records=False), "whole"),
     ):
         assert await node.forms(link, 0) == [form]
-    assert len(node.tasks) == 2
+    assert len(node.tasks) == 3  # one of them only looks for the unknown base
 
 
 async def test_a_refused_patch_is_followed_by_a_compressed_record(node, receiver):
@@ -236,6 +239,14 @@ async def test_a_compressed_record_is_not_the_last_word_for_a_peer_with_a_base(n
     assert node.packs.lacks_base(node.manifest.id)
     assert await node.forms(node.link(SLOW, node.old), 0) == ["patch"]
     assert not node.packs.lacks_base(node.manifest.id)
+
+
+async def test_a_patch_against_one_base_is_not_the_last_word_for_another(node):
+    manifest, swarm, other = node.manifest, node.swarm, node.add(OLD + b"more")
+    node.manifest, node.swarm = manifest, swarm
+    assert await node.forms(node.link(), 0) == ["compressed"]
+    for base in (node.old, other):
+        assert await node.forms(node.link(SLOW, base), 0) == ["patch"]
 
 
 async def test_a_record_is_made_once_for_all_peers_and_again_when_it_is_gone(node):

@@ -138,6 +138,17 @@ def test_a_slow_site_delays_no_other(
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize(("scenario", "sites"), [("flash", 3), ("flash", 5), ("site-late", 3)])
+def test_a_site_with_a_thin_uplink_serves_no_other(scenario: str, sites: int, seed: int) -> None:
+    down, up = (40 * RATE, RATE), (40 * RATE, RATE / 20)
+    result = marked(
+        scenario, seed, sites, shape=(sites,), rates_bytes_per_s=down, up_rates_bytes_per_s=up
+    )
+    assert max(site.ratio_to_bound for site in result.sites[1:]) <= 1.2
+    assert max(zone.left_ratio for zone in result.zones[1:]) <= 0.03
+
+
+@pytest.mark.parametrize("seed", SEEDS)
 def test_distance_costs_round_trips_and_no_rate(seed: int) -> None:
     near, far = (
         marked("flash", seed, nodes=2, shape=(2,), rates_bytes_per_s=(5 * RATE,), rtt_s=rtt_s)

@@ -160,6 +160,8 @@ class Discovery:
         self._invitations = Invitations()
         self._inactive: dict[int, Holding] = {}
         """Artifacts in no swarm, because their fetch is paused or failed."""
+        self._tracker_nodes: dict[str, str] = {}
+        """The id of each tracker's own node."""
         self._origins: BoundedMap[int, None] = BoundedMap(ORIGINS_MAX)
         """Swarms of which this node is an origin and for which it connects to new members."""
         self._refresh_s: float | None = None
@@ -454,6 +456,16 @@ class Discovery:
         self._dialler.planned(meet.swarm, meet.members, now, mutual=meet.mutual)
         return self._connect(meet.swarm, now)
 
+    def connect_trackers(self, key: int, now: float) -> list[Action]:
+        """Connect to the trackers' own nodes, which a large fleet names to few machines."""
+        named = {str(peer.id): address for address, peer in self.book.known.get(key, {}).items()}
+        members = tuple(
+            PlanMember(node, *(named.get(node) or parse_address(tracker)))
+            for tracker, node in self._tracker_nodes.items()
+            if node not in self.links
+        )
+        return self.connect_planned(Meet(key, members, mutual=False), now)
+
     def look_for_peers(self, key: int, now: float) -> list[Action]:
         """A swarm can use another neighbour."""
         self._dialler.looking.add(key)
@@ -544,6 +556,8 @@ class Discovery:
 
     def _on_handout(self, handout: Handout, tracker: str, now: float) -> list[Action]:
         actions: list[Action] = []
+        if handout.node and handout.node != self._me:
+            self._tracker_nodes[tracker] = handout.node
         for publication in filter(self._admits, handout.publications):
             if is_withdrawn(publication):
                 actions += [*self._spread(publication, now), Withdrawn(publication)]

@@ -23,7 +23,7 @@ from strew.node.peers import Address, PeerBook
 from strew.node.pending import SourceNamed
 from strew.node.sites import Sites
 from strew.node.sources import PeerSources
-from strew.protocol.gateways import InletIsSlow, MemberIsFar
+from strew.protocol.gateways import InletIsSlow, MemberIsFar, OriginWanted
 from strew.protocol.hidden import NewName
 from strew.protocol.messages import (
     Action,
@@ -65,6 +65,7 @@ from strew.protocol.messages import (
     Withheld,
     swarm_key_of,
 )
+from strew.protocol.packing import BasesKnown
 from strew.protocol.publication import Admits, admit_all
 from strew.protocol.zones import canonical
 from strew.swarm.pull.pull import CREDIT_DEFAULT, STALL_DEFAULT_S
@@ -85,7 +86,7 @@ idle before this time, because its peer may be about to join a swarm."""
 _BAN_FOR = {PeerFault.TOO_SLOW: Ban.STALLED, PeerFault.BREACH: Ban.BREACH}
 """Bans for peers whose link ended by their own fault."""
 
-_HANDLED_HERE = frozenset((Meet, Drop, InletIsSlow, Completed))
+_HANDLED_HERE = frozenset((Meet, Drop, InletIsSlow, OriginWanted, Completed))
 """Actions of swarms that the node handles. It passes on all others."""
 
 
@@ -157,6 +158,7 @@ class Node:
         self._frequent: dict[type, Callable[[Any, float], None]] = {
             **dict.fromkeys(get_args(ChunkEvent), self._on_chunk),
             MessageReceived: self._on_message,
+            BasesKnown: lambda known, now: self._to_swarm(known.swarm, known, now),
             Tick: self._on_tick,
         }
 
@@ -364,6 +366,9 @@ class Node:
                 self._out.append(action)
             elif isinstance(action, Meet):
                 self._from_discovery(self._discovery.connect_planned(action, now), now)
+                self._look_ahead()
+            elif isinstance(action, OriginWanted):
+                self._from_discovery(self._discovery.connect_trackers(key, now), now)
                 self._look_ahead()
             elif isinstance(action, InletIsSlow):
                 self._from_sites(self.sites.set_apart(now), now)

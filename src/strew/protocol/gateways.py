@@ -3,20 +3,33 @@ sites (strew.swarm.sites.election)."""
 
 from __future__ import annotations
 
+from typing import Final
+
 from strew.protocol.messages import Action, Event, PeerId, PlanMember, Wire, ZoneText
+
+
+class Prospect:
+    """Whether a gateway can fetch patches for its site (strew.swarm.sites.bases)."""
+
+    NO_BASE: Final = 0
+    NO_SENDER: Final = 1
+    """It has a base, but the origin has not."""
+    PATCHES: Final = 2
 
 
 class Gateway(Wire, frozen=True, array_like=True, gc=False):
     """The machine that assigns the chunks in the sender's site: its gateway, or the origin.
 
     Of two such messages the greater by `term`, `is_origin`, `node` and `beat` holds. A gateway
-    raises `beat` while it waits for chunks, to show that it is alive.
+    raises `beat` while it waits for chunks, to show that it is alive, and when its `Prospect` has
+    changed.
     """
 
     term: int
     is_origin: bool
     node: str
     beat: int = 0
+    prospect: int = Prospect.NO_BASE
 
 
 class Enrol(Wire, frozen=True, array_like=True, gc=False):
@@ -55,6 +68,12 @@ class MemberIsFar(Event, frozen=True, gc=False):
 
     peer: PeerId
     zone: str | None = None
+
+
+class OriginWanted(Action, frozen=True, gc=False):
+    """Connect to the trackers' own nodes, which keep earlier versions and can send patches."""
+
+    swarm: int
 
 
 class InletIsSlow(Action, frozen=True, gc=False):

@@ -1,5 +1,5 @@
-"""What peers tell each other about packed chunks (strew.packing). No swarm sees it, and earlier
-releases skip it, so they get every chunk as it is."""
+"""What peers tell each other about packed chunks (strew.packing). A swarm only learns who has a
+base. Releases without packing skip it, so they get every chunk as it is."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Annotated, Final, Literal
 
 import msgspec
 
-from strew.protocol.messages import Wire
+from strew.protocol.messages import Event, PeerId, Wire
 
 PackMode = Literal["auto", "always", "never"]
 
@@ -18,6 +18,11 @@ versions share a patch, and each download reads more manifests first."""
 REFUSED_MAX = 64
 """After so many records that did not give their chunks, a node offers no base for this download any
 more. Higher: a machine with an edited base gets more chunks twice."""
+
+GUESSED_BYTES_MAX, GUESSED_BYTES_PER_S = 32 << 20, 12.5e6
+"""Between sites, so much of an artifact is patched as for a link of this rate before the link is
+measured, which takes whole chunks. Lower: those cost more than the patch; higher: a fast link waits
+for the processor for longer."""
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
@@ -32,6 +37,17 @@ class Form:
     PATCH_TRIED: Final = 4
 
 
+class Patching:
+    """What a node answers to the bases of a peer in another site."""
+
+    UNKNOWN: Final = 0
+    NO_BASE: Final = 1
+    READY: Final = 2
+    """It has one of them, or keeps the patches against it."""
+    NEEDLESS: Final = 3
+    """It could patch, but the link is fast or the push forbids packing."""
+
+
 class OfferedBase(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A version that a node has. `key` is that of its content (strew.packing.bases)."""
 
@@ -43,12 +59,26 @@ class Unpacks(Wire, frozen=True, array_like=True, gc=False):
     """The sender takes the chunks of this swarm as records, and patches against `bases`, but
     the `refused` chunks only in a simpler form. It precedes a Join, and replaces the last one.
 
-    For `rate` see `rate_to_tell`.
+    For `rate` see `rate_to_tell`. `patching` is the `Patching` for the receiver's own bases.
     """
 
     bases: Annotated[tuple[OfferedBase, ...], msgspec.Meta(max_length=4 * BASES_MAX)] = ()
     refused: Annotated[frozenset[Number], msgspec.Meta(max_length=REFUSED_MAX)] = frozenset()
     rate: Number = 0
+    patching: Number = Patching.UNKNOWN
+
+
+class BasesKnown(Event, frozen=True, gc=False):
+    """Tells a swarm whether this node and a linked peer have bases, and that peer's `Patching`.
+    `is_update`: the fleet has had another version, so other machines may have a base."""
+
+    swarm: int
+    peer: PeerId
+    is_far: bool
+    has_base: bool
+    is_update: bool = False
+    peer_has_base: bool = False
+    patching: int = Patching.UNKNOWN
 
 
 def rate_to_tell(mode: PackMode, rate: float | None) -> int:

@@ -71,6 +71,7 @@ from strew.protocol.messages import (
     Tick,
     Unfit,
 )
+from strew.protocol.packing import BasesKnown
 from strew.swarm.handover import HandOver
 from strew.swarm.haves import Haves
 from strew.swarm.misbehaviour import Misbehaviour
@@ -163,6 +164,7 @@ class Swarm:
             ChunkNotSent: self._on_not_sent,
             MembersNamed: self._planning.on_members,
             MemberIsFar: self._planning.on_far,
+            BasesKnown: self._border.on_bases,
             BecameOrigin: self._on_became_origin,
             SourceFound: self._on_source,
             Retiring: self._on_retiring,
@@ -502,6 +504,8 @@ class Swarm:
                 self._planning.assignment.start_again()
 
     def _on_message(self, event: MessageReceived, now: float) -> None:
+        if type(event.message) is Leave:
+            self._border.bases.on_leave(event.peer)
         neighbour = self._state.neighbours.get(event.peer)
         if neighbour is None:
             self._on_other_message(event, now)

@@ -51,6 +51,8 @@ class Sites:
     """The number of sites, then of the zones in each zone of the level above. Empty: no sites."""
     rates_bytes_per_s: tuple[float, ...] = ()
     """Of each site's link. Empty: `SITE_RATE_RATIO` of a machine's rate."""
+    up_rates_bytes_per_s: tuple[float, ...] = ()
+    """Out of each site, where that is less. The bounds of a run do not count these."""
     rtt_s: float | None = None
     """Between machines of two sites. None: `SITE_RTT_S`."""
     inner_rates_bytes_per_s: tuple[float, ...] = ()
@@ -112,7 +114,8 @@ class Sites:
             raise UsageError(f"sites {shape}: there are more rates than sites")
         if len(self.inner_rates_bytes_per_s) >= len(self.shape):
             raise UsageError(f"sites {shape} have no racks", hint="give a shape such as 3x10")
-        if not all(rate > 0.0 for rate in self.rates_bytes_per_s + self.inner_rates_bytes_per_s):
+        rates = self.rates_bytes_per_s + self.up_rates_bytes_per_s + self.inner_rates_bytes_per_s
+        if not all(rate > 0.0 for rate in rates):
             raise UsageError("the rate of a link must be above 0")
         for rtt_s in (self.round_trip_s, *self.inner_rtts_s):
             if not 0.0 <= rtt_s <= RTT_MAX_S:
@@ -242,6 +245,7 @@ def sites_topology(sites: Sites, machine_bytes_per_s: float, latency_s: float) -
     for site in range(sites.shape[0]):
         rate = sites.rate_of(site, machine_bytes_per_s)
         zone = Zone(f"{names[0]}{site}", 0, rate, sites.round_trip_s / 2.0)
+        zone.out.bytes_per_s = min(rate, _repeated(sites.up_rates_bytes_per_s, site, rate))
         zone.behind_nat = sites.nat and site > 0
         paths.append((zone,))
     for level, count in enumerate(sites.shape[1:], 1):

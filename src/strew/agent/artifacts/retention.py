@@ -8,6 +8,9 @@ for a while, so that it can be resumed, and so is what a machine downloaded earl
 A version that the next one has replaced at its target is deleted as soon as nothing holds it. So
 is a removed one that has left its target while others download it.
 
+In a fleet of several sites, the origin keeps a removed version for a few minutes while machines go
+back from it to another one. It is the base of their patches.
+
 An installed version that a program or container uses (strew.store.system.usage) is deleted later,
 when nobody uses it any more.
 
@@ -39,6 +42,7 @@ from strew.content.digest import ArtifactId
 from strew.errors import NotFoundError, StrewError
 from strew.lifecycle.holds import HoldKind
 from strew.logs import Logger
+from strew.protocol.messages import swarm_key_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_pointer
@@ -66,6 +70,10 @@ for longer."""
 VERIFIED_S = 60.0
 """The same for a copy that a push has only verified. Higher: after a failed push, a removed version
 with the same files stays installed for longer."""
+
+BASE_S = 600.0
+"""How long an origin keeps a removed version as a base at most. Lower: a slow site gets the rest of
+the earlier version without patches; higher: a machine that is stuck delays the deletion longer."""
 
 USED_S = 20.0
 """How long a version that was in use counts as such without another look. Lower: /proc is read more
@@ -136,6 +144,8 @@ class Retention:
         self._pushes: dict[ArtifactId, _Push] = {}
         self._unfinished_s: dict[ArtifactId, float] = {}
         """Since when nobody has downloaded an incomplete artifact."""
+        self._removed_s: dict[ArtifactId, float] = {}
+        """Since when a removed version is kept as a base."""
         self._used: dict[ArtifactId, _Used] = {}
         """Versions that would be deleted if nobody used them."""
         self._uses: Uses | None = None
@@ -211,6 +221,7 @@ class Retention:
             by_id = {stored.artifact: stored for stored in listed}
             await self._look_for_lost(by_id, seen_s)
             self._used = {key: self._used[key] for key in self._used.keys() & by_id}
+            self._removed_s = {key: self._removed_s[key] for key in self._removed_s.keys() & by_id}
             partial = {stored.artifact for stored in listed if stored.state == "partial"}
             self._unfinished_s = {k: s for k, s in self._unfinished_s.items() if k in partial}
             self._forget_transfers(by_id, seen_s)
@@ -230,6 +241,7 @@ class Retention:
         artifact, names = stored.artifact, self._names.index()
         if stored in self._named:
             self._used.pop(artifact, None)
+            self._removed_s.pop(artifact, None)
             self._unfinished_s.pop(artifact, None)
             # at a tracker, all named artifacts were pushed here
             if self._tracker is not None and stored.state == "complete" and not stored.pinned:
@@ -244,11 +256,33 @@ class Retention:
         elif self._named.is_surplus(artifact):
             await self._let_go(stored, seen_s, "newer versions are kept")
         elif names.was_withdrawn(artifact):
-            await self._let_go(stored, seen_s, "its version was removed")
+            why = "" if self._is_base(stored, names) else "its version was removed"
+            await self._let_go(stored, seen_s, why)
         elif stored.kind == "installed" and self._folder.is_overtaken(stored, names):
             await self._let_go(stored, seen_s, "its tag was given to another artifact")
         else:
             await self._let_go(stored, seen_s, "")
+
+    def _is_base(self, stored: StoredArtifact, names: NameIndex) -> bool:
+        """Whether machines may still need patches against a removed version. They keep it until
+        another version of its file has taken its place."""
+        artifact, node, now = stored.artifact, self._driver.node, self._driver.now()
+        part = self._driver.participation(swarm_key_of(artifact))
+        if node is None or part is None or stored.kind == "installed":
+            return False
+        if self._settings.pack == "never" or not names.of_file(stored.name):
+            return False
+        if now - self._removed_s.setdefault(artifact, now) >= BASE_S:
+            return False
+        if self._tracker is None:
+            neighbours = part.swarm.neighbours.values()
+            return part.origin and any(n.is_far and not n.publishes for n in neighbours)
+        near = {node.me, *node.sites.peers(far=False)}
+        return bool(node.sites.peers(far=True)) and any(
+            not record.holdings[artifact].holding.origin
+            for record in self._tracker.state.nodes()
+            if artifact in record.holdings and record.peer.id not in near
+        )
 
     async def _look_for_lost(
         self, listed: Mapping[ArtifactId, StoredArtifact], seen_s: float

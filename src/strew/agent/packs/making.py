@@ -67,11 +67,20 @@ class RecordMaker:
         pack = self._packs.by_swarm.get(swarm)
         if pack is None:
             return False
-        form = pack.forms[index]
-        tried = Form.PATCH_TRIED if _usable(pack, bases) else Form.COMPRESSION_TRIED
-        return bool(form & tried) and (
+        form, usable = pack.forms[index], _usable(pack, bases)
+        if usable and not any((index, base.key) in pack.no_patch for base in usable):
+            return bool(form & Form.RECORD) and self.patch(swarm, index, bases) is not None
+        return bool(form & Form.COMPRESSION_TRIED) and (
             not form & Form.RECORD or self.kept(swarm, index, bases) is not None
         )
+
+    def form_for(self, pack: Pack, index: int, bases: Sequence[OfferedBase]) -> int:
+        """The form of a chunk for a machine with these bases. Patches against others do not count
+        as tried."""
+        is_tried = any((index, base.key) in pack.no_patch for base in bases)
+        if is_tried or self.patch(swarm_key_of(pack.manifest.id), index, bases) is not None:
+            return pack.forms[index]
+        return pack.forms[index] & ~Form.PATCH_TRIED
 
     def making_of(
         self, manifest: Manifest, index: int, bases: Sequence[OfferedBase], effort: Effort
@@ -103,6 +112,9 @@ class RecordMaker:
         self, pack: Pack, index: int, bases: Sequence[OfferedBase], effort: Effort
     ) -> None:
         earlier, packs = await self._earlier_of(pack, bases), self._packs
+        swarm = swarm_key_of(pack.manifest.id)
+        if self.is_settled(swarm, index, bases):  # these bases have turned out not to be here
+            return
         async with self._threads:
             packer = packs.idle_packers.pop() if packs.idle_packers else Packer(packs.compressors)
             try:
@@ -113,6 +125,8 @@ class RecordMaker:
         if form & Form.RECORD:
             packs.has_packed.set()
         pack.forms[index] |= form
+        if earlier is not None and form & Form.PATCH_TRIED and not self.patch(swarm, index, bases):
+            pack.no_patch.add((index, earlier.base.key))
 
     def _pack(
         self, packer: Packer, pack: Pack, index: int, earlier: Earlier | None, effort: Effort

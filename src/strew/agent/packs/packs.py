@@ -10,8 +10,9 @@ from typing import NamedTuple
 
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
-from strew.content.digest import ArtifactId
+from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import Manifest
+from strew.errors import StrewError
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.net.limits import ByteRate
@@ -24,8 +25,10 @@ from strew.protocol.messages import swarm_key_of
 from strew.protocol.packing import (
     BASES_MAX,
     REFUSED_MAX,
+    BasesKnown,
     OfferedBase,
     PackMode,
+    Patching,
     Unpacks,
     rate_to_tell,
 )
@@ -41,6 +44,30 @@ SWEEP_EVERY_S = 30.0
 
 SWARMS_PER_LINK_MAX = 256
 """The downloads of one peer that get records. Its older ones get chunks as they are."""
+
+PATCHED_SHARE_MIN = 0.97
+"""A node can pass an artifact on as patches if so much of what it has received was packed against
+its base. It cannot make the others, because the new version usually replaces that base."""
+
+UNPATCHED_MAX = 16
+"""The downloads for which a node remembers why they got no patches."""
+
+NO_SENDER = (
+    "no sender has this machine's earlier version",
+    "let the tracker keep the versions that machines still have (keep, keep-for)",
+)
+CHANGED_BASE = (
+    "the earlier version on this machine was changed or is damaged",
+    "do not edit installed files",
+)
+
+
+class Unpatched(NamedTuple):
+    """Why a download got no patches although this machine had a base, and what to do."""
+
+    name: str
+    reason: str
+    hint: str
 
 
 class RecordKey(NamedTuple):
@@ -63,11 +90,24 @@ class Pack:
     came_packed: set[int] = field(default_factory=set)
     """The chunks that arrived as records. They are passed on like that, whatever the link's
     rate."""
+    no_patch: set[tuple[int, int]] = field(default_factory=set)
+    """The chunks for which a patch is of no use, each with the key of the base that was tried."""
+    first_patches: dict[int, int] = field(default_factory=dict)
+    """By key of the base, the first chunk that arrived as a patch. Its record is deleted first."""
+    patched_bytes: int = 0
+    """The content that has arrived from senders that had a base in common with this node."""
+    unpatched_bytes: int = 0
+    """The content that senders have packed without one."""
+    guessed_bytes: int = 0
+    """The content that was patched for links whose rate was not known."""
+    is_update: bool = False
+    """See `BasesKnown`."""
     bases: dict[int, Base] = field(default_factory=dict)
     """The bases that its download offers, by key."""
     refused: set[int] = field(default_factory=set)
     """The chunks whose records did not fit."""
     takes_patches: bool = True
+    has_changed_base: bool = False
     told: set[PeerLink] = field(default_factory=set)
     """The links that got its `Unpacks`."""
     earlier: BoundedMap[int, Earlier | None] = field(
@@ -106,6 +146,10 @@ class Packs:
         """Set when this node has made its first record."""
         self.by_swarm: dict[int, Pack] = {}
         self._taken: dict[PeerLink, BoundedMap[int, Unpacks]] = {}
+        self._answers: dict[PeerLink, BoundedMap[int, int]] = {}
+        """The `Patching` that peers in other sites were told last, by swarm."""
+        self.unpatched: BoundedMap[ArtifactId, Unpatched] = BoundedMap(UNPATCHED_MAX)
+        """The last downloads that got no patches, each until the next one with its file name."""
         self._sweep: asyncio.TimerHandle | None = None
 
     def close(self) -> None:
@@ -126,7 +170,7 @@ class Packs:
 
     # --- what this node takes --------------------------------------------------------------------
 
-    def offer(self, manifest: Manifest, bases: Iterable[Base]) -> None:
+    def offer(self, manifest: Manifest, bases: Iterable[Base], *, is_update: bool = False) -> None:
         """Take the chunks of a download as records, and patches against these bases, the best
         first. They go before those that were offered earlier."""
         if self.mode == "never":
@@ -134,6 +178,12 @@ class Packs:
         pack = self.of(manifest)
         found = {base.key: base for base in (*bases, *pack.bases.values())}
         pack.bases = dict(list(found.items())[:BASES_MAX])
+        pack.is_update |= is_update
+        if manifest.id not in self.unpatched:
+            self.unpatched.retain(lambda earlier: earlier.name != manifest.name)
+        if pack.bases:  # a gateway without a base is to wait for this node's Join
+            swarm = swarm_key_of(manifest.id)
+            pack.told.update(link for link, taken in self._taken.items() if swarm in taken)
         self._tell(pack, list(pack.told))
 
     def refuse(self, swarm: int, index: int, *, is_patch: bool) -> bool:
@@ -146,13 +196,33 @@ class Packs:
             return is_patch
         if len(pack.refused) == REFUSED_MAX:
             pack.takes_patches, pack.refused = False, set()
+            self.warn_unpatched(pack.manifest, *CHANGED_BASE)
         else:
             pack.refused.add(index)
         self._tell(pack, list(pack.told))
         return True
 
+    def on_changed_base(self, manifest: Manifest) -> None:
+        """Too much of a download's base was changed to offer it. That is worth a warning only if
+        its chunks turn out to be packed."""
+        self.of(manifest).has_changed_base = True
+
+    def warn_unpatched(self, manifest: Manifest, reason: str, hint: str) -> None:
+        """Say once why a download gets no patches."""
+        if manifest.id not in self.unpatched:
+            self.unpatched[manifest.id] = Unpatched(manifest.name, reason, hint)
+            _log.warning(
+                "update comes without patches", name=manifest.name, reason=reason, hint=hint
+            )
+
+    def is_gateway(self, swarm: int) -> bool:
+        """Whether this node fetches an artifact for its site from other sites."""
+        part = self._driver.participation(swarm)
+        return part is not None and part.swarm.assigns and not part.origin
+
     def before_join(self, link: PeerLink, manifest: Manifest) -> None:
         """This node is about to tell a peer that it takes part in the swarm of an artifact."""
+        self.answer(link, swarm_key_of(manifest.id))
         if manifest.id in self._running and self.mode != "never":
             pack = self.of(manifest)
             pack.told.add(link)
@@ -160,12 +230,75 @@ class Packs:
 
     def _tell(self, pack: Pack, links: Iterable[PeerLink]) -> None:
         swarm = swarm_key_of(pack.manifest.id)
+        for link in links:
+            link.send(self._message(link, swarm))
+            self._tell_swarm(link, swarm)
+
+    def _message(self, link: PeerLink, swarm: int) -> Unpacks:
         rate = rate_to_tell(self.mode, self._downlink.rate_bytes_per_s)
+        pack, patching = self.by_swarm.get(swarm), self.answer_to(link, swarm)
+        if pack is None:
+            return Unpacks(swarm, rate=rate, patching=patching)
         bases = pack.bases.values() if pack.takes_patches else ()
         offered = tuple(OfferedBase(base.key, base.manifest.id) for base in bases)
-        message = Unpacks(swarm, offered, frozenset(pack.refused), rate)
-        for link in links:
-            link.send(message)
+        return Unpacks(swarm, offered, frozenset(pack.refused), rate, patching)
+
+    def _tell_swarm(self, link: PeerLink, swarm: int) -> None:
+        pack, taken = self.by_swarm.get(swarm), self.taken_by(link, swarm) or Unpacks(swarm)
+        if pack is not None and pack.manifest.id in self._running:
+            own = bool(pack.bases) and pack.takes_patches, pack.is_update
+            theirs = bool(taken.bases), taken.patching
+            self._driver.tell(BasesKnown(swarm, link.peer, link.is_far, *own, *theirs))
+
+    # --- what this node can send -----------------------------------------------------------------
+
+    def answer(self, link: PeerLink, swarm: int, *, pays: bool | None = None) -> None:
+        """Tell a peer in another site whether it gets patches here, if that has changed. `pays`
+        says whether its link is worth packing for; None leaves that as it was."""
+        taken = self.taken_by(link, swarm) if link.is_far and self.mode != "never" else None
+        if taken is None or not taken.bases or self._driver.participation(swarm) is None:
+            return
+        before = self.answer_to(link, swarm)
+        pays = before != Patching.NEEDLESS if pays is None else pays
+        patching = Patching.READY if pays else Patching.NEEDLESS
+        if not any(self._can_patch(swarm, base) for base in taken.bases):
+            patching = Patching.NO_BASE
+        if patching != before:
+            self._answers.setdefault(link, BoundedMap(SWARMS_PER_LINK_MAX))[swarm] = patching
+            link.send(self._message(link, swarm))
+
+    def answer_to(self, link: PeerLink, swarm: int) -> int:
+        """The `Patching` that a peer was told last."""
+        answers = self._answers.get(link)
+        return answers.get(swarm, Patching.UNKNOWN) if answers else Patching.UNKNOWN
+
+    def _can_patch(self, swarm: int, base: OfferedBase) -> bool:
+        """Whether this node keeps the patches against a base, or has that base and will keep it.
+        Every complete artifact has a swarm, so this need not wait for the store."""
+        pack, part = self.by_swarm.get(swarm), self._driver.participation(swarm)
+        assert part is not None
+        if pack is not None:
+            received_bytes = max(1, part.swarm.traffic()["received_bytes"])
+            is_patched = pack.patched_bytes >= PATCHED_SHARE_MIN * received_bytes
+            if is_patched and self._keeps_patches(pack, swarm, base.key):
+                return True
+            if not pack.earlier.get(base.key, True):
+                return False
+        if part.artifact in self._running and not part.origin:
+            return False
+        return base.key in self.given or self._has_all(base.artifact)
+
+    def _keeps_patches(self, pack: Pack, swarm: int, key: int) -> bool:
+        if key in pack.first_patches:
+            return self.records.find(RecordKey(swarm, pack.first_patches[key], key)) is not None
+        return not pack.first_patches and key in pack.bases  # no patch was of use so far
+
+    def _has_all(self, text: str) -> bool:
+        try:
+            part = self._driver.participation(swarm_key_of(parse_artifact_id(text)))
+        except StrewError:
+            return False
+        return part is not None and part.swarm.have.complete
 
     # --- what peers take -------------------------------------------------------------------------
 
@@ -174,10 +307,18 @@ class Packs:
         if link not in self._taken:
             self._taken[link] = BoundedMap(SWARMS_PER_LINK_MAX)
         self._taken[link][message.swarm] = message
+        self.answer(link, message.swarm)
+        pack = self.by_swarm.get(message.swarm)
+        if pack and pack.bases and link not in pack.told and pack.manifest.id in self._running:
+            pack.told.add(link)  # see `offer`
+            link.send(self._message(link, message.swarm))
+        self._tell_swarm(link, message.swarm)
 
     def link_lost(self, link: PeerLink) -> None:
         """Forget what a peer took, and what it was told."""
-        self._taken.pop(link, None)
+        self._answers.pop(link, None)
+        for swarm in self._taken.pop(link, None) or ():
+            self._tell_swarm(link, swarm)
         for pack in self.by_swarm.values():
             pack.told.discard(link)
 
@@ -208,6 +349,7 @@ class Packs:
             pack.bases, pack.refused, pack.takes_patches = {}, set(), True
             pack.earlier.clear()
             pack.keys.clear()
+            pack.guessed_bytes = pack.unpatched_bytes = 0
             if now - pack.used_s >= KEPT_S or not any(pack.forms):
                 del self.by_swarm[key]
         self.records.clear(KEPT_S)

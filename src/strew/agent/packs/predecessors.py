@@ -32,13 +32,15 @@ class Predecessors:
         """Offer what the download replaces, other versions of its NAME, and artifacts with its
         file name, in that order. A mirror's contents have no versions."""
         bases: list[Base] = []
+        is_update = False
         if transfer.plan.lead.place is not Inside.CACHE and self._packs.mode != "never":
             followed = transfer.followed
             reference = followed.publication.reference if followed else transfer.uploaded_as
             versions = self._names.index().of_name(reference.partition(":")[0])
             versions.sort(key=lambda record: -record.version)
             bases = await in_thread(self._find, manifest, [record.artifact for record in versions])
-        self._packs.offer(manifest, bases)
+            is_update = any(record.artifact != manifest.id for record in versions)
+        self._packs.offer(manifest, bases, is_update=is_update)
 
     async def offer_unknown(self, manifest: Manifest, old: Manifest, path: Path) -> None:
         """Offer the old content of a target, which the store does not list."""

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from functools import partial
 
-from strew.agent.packs.packs import Packs, RecordKey
+from strew.agent.packs.packs import CHANGED_BASE, NO_SENDER, Pack, Packs, RecordKey
 from strew.content.manifest import Manifest
 from strew.errors import IntegrityError
 from strew.packing.records import BaseRange, Data, Dictionary, decode, recipe_of
 from strew.protocol.messages import swarm_key_of
 from strew.protocol.packing import Form
 from strew.store.disk import DiskStore
+
+UNPATCHED_SHARE = 0.1
+"""A gateway with a base warns when senders have packed this share of an artifact without it."""
 
 
 class UnfitRecordError(IntegrityError):
@@ -48,6 +51,27 @@ class Unpacking:
         pack.forms[index] = form
         if form & Form.RECORD:
             pack.came_packed.add(index)
+        if form & Form.PATCH_TRIED:
+            self._on_patched(pack, index)
+        elif pack.has_changed_base:
+            self._packs.warn_unpatched(manifest, *CHANGED_BASE)
+        elif pack.bases and self._packs.is_gateway(swarm_key_of(manifest.id)):
+            pack.unpatched_bytes += manifest.length(index)
+            if pack.unpatched_bytes > UNPATCHED_SHARE * manifest.size_bytes and not pack.refused:
+                self._packs.warn_unpatched(manifest, *NO_SENDER)
+
+    def _on_patched(self, pack: Pack, index: int) -> None:
+        """With the first such chunk, this node becomes a sender of patches for other sites."""
+        packs, swarm = self._packs, swarm_key_of(pack.manifest.id)
+        keys = [key for key in pack.bases if packs.records.find(RecordKey(swarm, index, key))]
+        is_first = not pack.patched_bytes
+        pack.patched_bytes += pack.manifest.length(index)
+        if keys:
+            pack.first_patches.setdefault(keys[0], index)
+        else:
+            pack.no_patch.update((index, key) for key in pack.bases)
+        for link in list(pack.told) if is_first else ():
+            packs.answer(link, swarm)
 
     def refuse(self, swarm: int, index: int, error: UnfitRecordError) -> bool:
         """Ask for a chunk in a simpler form. Returns False if its sender is to blame."""

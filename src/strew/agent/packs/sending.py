@@ -25,7 +25,14 @@ from strew.net.limits import ByteRate
 from strew.net.peer import PeerLink
 from strew.protocol.codec import TYPE_CHUNK, ChunkHeader
 from strew.protocol.messages import ChunkNotSent, SendChunk
-from strew.protocol.packing import Form, OfferedBase, Unpacks
+from strew.protocol.packing import (
+    GUESSED_BYTES_MAX,
+    GUESSED_BYTES_PER_S,
+    Form,
+    OfferedBase,
+    Patching,
+    Unpacks,
+)
 from strew.store.disk import DiskStore
 
 PROBES_MAX = 2
@@ -71,6 +78,8 @@ class PackedSending:
 
     def send(self, link: PeerLink, manifest: Manifest, action: SendChunk) -> None:
         """Send a chunk now, or when its record is made."""
+        if link.is_far:
+            self._answer(link, action.swarm)
         entry, queue = _Waiting(manifest, action), (link, action.swarm)
         entry.is_decided = queue not in self._waiting and self._decide(link, entry)
         if entry.is_decided and entry.making is None:
@@ -121,6 +130,28 @@ class PackedSending:
 
     # --- choosing the form -----------------------------------------------------------------------
 
+    def _answer(self, link: PeerLink, swarm: int) -> None:
+        """A base may have been deleted since the peer was told of it, or the link may be fast."""
+        taken = self._packs.taken_by(link, swarm)
+        if taken is not None and taken.bases:
+            pays = not self._maker.is_never(swarm) and self._may_be_slow(link, taken)
+            self._packs.answer(link, swarm, pays=pays)
+
+    def _may_be_slow(self, link: PeerLink, taken: Unpacks) -> bool:
+        """Whether packing pays for a link, or it leads to another site and is not measured yet."""
+        rate = self._rate_of(link, taken)
+        return link.is_far if rate is None else self._speeds.effort_at(rate) is not None
+
+    def _guessed_rate(self, link: PeerLink, entry: _Waiting) -> float | None:
+        """The rate for which a chunk is patched without measuring the link, if it may be."""
+        if self._packs.answer_to(link, entry.action.swarm) != Patching.READY:
+            return None
+        pack = self._packs.of(entry.manifest)
+        if pack.guessed_bytes >= GUESSED_BYTES_MAX:
+            return None
+        pack.guessed_bytes += entry.manifest.length(entry.action.index)
+        return GUESSED_BYTES_PER_S
+
     def _taken_by(self, link: PeerLink, swarm: int) -> Unpacks | None:
         return None if self._maker.is_never(swarm) else self._packs.taken_by(link, swarm)
 
@@ -165,6 +196,8 @@ class PackedSending:
         if taken is None or bases is None or self._maker.is_settled(swarm, index, bases):
             return True
         rate = self._rate_of(link, taken)
+        if rate is None:
+            rate = self._guessed_rate(link, entry)
         effort = self._speeds.effort_at(rate)
         if rate is not None and effort is None:
             return True
@@ -195,10 +228,11 @@ class PackedSending:
         bases = self._bases_for(taken, index) if taken is not None else None
         if taken is None or bases is None or entry.is_probe:
             form = 0
-        elif pack is not None and form & Form.RECORD:
-            if index in pack.came_packed or self._speeds.effort_at(self._rate_of(link, taken)):
+        elif pack is not None:
+            form = self._maker.form_for(pack, index, bases)
+            if form & Form.RECORD and (index in pack.came_packed or self._may_be_slow(link, taken)):
                 record = self._maker.kept(swarm, index, bases)
-            if record is None:
+            if form & Form.RECORD and record is None:
                 form = 0  # the peer may find it worth packing
         total = manifest.wire_length(index) if record is None else record.length_bytes
         header = ChunkHeader(TYPE_CHUNK, swarm, index, 0, total, action.role, 0, 0, form)

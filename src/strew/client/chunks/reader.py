@@ -38,6 +38,7 @@ from strew.limits.backoff import Backoff
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
 from strew.packing.bases import Base
+from strew.protocol.packing import GUESSED_BYTES_MAX, GUESSED_BYTES_PER_S
 from strew.protocol.zones import canonical
 from strew.tasks import in_thread, together
 
@@ -69,6 +70,13 @@ Higher: more crosses the network twice."""
 TUNNEL_BYTES_PER_S = 12.5e6
 """An address of this machine that has never been quicker leads into a tunnel, such as `ssh -L`.
 Higher: a busy processor is taken for a slow link, and packing makes it busier."""
+
+PATCHES_SHARE_MAX = 0.5
+"""Origins are preferred for their patches while at most this share of the content travels."""
+
+UNMEASURED_BYTES_MAX = 4 * GUESSED_BYTES_MAX
+"""Up to this size, patches from another site are asked for before the link is measured. They make
+any link seem slow, so a larger download begins with whole chunks."""
 
 Accept = Callable[[bytes], object]
 """Verifies a chunk and keeps it, in a thread. Raises IntegrityError if it is wrong."""
@@ -158,6 +166,8 @@ class ChunkReader:
         self._is_local = cache(is_local)
         """Each answer takes system calls, and each chunk asks for all holders."""
         self._asking = asyncio.Lock()
+        self._seemed_far: dict[Address, bool] = {}
+        """Unlike `Holders.is_far` it has those that did not answer, which cost a timeout."""
 
     @property
     def reader(self) -> "ChunkReader":
@@ -218,20 +228,36 @@ class ChunkReader:
         pauses = Backoff(RETRY_S, RETRY_S)
         sender = await retrying(from_any, (_NobodySentError,), math.inf, pauses=pauses)
         size_bytes = wanted_bytes or self.manifest.length(index)
-        is_origin = sender in self._holders.origins or sender in self._access.settings.at
         self.fetched_bytes += size_bytes
-        self.origin_bytes += size_bytes * is_origin
+        self.origin_bytes += size_bytes * self._is_origin(sender)
 
     async def _others(self) -> list[Address]:
         """The machines to ask after the own nodes."""
         if self._access.sources:
             return []
         own_ports = {address.port for address in self._own_nodes}
-        return [
+        others = [
             address
             for address in (*await self.holders(), *self._holders.senders)
             if not (address.port in own_ports and self._is_local(address))
         ]
+        if others and await self._expects_patches(others[0]):
+            others.sort(key=lambda address: not self._is_origin(address))  # they keep the base
+        return others
+
+    def _is_origin(self, address: Address) -> bool:
+        return address in self._holders.origins or address in self._access.settings.at
+
+    async def _expects_patches(self, closest: Address) -> bool:
+        """Whether the chunks have to come from another site, and may come as patches."""
+        is_saving = self.link_bytes <= PATCHES_SHARE_MAX * max(
+            self.fetched_bytes, GUESSED_BYTES_MAX
+        )
+        if not (self._unpacker.takes_patches and is_saving) or self._is_local(closest):
+            return False
+        if closest not in self._seemed_far:
+            self._seemed_far[closest] = await self._is_far(closest)
+        return self._seemed_far[closest]
 
     async def _from_one(
         self,
@@ -283,7 +309,10 @@ class ChunkReader:
         limits = await self.limits.towards(lambda: self._is_far(address))
         for limit in limits:
             await limit.take(size_bytes)
-        rates = (self._link_rate(address), *(limit.bucket.rate_bytes_per_s for limit in limits))
+        rate = self._link_rate(address)
+        if rate is None and self.manifest.size_bytes <= UNMEASURED_BYTES_MAX:
+            rate = GUESSED_BYTES_PER_S if await self._expects_patches(address) else None
+        rates = (rate, *(limit.bucket.rate_bytes_per_s for limit in limits))
         terms = self._unpacker.terms(index, min(filter(None, rates), default=None), refusals)
         requested_s = clocks.monotonic_s()
         node = self._client_at(address)

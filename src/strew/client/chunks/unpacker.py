@@ -31,6 +31,13 @@ class Unpacker:
         `fits`."""
         self._base, self._base_token, self._fits = base, files_token, fits
 
+    @property
+    def takes_patches(self) -> bool:
+        """Whether it has a base that has not failed too often."""
+        return (
+            self._base is not None and self._mode != "never" and self._refused_count < REFUSED_MAX
+        )
+
     def terms(self, index: int, rate: float | None, refusals: int) -> Unpacking | None:
         """What to tell a machine whose link has this rate, after so many of its records of a chunk
         did not fit; None if no record is taken."""

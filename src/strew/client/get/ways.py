@@ -108,6 +108,8 @@ class Way:
         fit_count = await in_thread(lambda: sum(map(base.fit_for(self.manifest), chunks)))
         if fit_count >= FIT_SHARE_MIN * len(chunks):
             agent.packs.offer(self.manifest, [base])
+        elif self.supply is None:
+            agent.packs.on_changed_base(self.manifest)
         if self.supply is not None:
             await self.supply.reader.offer(base)
 

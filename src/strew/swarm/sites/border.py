@@ -22,6 +22,7 @@ from strew.protocol.messages import (
     Request,
     Wire,
 )
+from strew.protocol.packing import BasesKnown
 from strew.swarm.haves import Haves
 from strew.swarm.sites.exporting import Exporting
 from strew.swarm.sites.importing import Importing
@@ -36,7 +37,8 @@ class Border:
     def __init__(self, state: SwarmState, haves: Haves, planning: Planning, stall_s: float) -> None:
         self._state = state
         self._planning = planning
-        self.importing = Importing(state, stall_s)
+        self.bases = planning.election.bases
+        self.importing = Importing(state, self.bases, stall_s)
         self.exporting = Exporting(state, haves)
         self._feeders = Feeders(state.key, [])
         """As last sent to all far neighbours."""
@@ -109,9 +111,14 @@ class Border:
                 neighbour.imports = message.node == neighbour.id and not message.is_origin
                 self.importing.on_changed()
 
+    def on_bases(self, event: BasesKnown, now: float) -> None:
+        """There is news of who has a base, or sends patches."""
+        self.bases.on_known(event)
+        self.importing.on_changed()
+
     def on_fetching(self, sender: Neighbour, message: Fetching, now: float) -> None:
         """Another gateway says what it has requested. That takes at most two steps in this site."""
-        self.importing.sourcing.on_fetching(message)
+        self.importing.sourcing.on_fetching(sender, message)
         towards = self._planning.election.towards
         if towards is not None and (sender.is_far or towards.origin):
             self._state.send(towards, message)
@@ -121,6 +128,8 @@ class Border:
         for itself. `only_named` and `first`: see `Importing.request`."""
         state = self._state
         fetches = state.origin or not is_fit or self._planning.election.is_starved(now)
+        if state.is_gateway and not self.bases.may_begin(now):
+            return
         if fetches:
             if not self._fetches:
                 self.importing.on_changed()

@@ -7,7 +7,8 @@ A machine that sees chunks in other sites which its own lacks, and knows no gate
 after a short random wait. Claims are flooded through the site, and the one with the highest term
 holds (randomised timeouts and terms as in Raft: Ongaro and Ousterhout, USENIX ATC 2014). No quorum
 is needed: two gateways for a moment only cost a few chunks. A gateway that leaves or falls silent
-is replaced in the same way, and the origin outbids every claim in its site.
+is replaced in the same way, and the origin outbids every claim in its site. A machine that can
+fetch patches outbids a gateway that cannot (`bases`).
 
 The way by which a claim came leads back to the gateway. Machines without a place in its plan enrol
 along that way.
@@ -21,6 +22,7 @@ from msgspec import structs
 
 from strew.protocol.gateways import Enrol, Gateway
 from strew.protocol.messages import PeerId, PlanMember
+from strew.swarm.sites.bases import Bases
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
 
@@ -62,6 +64,7 @@ class Election:
         self._state = state
         self._on_elected = on_elected
         self._on_enrolled = on_enrolled
+        self.bases = Bases(state)
         self.gateway = NO_GATEWAY
         """The claim that holds. Its `node` is empty once that machine is known to be gone."""
         self._lost = NO_GATEWAY
@@ -74,6 +77,8 @@ class Election:
         """Since when other sites have chunks that this one lacks."""
         self._spread = 0.0
         self._has_replaced = False
+        self._has_outbid = False
+        """It does that once for its base: earlier releases pass claims on without `prospect`."""
         self._enrolling: list[tuple[PlanMember, str]] = []
         self._enrol_s = 0.0
         self._enrol_tries = 0
@@ -117,14 +122,17 @@ class Election:
 
     def replace_slow(self, now: float) -> None:
         """The gateway sends so slowly that this node would do better. It tries that once."""
-        if not (self._has_replaced or self.gateway.is_origin):
+        loses_patches = self.bases.prospect < self.gateway.prospect
+        if not (self._has_replaced or self.gateway.is_origin or loses_patches):
             self._has_replaced = True
             self._claim(now)
 
     def _claim(self, now: float) -> None:
         state = self._state
         term = max(self.gateway.term, self._lost.term) + 1
-        self._adopt(Gateway(state.key, term, state.publishes, state.me), now)
+        self._adopt(
+            Gateway(state.key, term, state.publishes, state.me, 0, self.bases.prospect), now
+        )
 
     def _adopt(self, claim: Gateway, now: float) -> None:
         state, before = self._state, self.gateway
@@ -167,18 +175,33 @@ class Election:
         have chunks for this one. `knows_origin`: an origin of this site sends them."""
         state = self._state
         if self.gateway.node == state.me:
-            if state.imports.senders() and now >= max(self._beat_s, self._stored_s) + BEAT_S:
-                self._adopt(structs.replace(self.gateway, beat=self.gateway.beat + 1), now)
+            self._beat(now)
         elif not is_needed or state.origin:
             self._needed_since_s = None
         elif self._needed_since_s is None:
             self._needed_since_s, self._spread = now, state.rng.random()
         else:
-            due_s = self._needed_since_s
-            if self.gateway.node or knows_origin:
+            due_s, outbids = self._needed_since_s, self._would_outbid()
+            if outbids:
+                due_s = max(due_s, self._beat_s)
+            elif self.gateway.node or knows_origin:
                 due_s = max(due_s, self._beat_s, self._stored_s) + SILENT_S
             if now >= due_s + LISTEN_S + SPREAD_S * self._spread * bool(state.neighbours):
+                self._has_outbid |= outbids
                 self._claim(now)
+
+    def _beat(self, now: float) -> None:
+        claim, prospect = self.gateway, self.bases.prospect
+        is_at_work = bool(self._state.imports.senders()) or self.bases.is_waiting
+        is_due = is_at_work and now >= max(self._beat_s, self._stored_s) + BEAT_S
+        if is_due or prospect != claim.prospect:
+            self._adopt(structs.replace(claim, beat=claim.beat + 1, prospect=prospect), now)
+
+    def _would_outbid(self) -> bool:
+        claim = self.gateway
+        if not claim.node or claim.is_origin or self._has_outbid:
+            return False
+        return self.bases.is_better_than(claim.prospect)
 
     def shift_times(self, late_s: float) -> None:
         """This process did not run for `late_s`: the gateway has not been silent for longer."""

@@ -18,8 +18,10 @@ from dataclasses import dataclass
 from itertools import takewhile
 
 from strew.protocol.messages import Cancel, Request
+from strew.swarm.sites.bases import Bases
 from strew.swarm.sites.ranking import Choice, Rank
 from strew.swarm.sites.sourcing import Sourcing
+from strew.swarm.state.incoming import Delivery
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.slots import FAR_PIPELINE_MAX
 from strew.swarm.state.state import FEW_CHUNKS, SwarmState
@@ -68,11 +70,11 @@ class _Sender:
 class Importing:
     """Keeps the windows of far senders full."""
 
-    def __init__(self, state: SwarmState, stall_s: float) -> None:
+    def __init__(self, state: SwarmState, bases: Bases, stall_s: float) -> None:
         self._state = state
         self._imports = state.imports
         self._stall_s = stall_s
-        self.sourcing = Sourcing(state)
+        self.sourcing = Sourcing(state, bases)
         size_bytes = state.average_bytes * len(state.lengths)
         self._start_bytes = size_bytes if size_bytes <= SMALL_BYTES else START_BYTES
         self._senders: dict[Neighbour, _Sender] = {}
@@ -122,6 +124,7 @@ class Importing:
         if self._choices is None:
             self._choices = sourcing.choose(wanted, only_named=only_named)
             stirred = dict.fromkeys(self._choices)
+            self._relieve_spared()
         fetching: dict[Rank, int] = {}
         for source in filter(self._choices.__contains__, stirred):
             choice = self._choices[source]
@@ -133,6 +136,13 @@ class Importing:
                 fetching[choice.rank] = fetching.get(choice.rank, 0) | requested
         for rank, requested in fetching.items() if state.origin else ():
             sourcing.announce(rank, requested)
+
+    def _relieve_spared(self) -> None:
+        """Withdraw the requests to spared neighbours for chunks that others have."""
+        for source in filter(self._imports.senders().__contains__, self.sourcing.spared()):
+            held = self.sourcing.held
+            if any(held >> request.index & 1 for request in self._imports.requests(source)):
+                self.cancel_all(source)
 
     def _fill(self, source: Neighbour, wanted: int, choice: Choice, now: float) -> int:
         """Request chunks of `wanted` until the source's window is full. Returns those."""
@@ -213,6 +223,11 @@ class Importing:
         for request in [d for d in self._imports.for_chunk(index) if not d.arriving]:
             self.cancel(request.sender, index)
             state.send(request.sender, Cancel(state.key, index))
+        for arrival in self._imports.in_time(index):
+            if arrival.sender is source:
+                self.sourcing.uplinks.count(
+                    arrival.sender, state.lengths[index], arrival.since_s, now
+                )
         started_s = self._imports.complete(source, index)
         if source is None or started_s is None:
             return
@@ -245,10 +260,22 @@ class Importing:
         for source in list(self._imports.senders()):
             if self._is_late(source, now):
                 self._give_up(source, now)
+        arrivals = [d for source in self._imports.senders() for d in self._imports.arrivals(source)]
+        arrivals = [arrival for arrival in arrivals if not arrival.late]
+        self.sourcing.uplinks.tick(arrivals, self._state.lengths, now)
+        if arrivals and not self._imports.request_count:
+            self._request_twice(arrivals, now)
         if now >= self._look_s:
             self._look(now)
         if self._news:
             self._choices, self._news = None, False
+
+    def _request_twice(self, arrivals: list[Delivery], now: float) -> None:
+        """Nothing else is requested, so others may send what is still coming from a thin site."""
+        self._news = True
+        for arrival in arrivals:
+            if self.sourcing.is_thin(arrival.sender):
+                self._imports.mark_late(arrival, now)
 
     def _look(self, now: float) -> None:
         state = self._state

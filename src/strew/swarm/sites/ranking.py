@@ -28,17 +28,29 @@ Rank = tuple[int, bool]
 """Minus the levels that a site's zone shares with this one, and whether it is the origin's. The
 lower, the better."""
 
+SiteKey = tuple[str, str]
+"""The id of a site's gateway or origin, or else its zone."""
+
 
 @dataclass(slots=True, eq=False)
 class FarSite:
     """The neighbours in one other site."""
 
-    gateway: str
-    """The id of its gateway or origin; empty if it has none."""
+    key: SiteKey
     rank: Rank
     sources: list[Neighbour] = field(default_factory=list)
     held: int = 0
     """What its reliable machines have, as a bit set."""
+
+    @property
+    def gateway(self) -> str:
+        """The id of its gateway or origin; empty if it has none."""
+        return self.key[0]
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether it has all chunks, or will have them without another site."""
+        return any((n.is_with_origin or n.have.complete) and not n.unreliable for n in self.sources)
 
     @property
     def imports(self) -> bool:
@@ -129,18 +141,21 @@ class Choice(NamedTuple):
         return chunks & (own & -own) - 1
 
 
+def site_key_of(neighbour: Neighbour) -> SiteKey:
+    """The site of a far neighbour."""
+    gateway = neighbour.gateway.node if neighbour.gateway is not None else ""
+    return gateway, "" if gateway else neighbour.zone
+
+
 def ranked_sites(neighbours: Iterable[Neighbour], zone: str) -> list[list[FarSite]]:
     """The sites of these neighbours in groups of equal rank, the best first. A site is known by its
     gateway. Machines that name none are grouped by zone, and ranked like the origin's site."""
-    sites: dict[tuple[str, str], FarSite] = {}
+    sites: dict[SiteKey, FarSite] = {}
     for neighbour in neighbours:
-        claim = neighbour.gateway
-        gateway = claim.node if claim is not None else ""
+        claim, key = neighbour.gateway, site_key_of(neighbour)
         is_last = claim is None or claim.is_origin or neighbour.publishes
         rank = (-shared_levels(zone, neighbour.zone), is_last)
-        site = sites.setdefault(
-            (gateway, "" if gateway else neighbour.zone), FarSite(gateway, rank)
-        )
+        site = sites.setdefault(key, FarSite(key, rank))
         site.rank = min(site.rank, rank)
         site.sources.append(neighbour)
         if not neighbour.unreliable:

@@ -13,6 +13,10 @@ Among many sites no gateway knows all others. There the few with the lowest ids 
 which divide the chunks of the origin's site; the others ask it only if they get nothing else.
 
 If the better sites have chunks but send them slowly, all sites are asked for a while (`Probing`).
+
+Some neighbours are *spared*: those without patches if others send them (`bases`), and sites with a
+thin uplink (`uplinks`). They have no rank and no share, and are asked only for chunks that no other
+neighbour has had for a while.
 """
 
 from __future__ import annotations
@@ -24,17 +28,21 @@ from strew.content.availability import Availability
 from strew.content.bitfield import bits_of, indexes_of
 from strew.protocol.gateways import Fetching
 from strew.protocol.zones import shared_levels
+from strew.swarm.sites.bases import Bases
 from strew.swarm.sites.ranking import (
     Choice,
     FarSite,
     Lasting,
     Probing,
     Rank,
+    SiteKey,
     Taken,
     ranked_sites,
     share_of,
+    site_key_of,
     span_of,
 )
+from strew.swarm.sites.uplinks import Uplinks
 from strew.swarm.state.neighbour import Neighbour
 from strew.swarm.state.state import SwarmState
 
@@ -62,7 +70,8 @@ FEEDERS_MAX = 16
 class Sourcing:
     """One for each swarm."""
 
-    def __init__(self, state: SwarmState) -> None:
+    def __init__(self, state: SwarmState, bases: Bases) -> None:
+        self._bases = bases
         self._state = state
         self._imports = state.imports
         chunks = len(state.lengths)
@@ -70,6 +79,13 @@ class Sourcing:
         self._ranked: list[list[FarSite]] | None = None
         """None after a change of the neighbours."""
         self._site_of: dict[Neighbour, FarSite] = {}
+        """The neighbours that are not spared."""
+        self.uplinks = Uplinks()
+        self._candidates: list[FarSite] = []
+        """The sites of `_ranked`, and the thin ones."""
+        self._thin: set[SiteKey] = set()
+        self._only_spared = Lasting()
+        """What spared neighbours have, and no others."""
         self.feeders: list[str] = []
         """The lowest ids of gateways that know many sites and the origin's, in order."""
         self.probing = Probing()
@@ -93,18 +109,34 @@ class Sourcing:
 
     def on_have(self, neighbour: Neighbour) -> None:
         """A far neighbour has more chunks."""
-        if self._ranked is not None and not neighbour.unreliable:
+        if self._ranked is not None and neighbour in self._site_of and not neighbour.unreliable:
             self._site_of[neighbour].held |= neighbour.have.bits
 
     def _groups(self) -> list[list[FarSite]]:
+        """An origin that is filled by its sources alone spares none."""
         if self._ranked is None:
-            self._ranked = ranked_sites(self._state.far.values(), self._state.zone)
+            state = self._state
+            patching = self._bases.senders() if state.takes_offers else []
+            ranked = ranked_sites(patching or state.far.values(), state.zone)
+            self._candidates = list(chain.from_iterable(ranked)) if state.takes_offers else []
+            self._thin = self.uplinks.thin(self._candidates)
+            groups = ([site for site in group if site.key not in self._thin] for group in ranked)
+            self._ranked = [group for group in groups if group]
             sites = chain.from_iterable(self._ranked)
             self._site_of = {source: site for site in sites for source in site.sources}
         return self._ranked
 
+    def is_thin(self, neighbour: Neighbour) -> bool:
+        """Whether a far neighbour's site had a thin uplink at the last choice."""
+        return site_key_of(neighbour) in self._thin
+
+    def spared(self) -> list[Neighbour]:
+        """The far neighbours that are only asked as a last resort."""
+        self._groups()
+        return [n for n in self._state.far.values() if n not in self._site_of]
+
     def sites(self) -> Iterator[FarSite]:
-        """All other sites, the best first."""
+        """The sites that are not spared, the best first."""
         return chain.from_iterable(self._groups())
 
     @property
@@ -118,15 +150,20 @@ class Sourcing:
         """These gateways can fetch from the origin's site."""
         self.feeders = sorted({*self.feeders, *nodes})[:FEEDERS_MAX]
 
-    def on_fetching(self, message: Fetching) -> None:
-        """Another gateway has requested chunks."""
+    def on_fetching(self, sender: Neighbour, message: Fetching) -> None:
+        """Another gateway has requested chunks. Those of a spared site are not left to it."""
+        if sender.is_far and self._ranked is not None and sender not in self._site_of:
+            return
         chunks = len(self._state.lengths)
         bits = bits_of([index for index in message.indexes if 0 <= index < chunks], chunks)
         self._taken.add((-shared_levels(self._state.zone, message.zone), False), bits)
 
     def taken(self, rank: Rank) -> int:
         """What better sites have requested from sites of this rank, as a bit set."""
-        return self._taken.by_better_than(rank)
+        groups = self._groups()
+        is_best = bool(groups) and rank <= groups[0][0].rank
+        spares = len(self._site_of) < len(self._state.far)
+        return 0 if is_best and spares else self._taken.by_better_than(rank)
 
     def announce(self, rank: Rank, requested: int) -> None:
         """Tell better sites what this one has requested from sites of a rank. A Have would tell
@@ -144,6 +181,10 @@ class Sourcing:
         for held in map(_held_by, self._groups()):
             twice |= available & held
             available |= held
+        at_spared = 0
+        for neighbour in self.spared():
+            at_spared |= neighbour.have.bits
+        self._only_spared.look(at_spared & ~available)
         self._taken.look()
         self._overdue.look(self._passed)
         self._stuck.look(self._overdue.bits & self._spans)
@@ -157,6 +198,8 @@ class Sourcing:
     def choose(self, wanted: int, *, only_named: bool) -> dict[Neighbour, Choice]:
         """The neighbours that may be asked, the best first, and for which chunks of `wanted`. With
         `only_named` named sources alone."""
+        if self._ranked is not None and self.uplinks.thin(self._candidates) != self._thin:
+            self._ranked = None
         state, groups = self._state, self._groups()
         sites = sum(map(len, groups))
         quota = max(1, self._senders_max // max(1, sites))
@@ -180,7 +223,16 @@ class Sourcing:
                 most = max(most, site.held.bit_count())
                 if site.imports and least <= site.held.bit_count() < len(state.lengths):
                     gateways.append(site.gateway)
-        return choices
+        return choices | self._last_resort(wanted, only_named)
+
+    def _last_resort(self, wanted: int, only_named: bool) -> dict[Neighbour, Choice]:
+        """The spared neighbours that are asked after all."""
+        state = self._state
+        if not (chunks := wanted & self._only_spared.bits & ~self.held):
+            return {}
+        sites = list(chain.from_iterable(ranked_sites(self.spared(), state.zone)))
+        choice = Choice((0, True), state.all ^ chunks, chunks, chunks, 0, None, None)
+        return dict.fromkeys(self._usable(sites, chunks, self._senders_max, only_named), choice)
 
     def _choice_at(
         self, group: list[FarSite], wanted: int, better: int, gateways: list[str], sites: int

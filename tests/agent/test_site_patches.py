@@ -1,0 +1,108 @@
+"""Only a patch enters an office, whichever of its machines and of the senders have the base."""
+
+import asyncio
+import contextlib
+import random
+
+import pytest
+
+from strew.agent.artifacts.retention import CHECK_EVERY_S
+from strew.agent.packs.packs import KEPT_S, NO_SENDER, SWEEP_EVERY_S
+from strew.protocol.messages import swarm_key_of
+from tests.agent.gossiping_fleet import content, member, publish, until, write
+
+pytestmark = [pytest.mark.virtual, pytest.mark.patches]
+
+SIZE_BYTES = 1_000_000
+
+
+def version(number):
+    data = bytearray(random.Random(1).randbytes(SIZE_BYTES))
+    data[::10_000] = bytes([number]) * (SIZE_BYTES // 10_000)
+    return bytes(data)
+
+
+class Fleet:
+    """An origin, and nodes whose names begin with their site."""
+
+    def __init__(self, folder, origin):
+        self.folder, self.origin = folder, origin
+        self.nodes, self.stacks, self.artifacts = {}, {}, {}
+
+    async def start(self, name, **settings):
+        into = write(self.folder / name / "into/other", b"").parent
+        zone = f"{name[:-1]}/all"
+        started = member(self.folder / name / "data", self.origin, into=into, zone=zone, **settings)
+        self.stacks[name] = contextlib.AsyncExitStack()
+        self.nodes[name] = await self.stacks[name].enter_async_context(started)
+
+    async def stop(self, name):
+        del self.nodes[name]
+        await self.stacks.pop(name).aclose()
+
+    async def push(self, number):
+        await asyncio.sleep(10.0)  # the machines connect
+        path = write(self.folder / f"{number}/app", version(number))
+        self.artifacts[number] = publish(self.origin, path, f"app:{number}").artifact
+        return await self.entered(number)
+
+    async def entered(self, number):
+        """Wait until all have a version. Returns the share of it that the office's gateway got."""
+        data, share = version(number), 0.0
+        for name, node in self.nodes.items():
+            await until(lambda name=name: content(self.folder / name / "into/app") == data)
+            swarm = node.driver.participation(swarm_key_of(self.artifacts[number])).swarm
+            is_importer = any(n.is_far and n.received_bytes for n in swarm.neighbours.values())
+            if name.startswith("office") and is_importer:
+                traffic = swarm.traffic()
+                share += (traffic["received_bytes"] - traffic["received_saved_bytes"]) / SIZE_BYTES
+        return share
+
+
+@pytest.fixture
+async def fleet(tmp_path):
+    async with member(tmp_path / "origin", zone="dc/all") as origin:
+        fleet = Fleet(tmp_path, origin)
+        try:
+            await fleet.start("dc1")
+            await fleet.start("office1")
+            await fleet.push(1)
+            yield fleet
+        finally:
+            for name in list(fleet.nodes):
+                await fleet.stop(name)
+
+
+async def test_empty_machines_do_not_take_the_patch_from_their_site(fleet):
+    for name in ("office2", "office3"):
+        await fleet.start(name, follow=("app:2",))
+    assert 0 < await fleet.push(2) < 0.01
+    assert not any(node.packs.unpatched for node in fleet.nodes.values())
+
+
+async def test_a_machine_that_comes_late_and_skips_a_version_gets_a_patch(fleet):
+    await fleet.stop("office1")
+    await fleet.push(2), await fleet.push(3)
+    await asyncio.sleep(KEPT_S + 2 * SWEEP_EVERY_S)
+    await fleet.start("office1")
+    assert 0 < await fleet.entered(3) < 0.01
+
+
+async def test_a_removed_version_is_a_base_until_the_office_has_gone_back(fleet):
+    await fleet.push(2)
+    await asyncio.sleep(CHECK_EVERY_S)
+    await fleet.origin.publisher.withdraw("app:2")
+    assert 0 < await fleet.entered(1) < 0.01
+    await until(lambda: not fleet.origin.store.find(fleet.artifacts[2]), 2 * CHECK_EVERY_S)
+
+
+async def test_a_gateway_says_why_it_got_no_patch_until_it_gets_one(fleet):
+    await fleet.stop("office1")
+    await fleet.push(2)
+    await fleet.origin.publisher.withdraw("app:1")
+    await asyncio.sleep(2 * CHECK_EVERY_S)
+    await fleet.start("office1", pack="always")
+    assert await fleet.entered(2) == 1
+    unpatched = fleet.nodes["office1"].packs.unpatched
+    assert list(unpatched.values()) == [("app", *NO_SENDER)]
+    assert await fleet.push(3) < 0.01 and not unpatched
