@@ -89,11 +89,11 @@ async def test_a_machine_that_comes_late_and_skips_a_version_gets_a_patch(fleet)
 
 
 async def test_a_removed_version_is_a_base_until_the_office_has_gone_back(fleet):
-    await fleet.push(2)
-    await asyncio.sleep(CHECK_EVERY_S)
-    await fleet.origin.publisher.withdraw("app:2")
-    assert 0 < await fleet.entered(1) < 0.01
-    await until(lambda: not fleet.origin.store.find(fleet.artifacts[2]), 2 * CHECK_EVERY_S)
+    await fleet.push(2), await fleet.push(3)
+    await asyncio.sleep(2.0)  # the patches of version 2 against version 1 are still kept
+    await fleet.origin.publisher.withdraw("app:3")
+    assert 0 < await fleet.entered(2) < 0.01
+    await until(lambda: not fleet.origin.store.find(fleet.artifacts[3]), 2 * CHECK_EVERY_S)
 
 
 async def test_a_gateway_says_why_it_got_no_patch_until_it_gets_one(fleet):

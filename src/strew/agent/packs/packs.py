@@ -104,6 +104,8 @@ class Pack:
     """See `BasesKnown`."""
     bases: dict[int, Base] = field(default_factory=dict)
     """The bases that its download offers, by key."""
+    stored_keys: set[int] = field(default_factory=set)
+    """Those of them that were found in the store."""
     refused: set[int] = field(default_factory=set)
     """The chunks whose records did not fit."""
     takes_patches: bool = True
@@ -170,7 +172,7 @@ class Packs:
 
     # --- what this node takes --------------------------------------------------------------------
 
-    def offer(self, manifest: Manifest, bases: Iterable[Base], *, is_update: bool = False) -> None:
+    def offer(self, manifest: Manifest, bases: Iterable[Base]) -> None:
         """Take the chunks of a download as records, and patches against these bases, the best
         first. They go before those that were offered earlier."""
         if self.mode == "never":
@@ -178,13 +180,21 @@ class Packs:
         pack = self.of(manifest)
         found = {base.key: base for base in (*bases, *pack.bases.values())}
         pack.bases = dict(list(found.items())[:BASES_MAX])
-        pack.is_update |= is_update
         if manifest.id not in self.unpatched:
             self.unpatched.retain(lambda earlier: earlier.name != manifest.name)
         if pack.bases:  # a gateway without a base is to wait for this node's Join
             swarm = swarm_key_of(manifest.id)
             pack.told.update(link for link, taken in self._taken.items() if swarm in taken)
         self._tell(pack, list(pack.told))
+
+    def offer_stored(self, manifest: Manifest, bases: list[Base], *, is_update: bool) -> None:
+        """Offer the bases that the store has now, in place of those that it had for an earlier
+        download of this artifact. That download may have replaced them."""
+        if self.mode != "never":
+            pack = self.of(manifest)
+            pack.bases = {key: b for key, b in pack.bases.items() if key not in pack.stored_keys}
+            pack.stored_keys, pack.is_update = {base.key for base in bases}, is_update
+            self.offer(manifest, bases)
 
     def refuse(self, swarm: int, index: int, *, is_patch: bool) -> bool:
         """A record did not give its chunk, so ask for it in a simpler form. Returns False if the

@@ -40,7 +40,7 @@ class Predecessors:
             versions.sort(key=lambda record: -record.version)
             bases = await in_thread(self._find, manifest, [record.artifact for record in versions])
             is_update = any(record.artifact != manifest.id for record in versions)
-        self._packs.offer(manifest, bases, is_update=is_update)
+        self._packs.offer_stored(manifest, bases, is_update=is_update)
 
     async def offer_unknown(self, manifest: Manifest, old: Manifest, path: Path) -> None:
         """Offer the old content of a target, which the store does not list."""
