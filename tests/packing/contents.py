@@ -18,11 +18,11 @@ def rebuilt(old: bytes, seed: int = 2) -> bytes:
     return b"".join(old[at : at + 8192] + rng.randbytes(5) for at in range(0, len(old), 8192))
 
 
-def weights(size_bytes: int, seed: int = 1) -> bytes:
-    """Normally distributed numbers in bf16, which are the upper halves of float32."""
-    rng, count = random.Random(seed), size_bytes // 2
+def weights(size_bytes: int, seed: int = 1, width: int = 2) -> bytes:
+    """Normally distributed numbers in float32, or in bf16, which are their upper halves."""
+    rng, count = random.Random(seed), size_bytes // width
     numbers = struct.pack(f"<{count}f", *(rng.gauss(0, 0.02) for _ in range(count)))
-    return array("H", numbers)[1::2].tobytes()
+    return array("H", numbers)[1::2].tobytes() if width == 2 else numbers
 
 
 def trained(old: bytes, share: float, seed: int = 2) -> bytes:

@@ -1,13 +1,22 @@
 """The share of its size that each kind of content needs."""
 
+import io
 import random
+import tracemalloc
+import zipfile
+from array import array
 
 import pytest
+from blake3 import blake3
 
+from strew.content.chunker import params_for
+from strew.content.listing import Entry
+from strew.content.manifest import Manifest
 from strew.errors import NotFoundError
 from strew.packing.bases import Base, RecentRanges, key_of
+from strew.packing.landmarks import Landmarks
 from strew.packing.packer import QUICK, THOROUGH, Earlier, Packer
-from strew.packing.records import decode, dictionary_of
+from strew.packing.records import TRAINED_MAGIC, decode, dictionary_of
 from strew.store.chunks.reader import range_reader
 from strew.store.ingest.ingest import read_manifest
 from strew.store.ingest.scanning import scan
@@ -65,10 +74,83 @@ def test_the_next_build_is_a_patch(share, effort):
     assert share(rebuilt(PROGRAM), PROGRAM, effort) < 0.01
 
 
-def test_code_that_has_moved_far_needs_the_thorough_effort(share):
+def test_code_that_has_moved_far_is_found(share):
     moved = rebuilt(PROGRAM[700_000:] + PROGRAM[:700_000])
     assert share(moved, PROGRAM) < 0.03
-    assert share(moved, PROGRAM, QUICK) > 0.2
+    assert share(moved, PROGRAM, QUICK) < 0.03
+
+
+def test_a_base_may_begin_like_a_trained_dictionary(share):
+    pieces = [PROGRAM[at : at + 5000] for at in range(0, 600_000, 5000)]
+    random.Random(1).shuffle(pieces)
+    assert share(b"".join(pieces), TRAINED_MAGIC + PROGRAM[:600_000]) < 0.01
+
+
+@pytest.mark.parametrize("effort", [QUICK, THOROUGH])
+@pytest.mark.parametrize("width", [2, 4])
+def test_weights_are_found_although_tensors_were_added(share, width, effort):
+    old = weights(1_000_000, width=width)
+    new = trained(old, 0.01)
+    new = b"header!" + new[:400_000] + weights(1000, 3) + new[400_000:] + weights(500, 4)
+    assert share(new, old, effort) < 0.03
+
+
+def zipped(folder, tensors):
+    with zipfile.ZipFile(file := io.BytesIO(), "w") as archive:
+        for at in range(0, len(tensors), 150_000):
+            archive.writestr(zipfile.ZipInfo(f"{folder}/{at}"), tensors[at : at + 150_000])
+    return file.getvalue()
+
+
+def test_a_checkpoint_in_a_zip_is_a_patch(share):
+    assert share(zipped("step10", trained(WEIGHTS, 0.01)), zipped("step9", WEIGHTS)) < 0.03
+
+
+def test_shifted_weights_are_found_although_every_value_has_changed(share):
+    old, rng = weights(600_000, width=4), random.Random(2)
+    new = array("f", (value + rng.gauss(0, 0.0005) for value in array("f", old))).tobytes()
+    assert share(b"head." + new + b"end", old) < 0.78 < share(new)
+
+
+@pytest.mark.parametrize("effort", [QUICK, THOROUGH])
+def test_files_that_have_changed_names_and_order_are_found(share, effort):
+    blobs = [random.Random(seed).randbytes(2_000_000) for seed in range(3)]
+    old = dict(zip("abc", blobs, strict=True))
+    assert share(dict(zip("zyx", map(rebuilt, blobs), strict=True)), old, effort) < 0.02
+
+
+def test_new_content_is_seldom_searched_for(share, monkeypatch):
+    searches = []
+    monkeypatch.setattr(Landmarks, "places_of", lambda *_: searches.append(1))
+    assert share(random.Random(2).randbytes(7_000_000), NOISE) == 1
+    assert 0 < len(searches) < 30
+
+
+def test_a_search_in_100_gb_reads_and_keeps_little():
+    size_bytes, count, lengths = 100 * 10**9, 25_000, []
+    manifest = Manifest.build(
+        name="model",
+        is_tree=False,
+        mode=0o644,
+        entries=[Entry("model", "file", 0o644, size_bytes)],
+        params=params_for(size_bytes),
+        lengths=[size_bytes // count] * count,
+        digests=bytes(32 * count),
+    )
+
+    def read(offset, length):
+        lengths.append(length)
+        return blake3().digest(length, seek=offset)
+
+    landmarks, place = Landmarks(Base(manifest, read)), 37_123_456_789
+    assert not lengths
+    tracemalloc.start()
+    landmarks.places_of(b"something else", 0)
+    peak_bytes = tracemalloc.get_traced_memory()[1]
+    tracemalloc.stop()
+    assert peak_bytes < 5 << 20 and sum(lengths) < 1_200_000
+    chunks = range(place, place + 64 * 4_000_000, 4_000_000)
+    assert any(at in landmarks.places_of(read(at, 4_000_000), 0) for at in chunks)
 
 
 @pytest.mark.parametrize(("changed", "most"), [(0.01, 0.014), (0.1, 0.1), (1.0, 0.15)])

@@ -52,6 +52,8 @@ def versions(
 def content_of(store: DiskStore, manifest: Manifest) -> bytes:
     content = store.read_range(manifest.id, 0, manifest.size_bytes)
     assert content == b"".join(store.read(manifest.id, i) for i in range(manifest.chunk_count))
+    for start, length in ((0, len(content)), (100_001, 9), (200_001, 300_000)):
+        assert store.read_unverified(manifest.id, start, length) == content[start : start + length]
     return content
 
 

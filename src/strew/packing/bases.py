@@ -12,7 +12,7 @@ from strew.content.manifest import Manifest
 from strew.errors import IntegrityError, NotFoundError, StrewError
 from strew.limits.bounded import BoundedMap
 from strew.packing.alignment import Alignment
-from strew.packing.records import BaseRange, Data, Dictionary, dictionary_of
+from strew.packing.records import BASE_BYTES_MAX, BaseRange, Data, Dictionary, dictionary_of
 
 RECENT_RANGES_MAX = 2
 """Chunks travel about in order, so two wide dictionaries are in use at a time. Higher: each further
@@ -60,6 +60,13 @@ class Base:
             return not any(self._lost[each] for each in old.chunks_of(start, length_bytes))
 
         return fits
+
+    def around(self, offset: int, length_bytes: int, margin_bytes: int = 0) -> BaseRange:
+        """A range with margins, moved so that it lies within the base."""
+        size_bytes = self.manifest.size_bytes
+        whole_bytes = min(length_bytes + 2 * margin_bytes, size_bytes, BASE_BYTES_MAX)
+        start = min(max(0, offset - margin_bytes), size_bytes - whole_bytes)
+        return BaseRange(self.key, start, whole_bytes)
 
     def read(self, source: BaseRange) -> Data:
         """The bytes of a range. Raises StrewError if some are missing."""

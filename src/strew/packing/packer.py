@@ -5,28 +5,27 @@ from __future__ import annotations
 import contextlib
 import math
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from functools import cache, partial
 from typing import NamedTuple
 
-from strew.content.manifest import Manifest
 from strew.errors import StrewError
-from strew.packing.alignment import Alignment, Estimate
 from strew.packing.bases import Base, RecentRanges
+from strew.packing.earlier import Earlier as Earlier
 from strew.packing.records import (
-    BASE_BYTES_MAX,
     BASE_BYTES_MIN,
     PLANES,
-    WINDOW_LOG_MAX,
+    TRAINED_MAGIC,
     BaseRange,
     Compressor,
     Data,
     Method,
-    Options,
     Parameter,
     Recipe,
     compressor_for,
     encode,
+    options_for,
+    patch_of,
     xor,
 )
 
@@ -39,9 +38,13 @@ GOOD_PATCH_SHARE = 0.25
 SAMPLE_PIECES, SAMPLE_PIECE_BYTES = 8, 1024
 """Larger: content that does not compress costs more time; smaller: Huffman tables distort it."""
 
-SAME_SHARE, SIMILAR_SHARE = 0.95, 0.25
+SAME_SHARE, SIMILAR_SHARE = 0.95, 0.5
 """Shares of equal bytes at equal places. Above the first a dictionary gives as short a patch as
-XOR, and is decoded six times as quickly. Below the second, numbers are unrelated."""
+XOR, and is decoded six times as quickly. Numbers are unrelated if they have fewer equal bytes each
+than the second."""
+
+FOUND_SHARE = 0.025
+"""With a patch of at most this share of its chunk, no other place in the base is tried."""
 
 NEAR_BYTES = 32 << 10
 """The margin of a narrow dictionary on each side of the predecessor."""
@@ -55,16 +58,21 @@ WIDE_BYTES_PER_S, WIDE_FROM_SHARE = 25e6, 0.04
 """A wide dictionary packs at about this rate. It is tried if that takes less time than sending the
 narrow patch, and if the narrow patch has more than this share of the chunk."""
 
+INDEXING_OVER_WIDE = 10
+"""A dictionary is indexed about so many times as quickly as WIDE_BYTES_PER_S."""
+
 
 class Effort(NamedTuple):
-    """How much processor time a record may take: the level of zstd, and the share of its chunk from
-    which on a patch is made again with a wide dictionary."""
+    """How much processor time a record may take: the level of zstd, the share of its chunk from
+    which on a patch is made again with a wide dictionary, and the share of a patch to which a
+    search must shorten it to count as a help."""
 
     level: int
     wide_from_share: float
+    helped_share: float = 0.9
 
 
-QUICK, THOROUGH = Effort(1, math.inf), Effort(3, WIDE_FROM_SHARE)
+QUICK, THOROUGH = Effort(1, math.inf, 0.25), Effort(3, WIDE_FROM_SHARE)
 
 
 def thorough_at(rate: float) -> Effort:
@@ -80,22 +88,32 @@ class _InPlace(NamedTuple):
     old: Data
 
 
-class Earlier(NamedTuple):
-    """A base, and how a new version relates to it."""
+class _Patch(NamedTuple):
+    """A patch, its share of the chunk, and where the predecessor was taken to begin."""
 
+    share: float
+    record: bytes
+    place: int
+
+
+class _Chunk(NamedTuple):
+    """A chunk that is being patched. `planes` gives the result of `Packer._planes_for`."""
+
+    data: bytes
+    planes: Callable[[], int]
     base: Base
-    alignment: Alignment
+    effort: Effort
 
-    @classmethod
-    def of(cls, manifest: Manifest, base: Base) -> Earlier:
-        """This takes time for each chunk of both versions."""
-        return cls(base, Alignment(manifest, base.manifest))
+    def shorter(self, best: _Patch, record: bytes, place: int) -> _Patch:
+        share = len(record) / len(self.data)
+        return _Patch(share, record, place) if share < best.share else best
 
 
 class WideCompressor(NamedTuple):
     """A compressor with a wide dictionary, which threads use in turns."""
 
     compressor: Compressor
+    source: BaseRange
     lock: threading.Lock
 
 
@@ -118,7 +136,7 @@ class Packer:
         read."""
         record, planes = b"", cache(partial(self._planes_for, data))
         if earlier is not None:
-            record = self._patch(data, planes, earlier, index, effort)
+            record = self._patch(_Chunk(data, planes, earlier.base, effort), earlier, index)
         if not 0 < len(record) <= GOOD_PATCH_SHARE * len(data) and planes():
             compressor = self._huffman if planes() > 1 else self._by_level[effort.level]
             compressed = encode(data, Recipe(planes=planes()), compressor)
@@ -136,67 +154,96 @@ class Packer:
                 best, best_bytes = planes, size_bytes
         return best
 
-    def _patch(
-        self, data: bytes, planes: Callable[[], int], earlier: Earlier, index: int, effort: Effort
-    ) -> bytes:
-        base, estimate = earlier.base, earlier.alignment.estimate(index)
-        if base.manifest.size_bytes < BASE_BYTES_MIN or len(data) < BASE_BYTES_MIN:
+    def _patch(self, chunk: _Chunk, earlier: Earlier, index: int) -> bytes:
+        """Try the places that the neighbours and the manifests suggest, and then search."""
+        if min(chunk.base.manifest.size_bytes, len(chunk.data)) < BASE_BYTES_MIN:
             return b""
-        found = _in_place(data, base, estimate)
-        if found is not None and found.same_share >= SAME_SHARE:
-            return _narrowly(data, found.source, found.old)
-        if planes() > 1:
-            if found is None or found.same_share < SIMILAR_SHARE:
-                return b""
-            recipe = Recipe(Method.XOR, planes(), found.source)
-            return encode(xor(data, found.old), recipe, self._huffman)
-        source = _around(base, estimate.scaled, len(data), NEAR_BYTES)
-        record = _narrowly(data, source, base.read(source))
-        if planes() and len(record) > effort.wide_from_share * len(data):
+        estimate, moved = earlier.alignment.estimate(index), earlier.by_neighbours(index)
+        exact, rough = (*moved, estimate.from_start, estimate.from_end), (*moved, estimate.scaled)
+        best = self._widened(chunk, self._at(chunk, exact, rough))
+        if best.share > FOUND_SHARE and earlier.takes_search(best.share):
             with contextlib.suppress(StrewError):
-                wide = self._widely(data, estimate.scaled + len(data) // 2, base)
-                record = min(record, wide, key=len)
-        return record
+                if places := earlier.landmarks.places_of(chunk.data, best.place):
+                    found = _spanning(chunk, self._at(chunk, places, places[:1]), places)
+                    if found.share < best.share * (chunk.effort.helped_share if best.record else 1):
+                        earlier.search_helped(best.share)
+                        best = self._widened(chunk, found)
+        if best.record:
+            earlier.place(index, best.place, has_moved=best.place not in estimate)
+        return best.record
 
-    def _widely(self, data: bytes, middle: int, base: Base) -> bytes:
-        middle = round(middle / WIDE_STEP_BYTES) * WIDE_STEP_BYTES
-        source = _around(base, middle, 0, WIDE_BYTES + base.manifest.params.max_bytes // 2)
+    def _at(self, chunk: _Chunk, exact: Iterable[int], rough: Sequence[int]) -> _Patch:
+        """The best patch if the bytes have stayed in place at one of the `exact` offsets, or have
+        moved a little around one of the `rough` ones. Its record is empty if there is none."""
+        data, base, best = chunk.data, chunk.base, _Patch(WORTH_SHARE, b"", rough[0])
+        if (found := _in_place(data, base, exact)) is not None:
+            place = found.source.offset_bytes
+            if found.same_share >= SAME_SHARE:
+                return chunk.shorter(best, patch_of(data, found.source, found.old), place)
+            if chunk.planes() > 1 and found.same_share * chunk.planes() >= SIMILAR_SHARE:
+                recipe = Recipe(Method.XOR, chunk.planes(), found.source)
+                record = encode(xor(data, found.old), recipe, self._huffman)
+                return chunk.shorter(best, record, place)
+        del found  # it is as long as the chunk
+        for count, place in enumerate(rough if chunk.planes() <= 1 else ()):
+            is_new = all(abs(place - tried) > NEAR_BYTES // 2 for tried in rough[:count])
+            if is_new and best.share > FOUND_SHARE:
+                source = base.around(place, len(data), NEAR_BYTES)
+                best = chunk.shorter(best, patch_of(data, source, base.read(source)), place)
+        return best
 
-        def make() -> WideCompressor:
-            compressor = compressor_for(_options_for(source), base.read(source))
-            return WideCompressor(compressor, threading.Lock())
-
-        wide = self._wide.get(source, make)
+    def _widened(self, chunk: _Chunk, best: _Patch) -> _Patch:
+        """The patch with a wide dictionary, if that is worth the time and is shorter."""
+        if best.share <= chunk.effort.wide_from_share or chunk.planes() != 1:
+            return best
+        middle = round((best.place + len(chunk.data) // 2) / WIDE_STEP_BYTES) * WIDE_STEP_BYTES
+        base = chunk.base
+        source = base.around(middle, 0, WIDE_BYTES + base.manifest.params.max_bytes // 2)
+        if source.length_bytes <= NEAR_BYTES:  # the narrow dictionary was the whole base
+            return best
+        try:
+            wide = self._wide.get(source, partial(_wide_compressor, base, source))
+        except StrewError:
+            return best
         with wide.lock:
-            return encode(data, Recipe(Method.DICTIONARY, 1, source), wide.compressor)
+            record = encode(chunk.data, Recipe(Method.DICTIONARY, 1, wide.source), wide.compressor)
+        return chunk.shorter(best, record, best.place)
 
 
-def _in_place(data: bytes, base: Base, estimate: Estimate) -> _InPlace | None:
-    """The better of the ranges at the estimate's two exact offsets."""
-    found, sample = [], _sample(data)
-    for offset in dict.fromkeys((estimate.from_start, estimate.from_end)):
+def _wide_compressor(base: Base, source: BaseRange) -> WideCompressor:
+    old = memoryview(base.read(source))
+    if old[: len(TRAINED_MAGIC)] == TRAINED_MAGIC:
+        old, source = old[1:], BaseRange(base.key, source.offset_bytes + 1, len(old) - 1)
+    return WideCompressor(compressor_for(options_for(source), old), source, threading.Lock())
+
+
+def _spanning(chunk: _Chunk, best: _Patch, places: Sequence[int]) -> _Patch:
+    """The patch of a chunk whose parts come from several places, if it is shorter. A record names
+    only one range, which spans as many of the places as is worth the time."""
+    if best.share <= FOUND_SHARE:
+        return best
+    data, first, last = chunk.data, best.place, best.place
+    worth_bytes = INDEXING_OVER_WIDE * best.share * len(data) / chunk.effort.wide_from_share
+    for place in places:
+        if max(last, place) - min(first, place) <= min(len(data) + worth_bytes, 2 * WIDE_BYTES):
+            first, last = min(first, place), max(last, place)
+    source = chunk.base.around(first, last - first + len(data), NEAR_BYTES)
+    return chunk.shorter(best, patch_of(data, source, chunk.base.read(source)), best.place)
+
+
+def _in_place(data: bytes, base: Base, offsets: Iterable[int]) -> _InPlace | None:
+    """The most similar of the ranges at these offsets."""
+    best, sample = None, _sample(data)
+    for offset in dict.fromkeys(offsets):
         if 0 <= offset <= base.manifest.size_bytes - len(data):
             old = base.read(source := BaseRange(base.key, offset, len(data)))
-            found.append(_InPlace(xor(sample, _sample(old)).count(0) / len(sample), source, old))
-            if found[-1].same_share >= SAME_SHARE:
+            same_share = xor(sample, _sample(old)).count(0) / len(sample)
+            if best is None or same_share > best.same_share:
+                best = _InPlace(same_share, source, old)
+            if same_share >= SAME_SHARE:
                 break
-    return max(found, key=lambda each: each.same_share, default=None)
-
-
-def _narrowly(data: bytes, source: BaseRange, old: Data) -> bytes:
-    compressor = compressor_for(_options_for(source), old, once=True)
-    return encode(data, Recipe(Method.DICTIONARY, 1, source), compressor)
-
-
-def _options_for(source: BaseRange) -> Options:
-    """The window and the tables are large enough to find all of a dictionary."""
-    bits = source.length_bytes.bit_length()
-    return {
-        Parameter.compression_level: THOROUGH.level,
-        Parameter.window_log: max(20, min(bits + 1, WINDOW_LOG_MAX)),
-        Parameter.hash_log: max(15, bits - 3),
-        Parameter.chain_log: max(15, bits - 4),
-    }
+            del old  # before the next one is read
+    return best
 
 
 def _sample(data: Data) -> bytes:
@@ -206,11 +253,3 @@ def _sample(data: Data) -> bytes:
         return bytes(data)
     starts = range(0, SAMPLE_PIECES * step, step)
     return b"".join(data[start : start + SAMPLE_PIECE_BYTES] for start in starts)
-
-
-def _around(base: Base, offset: int, length_bytes: int, margin_bytes: int) -> BaseRange:
-    """A range with margins, moved so that it lies within the base."""
-    size_bytes = base.manifest.size_bytes
-    whole_bytes = min(length_bytes + 2 * margin_bytes, size_bytes, BASE_BYTES_MAX)
-    start = min(max(0, offset - margin_bytes), size_bytes - whole_bytes)
-    return BaseRange(base.key, start, whole_bytes)

@@ -35,8 +35,12 @@ WINDOW_LOG_MAX = 24
 PLANES = (1, 2, 4)
 """The widths of numbers, in bytes, by which data may be divided into planes."""
 
-_XOR_STEP_BYTES = 256 << 10
-"""XOR holds the interpreter lock, for about a millisecond for so many bytes."""
+TRAINED_MAGIC = bytes.fromhex("37a430ec")
+"""The first bytes of a trained dictionary (RFC 8878, section 5)."""
+
+_STEP_BYTES = 256 << 10
+"""A chunk is decoded in pieces of this size, so that it is in memory only once. XOR holds the
+interpreter lock, for about a millisecond for so many bytes."""
 
 _HEAD = struct.Struct("!BB")
 _RANGE = struct.Struct("!QQI")
@@ -81,7 +85,8 @@ class Recipe(NamedTuple):
 
 def compressor_for(options: Options, dictionary: Data = b"", *, once: bool = False) -> Compressor:
     """A compressor for any number of records, which indexes the dictionary once. One that is used
-    only `once` is quicker to make."""
+    only `once` is quicker to make. The dictionary of any other must not begin with TRAINED_MAGIC:
+    zstd would parse it, while the decoder takes it as plain bytes."""
     if not dictionary:
         return zstd.ZstdCompressor(options=options)
     loaded = dictionary_of(dictionary)
@@ -105,6 +110,23 @@ def encode(data: bytes, recipe: Recipe, compressor: Compressor) -> bytes:
     parts += (compressor.compress(plane, compressor.FLUSH_BLOCK) for plane in planes)
     parts.append(compressor.compress(last, compressor.FLUSH_FRAME))
     return b"".join(parts)
+
+
+def patch_of(data: bytes, source: BaseRange, old: Data) -> bytes:
+    """The record of data with the bytes `old` of a range as its dictionary."""
+    compressor = compressor_for(options_for(source), old, once=True)
+    return encode(data, Recipe(Method.DICTIONARY, 1, source), compressor)
+
+
+def options_for(source: BaseRange) -> Options:
+    """The window and the tables are large enough to find all of a dictionary."""
+    bits = source.length_bytes.bit_length()
+    return {
+        Parameter.compression_level: 3,
+        Parameter.window_log: max(20, min(bits + 1, WINDOW_LOG_MAX)),
+        Parameter.hash_log: max(15, bits - 3),
+        Parameter.chain_log: max(15, bits - 4),
+    }
 
 
 def recipe_of(record: Data) -> Recipe:
@@ -138,36 +160,44 @@ def decode(record: Data, length_bytes: int, read_base: Callable[[BaseRange], Dic
         raise _bad("its range of the base has another length than the chunk")
     old = read_base(source) if source is not None else None
     frame = memoryview(record)[_HEAD.size + (_RANGE.size if source is not None else 0) :]
-    options: Options = {zstd.DecompressionParameter.window_log_max: WINDOW_LOG_MAX}
-    prefix = old.as_prefix if old is not None and recipe.method is Method.DICTIONARY else None
-    decompressor = zstd.ZstdDecompressor(prefix, options)
-    try:
-        data: Data = decompressor.decompress(frame, length_bytes + 1)
-    except zstd.ZstdError as error:
-        raise _bad(str(error)) from None
-    if len(data) != length_bytes or not decompressor.eof or decompressor.unused_data:
-        raise _bad(f"it is not one frame of {length_bytes} bytes")
-    if recipe.planes > 1:
-        data = _joined(data, recipe.planes)
-    return xor(data, old.dict_content) if old is not None and prefix is None else data
+    is_xor = recipe.method is Method.XOR
+    data = _decompressed(frame, length_bytes, recipe.planes, None if is_xor else old)
+    if is_xor and old is not None:
+        other = memoryview(old.dict_content)
+        for start in range(0, length_bytes, _STEP_BYTES):
+            piece = slice(start, start + _STEP_BYTES)
+            data[piece] = xor(data[piece], other[piece])
+    return data
 
 
 def xor(one: Data, other: Data) -> bytes:
     """The XOR of two byte strings of the same length."""
     one, other, pieces = memoryview(one), memoryview(other), []
-    for start in range(0, len(one), _XOR_STEP_BYTES):
-        piece = slice(start, start + _XOR_STEP_BYTES)
+    for start in range(0, len(one), _STEP_BYTES):
+        piece = slice(start, start + _STEP_BYTES)
         number = int.from_bytes(one[piece], "little") ^ int.from_bytes(other[piece], "little")
         pieces.append(number.to_bytes(len(one[piece]), "little"))
     return b"".join(pieces)
 
 
-def _joined(planes: Data, count: int) -> bytearray:
-    data, view, start = bytearray(len(planes)), memoryview(planes), 0
-    for plane in range(count):
-        end = start + len(range(plane, len(planes), count))
-        data[plane::count] = view[start:end]
-        start = end
+def _decompressed(frame: Data, length_bytes: int, planes: int, old: Dictionary | None) -> bytearray:
+    """The content of a frame, with its planes joined. Raises IntegrityError."""
+    options: Options = {zstd.DecompressionParameter.window_log_max: WINDOW_LOG_MAX}
+    decompressor = zstd.ZstdDecompressor(old.as_prefix if old is not None else None, options)
+    data, wrong = bytearray(length_bytes), f"it is not one frame of {length_bytes} bytes"
+    try:
+        for plane in range(planes):
+            for start in range(plane, length_bytes, planes * _STEP_BYTES):
+                places = range(start, length_bytes, planes)[:_STEP_BYTES]
+                piece, frame = decompressor.decompress(frame, len(places)), b""
+                if len(piece) != len(places):
+                    raise _bad(wrong)
+                data[start : places.stop : planes] = piece
+        more = b"" if decompressor.eof else decompressor.decompress(frame, 1)
+    except (zstd.ZstdError, EOFError) as error:
+        raise _bad(str(error)) from None
+    if more or not decompressor.eof or decompressor.unused_data:
+        raise _bad(wrong)
     return data
 
 

@@ -285,17 +285,22 @@ class Placement:
                 if self._read_spans(manifest, spans, memoryview(data)):
                     return data
             else:  # borrowed chunks lie elsewhere
-                chunks = manifest.chunks_of(offset_bytes, length_bytes)
-                first_bytes = manifest.offset(chunks.start)
-                whole = memoryview(bytearray(manifest.offset(chunks.stop) - first_bytes))
-                starts = ((index, manifest.offset(index) - first_bytes) for index in chunks)
-                if all(
-                    self.read_into(manifest, index, whole[start : start + manifest.lengths[index]])
-                    for index, start in starts
-                ):
-                    data[:] = whole[offset_bytes - first_bytes : end_bytes - first_bytes]
+                for index in manifest.chunks_of(offset_bytes, length_bytes):
+                    start = max(offset_bytes, manifest.offset(index))
+                    end = min(end_bytes, manifest.offset(index + 1))
+                    piece = memoryview(data)[start - offset_bytes : end - offset_bytes]
+                    if not self._read_part(manifest, index, start, piece):
+                        break
+                else:
                     return data
         raise NotFoundError(f"some files of {self.root!r} are missing or too short")
+
+    def _read_part(self, manifest: Manifest, index: int, start: int, buffer: memoryview) -> bool:
+        """Read the part of a chunk that begins at this offset of the content."""
+        if (borrowed := self.acquire_borrowed(index)) is not None:
+            file, offset_bytes = borrowed
+            return self.read_released(file, offset_bytes + start - manifest.offset(index), buffer)
+        return self._read_spans(manifest, manifest.spans_of(start, len(buffer)), buffer)
 
     def _read_spans(self, manifest: Manifest, spans: list[Span], buffer: memoryview) -> bool:
         position = 0
