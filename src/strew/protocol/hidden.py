@@ -16,9 +16,12 @@ class NewName(Wire, frozen=True, array_like=True, gc=False):
 
 
 class ManifestWanted(Wire, frozen=True, array_like=True, gc=False):
-    """Send the part of this swarm's manifest that begins at `offset`."""
+    """Send the part of this swarm's manifest that begins at `offset`. With `takes_packed`, the
+    answer may be all of it in packed form, also against the manifest of the swarm `base`."""
 
     offset: int
+    takes_packed: bool = False
+    base: int = 0
 
 
 class ManifestPart(Wire, frozen=True, array_like=True, gc=False):
