@@ -7,9 +7,12 @@ import random
 import pytest
 
 from strew.agent.packs import packs
+from strew.content.reference import Address
 from strew.net import sending
 from strew.packing import packer
+from strew.packing.manifests import unpacked
 from strew.packing.records import Recipe, compressor_for, encode, recipe_of
+from strew.security.trust import dsse
 from tests.agent.gossiping_fleet import WITHIN_S, member, publish, until, write
 from tests.packing.contents import program, rebuilt
 
@@ -84,6 +87,35 @@ async def test_chunks_are_packed_once_and_the_next_version_is_a_patch(fleet, pac
 
     await fleet.node()  # it has no base
     assert 0.2 < (await fleet.shares(NEW))[-1] <= 1
+
+
+@pytest.mark.parametrize(("tag", "name"), [(1, "app"), (2, "app-2")])
+async def test_the_manifest_of_the_next_version_is_a_patch(fleet, monkeypatch, tag, name):
+    bases = []
+    monkeypatch.setattr("strew.api.handlers.fleet.PACKED_FROM_BYTES", 0)
+    monkeypatch.setattr(
+        "strew.api.client.client.unpacked",
+        lambda body, base: bases.append(base.id) or unpacked(body, base),
+    )
+    await (await fleet.start()).node()
+    await fleet.push(OLD, 1)
+    first, path = fleet.artifact, write(fleet.folder / "next" / name, OLD + b"more")
+    fleet.artifact = publish(fleet.origin, path, f"app:{tag}").artifact
+    await fleet.shares(OLD + b"more", name)
+    assert bases == [first]
+
+
+async def test_signatures_travel_without_their_manifest(fleet, monkeypatch):
+    payloads, envelope = [], dsse.envelope
+    monkeypatch.setattr(
+        dsse, "envelope", lambda kind, raw, more: payloads.append(raw) or envelope(kind, raw, more)
+    )
+    node = await (await fleet.start()).node()
+    await fleet.push(b"content", 1)
+    fleet.origin.trusting.witness(fleet.artifact, fleet.origin.store.manifest(fleet.artifact).raw)
+    origin = node.clients.at(Address("127.0.0.1", fleet.origin.address[1]))
+    assert await origin.held_signatures(fleet.artifact)
+    assert set(payloads) == {b""}
 
 
 async def test_nobody_tries_again_to_pack_random_bytes(fleet, packed):

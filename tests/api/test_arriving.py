@@ -31,7 +31,7 @@ async def test_half_of_it_is_passed_on_before_the_rest_is_here(
         got = asyncio.create_task(on.client.held_manifest(APP.id, 10.0, second))
         first.begin(len(APP.raw))
         first.add(APP.raw[:HALF])
-        assert await second.started(10.0)
+        assert await second.head(10.0)
         passed, pieces = 0, second.read()
         while passed < HALF:
             passed += len(await anext(pieces))
@@ -61,7 +61,7 @@ async def test_an_answer_that_another_one_replaces_fails(monkeypatch: pytest.Mon
         got = asyncio.create_task(on.client.held_manifest(APP.id, 10.0, second))
         first.begin(len(APP.raw))
         first.add(APP.raw[:HALF])
-        assert await second.started(10.0)
+        assert await second.head(10.0)
         first.begin(len(APP.raw))  # its sender died, and the next one begins
         with pytest.raises(UnavailableError):
             await got

@@ -31,7 +31,7 @@ def large() -> Manifest:
         entries=[Entry(path="app", kind="file", mode=0o644, size_bytes=CHUNKS)],
         params=params_for(CHUNKS),
         lengths=[1] * CHUNKS,
-        digests=digest_of(b"x") * CHUNKS,
+        digests=b"".join(digest_of(b"%d" % index) for index in range(CHUNKS)),
     )
 
 

@@ -389,6 +389,7 @@ class Process:
             self.store,
             self.swarms,
             self.artifacts,
+            names=self.names,
             trackers=self.trackers,
             retention=self.retention,
             space=self.space,

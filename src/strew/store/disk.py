@@ -473,6 +473,10 @@ class DiskStore:
             else:
                 self._catalogue.drop_download(artifact)
 
+    def named(self, name: str) -> list[ArtifactId]:
+        """The artifacts with this file name, newest first."""
+        return [row.artifact for row in self._catalogue.index.named(name)[::-1]]
+
     def manifest(self, artifact: ArtifactId) -> Manifest:
         """The manifest of an artifact."""
         return self._catalogue.manifest_files.get(artifact)

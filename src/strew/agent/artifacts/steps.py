@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Never
 
 from strew.agent.artifacts.deleting import Deleter, abandon_elsewhere
+from strew.agent.artifacts.earlier_manifest import earlier_manifest
 from strew.agent.artifacts.holds import Wish
 from strew.agent.artifacts.reports import Reports
 from strew.agent.artifacts.retention import Retention
@@ -21,6 +22,7 @@ from strew.agent.artifacts.swarms import Swarms
 from strew.agent.artifacts.targets import Followed, GivenPath
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
+from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.packs.predecessors import Predecessors
 from strew.api.server.parsing import parse_manifest
@@ -65,6 +67,7 @@ class Steps:
         swarms: Swarms,
         artifacts: Artifacts,
         *,
+        names: KnownNames,
         trackers: Trackers,
         retention: Retention,
         space: Space,
@@ -76,6 +79,7 @@ class Steps:
         self._store = store
         self._swarms = swarms
         self._artifacts = artifacts
+        self._names = names
         self._trackers = trackers
         self._retention = retention
         self._space = space
@@ -115,7 +119,10 @@ class Steps:
             offered = (wish.manifest for wish in owned.wishes.values())
             raw = next((raw for raw in offered if raw and isinstance(raw, bytes)), b"")
             raw = raw or await in_thread(self._stored_manifest, owned.artifact)
-            manifest = await parse_manifest(raw or await self._trackers.manifest(transfer))
+            if not raw:
+                base = await earlier_manifest(transfer, self._store, self._names.index())
+                raw = await self._trackers.manifest(transfer, base)
+            manifest = await parse_manifest(raw)
         if manifest.id != owned.artifact:
             raise IntegrityError(f"manifest of {owned.artifact} has another digest")
         owned.manifest = manifest

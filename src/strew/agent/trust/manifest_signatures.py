@@ -13,7 +13,6 @@ import random
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.fleet.trackers import Trackers
 from strew.agent.trust.trusting import Trusting
-from strew.api.formats.values import HELD
 from strew.errors import StrewError
 from strew.tasks import in_thread
 
@@ -39,8 +38,8 @@ async def fetch_signatures(trusting: Trusting, trackers: Trackers, transfer: Tra
         await asyncio.sleep(random.uniform(0.0, within_s))
         for client in trackers.holders(transfer):
             try:
-                opened = await client.envelope(manifest.id, f"?{HELD}=1")
-                await in_thread(trusting.witness, manifest.id, manifest.raw, opened.signatures)
+                signatures = await client.held_signatures(manifest.id)
+                await in_thread(trusting.witness, manifest.id, manifest.raw, signatures)
             except StrewError:
                 continue  # not there, or by no trusted key
             return

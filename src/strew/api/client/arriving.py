@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import suppress
 
+from strew.content.manifest import Manifest
 from strew.errors import UnavailableError
 
 SILENCE_S = 10.0
@@ -19,9 +20,10 @@ class Arriving:
     """The manifest of one download. It may be requested several times until it is complete.
 
     The end is withheld until the digest of the whole is right: nobody gets a complete wrong
-    manifest from here."""
+    manifest from here. It may arrive as a patch against `base`."""
 
-    def __init__(self) -> None:
+    def __init__(self, base: Manifest | None = None) -> None:
+        self.base = base
         self.size_bytes = 0
         """0 until its first bytes are here."""
         self._pieces: list[bytes] = []
@@ -46,13 +48,13 @@ class Arriving:
         self._is_verified = True
         self._tell()
 
-    async def started(self, within_s: float) -> bool:
-        """Whether its first bytes come in this time."""
+    async def head(self, within_s: float) -> bytes:
+        """Its first bytes, which tell whether it is packed; none unless they come in this time."""
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
-                while not self.size_bytes:
+                while not (self.size_bytes and self._pieces):
                     await self._changed.wait()
-        return self.size_bytes > 0
+        return self._pieces[0] if self.size_bytes and self._pieces else b""
 
     async def read(self) -> AsyncIterator[bytes]:
         """All bytes, as they come. Raises UnavailableError if this answer ended early."""

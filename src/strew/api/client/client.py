@@ -48,6 +48,7 @@ from strew.api.formats.values import (
     CHANGES,
     CHUNK,
     DEPLOYMENTS,
+    DETACHED,
     DIRECT,
     DRAFT,
     FURTHER,
@@ -101,6 +102,8 @@ from strew.discovery.gossip.protocol import EXCHANGE_BYTES_MAX
 from strew.errors import IntegrityError, NotFoundError, ProtocolError, UnavailableError
 from strew.fleet_key import FleetKey, Role, bearer_of
 from strew.net.paths import small_socket
+from strew.packing.compression import HAS_ZSTD
+from strew.packing.manifests import is_packed, unpacked
 from strew.protocol.history_changes import NameChange
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, Signature
@@ -121,6 +124,7 @@ from strew.security.access.node_tokens import Readers
 from strew.security.access.signing import SIGNATURE, RequestKey, open_sealed
 from strew.security.access.tokens import TokenRole, id_of, verifier_of
 from strew.security.trust import dsse
+from strew.tasks import in_thread
 from strew.telemetry.protocol import Telemetry, TelemetryWanted, encode_telemetry
 from strew.telemetry.view import BoardView, TransferSummary
 
@@ -371,6 +375,10 @@ class NodeClient(Connection):
         silence_s: float = MANIFEST_SILENCE_S,
         arriving: Arriving | None = None,
     ) -> bytes:
+        base = arriving.base if arriving is not None else None
+        if HAS_ZSTD:
+            path += f"{'&' if '?' in path else '?'}{PACK}=1"
+            path += f"&{BASE}={base.id}" if base is not None else ""
         raw = await self._exchange(
             "GET",
             path,
@@ -381,6 +389,8 @@ class NodeClient(Connection):
             silence_s=silence_s,
             arriving=arriving,
         )
+        if is_packed(raw):
+            raw = await in_thread(unpacked, raw, base)
         if artifact_id_of(raw) != artifact:
             raise IntegrityError(f"tracker {self.address} sent a wrong manifest for {artifact}")
         if arriving is not None:
@@ -390,6 +400,17 @@ class NodeClient(Connection):
     async def envelope(self, artifact: ArtifactId, query: str = "") -> dsse.ParsedEnvelope:
         """The signed manifest, with the right bytes in it; whose signatures they are is for the
         caller to check. Raises NotFoundError or IntegrityError."""
+        opened = await self._envelope(artifact, query)
+        if opened.kind != dsse.MANIFEST_TYPE or artifact_id_of(opened.payload) != artifact:
+            raise IntegrityError(f"tracker {self.address} sent a wrong envelope for {artifact}")
+        return opened
+
+    async def held_signatures(self, artifact: ArtifactId) -> tuple[Signature, ...]:
+        """The signatures over a manifest that the node itself has, for a caller that verifies them
+        with its own copy. Raises NotFoundError or IntegrityError."""
+        return (await self._envelope(artifact, f"?{HELD}=1&{DETACHED}=1")).signatures
+
+    async def _envelope(self, artifact: ArtifactId, query: str) -> dsse.ParsedEnvelope:
         body = await self._exchange(
             "GET",
             f"/api/v1/artifacts/{artifact}/envelope{query}",
@@ -398,10 +419,7 @@ class NodeClient(Connection):
             within_s=MANIFEST_WITHIN_S,
             silence_s=MANIFEST_SILENCE_S,
         )
-        opened = dsse.open_envelope(body)
-        if opened.kind != dsse.MANIFEST_TYPE or artifact_id_of(opened.payload) != artifact:
-            raise IntegrityError(f"tracker {self.address} sent a wrong envelope for {artifact}")
-        return opened
+        return dsse.open_envelope(body)
 
     async def held_envelope(self, artifact: ArtifactId) -> dsse.ParsedEnvelope:
         """As `envelope`, but only if the node itself has it."""

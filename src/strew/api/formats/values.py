@@ -47,6 +47,9 @@ CHANGES: Final = "changes"
 HELD: Final = "held"
 """GET a manifest or envelope: only if this process itself has it."""
 
+DETACHED: Final = "detached"
+"""GET an envelope: the caller has the manifest, so the payload may be empty."""
+
 PORT: Final = "port"
 """The port at which the caller serves what it has: of an upload, or for redirects to it."""
 
@@ -91,7 +94,8 @@ first one that is not here. Released versions send none of them."""
 FURTHER_MAX: Final = 16
 
 PACK, BASE, BASE_TOKEN = "pack", "base", "base_token"
-"""With CHUNK: the fields of `Unpacking`. Released versions ignore them."""
+"""With CHUNK: the fields of `Unpacking`. GET a manifest: the caller takes it packed, also against
+that of the base (strew.packing.manifests). Released versions ignore them."""
 
 LENGTHS: Final = "Strew-Lengths"
 """The header of an answer with records: the length of each of its parts. A part that is shorter

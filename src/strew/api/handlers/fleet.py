@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Any, Protocol
 
 import msgspec
@@ -18,8 +19,10 @@ from strew.api.formats.releases import releases_of
 from strew.api.formats.values import (
     ACCESS,
     AWAY,
+    BASE,
     DEPLOYMENTS,
     HELD,
+    PACK,
     RECORDING,
     RETURNING,
     ArtifactReport,
@@ -29,12 +32,14 @@ from strew.api.formats.values import (
 )
 from strew.api.handlers.redirects import Redirects
 from strew.api.handlers.targets import Caller, caller_of
-from strew.api.server.gate import Handler, limit_of_caller, reference_of
+from strew.api.server.gate import Handler, limit_of_caller, may_also_read, reference_of
+from strew.api.server.packed_manifests import PACKED_FROM_BYTES, PackedManifests
 from strew.api.server.responses import condition_status, json_response
 from strew.api.server.turns import Turns, encoding, encoding_with, send_json
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
 from strew.errors import NotFoundError, UnavailableError
+from strew.packing.manifests import fits, is_packed
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication
 from strew.protocol.revocations import access_records
@@ -121,6 +126,7 @@ class FleetHandlers:
         self._clients = clients
         self._turns = Turns()
         self._redirects = Redirects()
+        self._packed = PackedManifests(partial(fleet.manifest, only_held=True))
 
     def handlers(self) -> dict[str, Handler]:
         """By op of strew.security.access.routes."""
@@ -174,10 +180,14 @@ class FleetHandlers:
         """If many nodes ask at once, most are redirected to others."""
         artifact = parse_artifact_id(request.match_info["id"])
         only_held, raw = HELD in request.query, b""
+        takes_packed, base = PACK in request.query, _base_in(request)
         size_bytes = self._fleet.manifest_bytes(artifact)
         if only_held and not size_bytes:
             arriving = self._fleet.arriving(artifact)
-            if arriving is not None and await arriving.started(REFERRED_WITHIN_S):
+            head = await arriving.head(REFERRED_WITHIN_S) if arriving is not None else b""
+            if arriving is not None and (
+                not is_packed(head) or (takes_packed and fits(head, base))
+            ):
                 return await _pass_on(request, arriving)
         if not size_bytes:
             raw = await self._fleet.manifest(artifact, only_held=only_held)
@@ -189,6 +199,9 @@ class FleetHandlers:
         status = condition_status(request, artifact)
         if status is not None:
             return web.Response(status=status, headers=headers)
+        is_worth = takes_packed and size_bytes >= PACKED_FROM_BYTES
+        if is_worth and (packed := await self._packed.get(artifact, base)):
+            raw, size_bytes, headers = packed, len(packed), {hdrs.CACHE_CONTROL: "no-store"}
         elsewhere = await self._redirects.redirect(request, artifact, size_bytes)
         if elsewhere is not None:
             return elsewhere
@@ -246,6 +259,12 @@ class FleetHandlers:
         make = encode_recording if RECORDING in request.query else _encode_report
         body = await in_thread(make, recording)
         return web.Response(body=body, content_type="application/json")
+
+
+def _base_in(request: web.Request) -> ArtifactId | None:
+    """The base that a request names, if the caller may read it: a patch reveals some of it."""
+    base = parse_artifact_id(request.query[BASE]) if BASE in request.query else None
+    return base if base is not None and may_also_read(request, base) else None
 
 
 async def _pass_on(request: web.Request, arriving: Arriving) -> web.StreamResponse:

@@ -9,6 +9,7 @@ import msgspec
 from aiohttp import web
 
 from strew.api.formats.values import (
+    DETACHED,
     HELD,
     PEM,
     CheckReport,
@@ -94,7 +95,9 @@ class NodeHandlers:
         raw, signatures = await self._node.signed_manifest(
             artifact, only_held=HELD in request.query
         )
-        body = dsse.envelope(dsse.MANIFEST_TYPE, raw, signatures)
+        body = dsse.envelope(
+            dsse.MANIFEST_TYPE, b"" if DETACHED in request.query else raw, signatures
+        )
         return web.Response(body=body, content_type="application/json")
 
     async def _check(self, request: web.Request) -> web.Response:

@@ -298,6 +298,7 @@ class Gate:
             self._admit(row, request)
             if self.guard.confinement is not None:
                 self.guard.confinement.check_request(row.op, request.match_info.get("id"))
+                request[_IS_CONFINED] = True
             shown = _proved.get()
             digest = shown.signed.digest if shown is not None and shown.signed is not None else None
             with with_room(request, self._bodies, partial(self._check_again, request), digest):
@@ -634,6 +635,8 @@ _proved: ContextVar[Shown | None] = ContextVar("proved", default=None)
 """What the request that this task answers has proved."""
 
 
+_IS_CONFINED = web.RequestKey("is_confined", bool)
+
 _limit: ContextVar[Limit | None] = ContextVar("limit", default=None)
 """What the request that this task answers may read; None for everything."""
 
@@ -657,6 +660,12 @@ def _remedy_for(roles: frozenset[Role]) -> str:
 def limit_of_caller() -> Limit | None:
     """What the caller may read, if that is limited to some names."""
     return _limit.get()
+
+
+def may_also_read(request: web.Request, artifact: str) -> bool:
+    """Whether the caller may read an artifact besides the one in the path of its request."""
+    limit = limit_of_caller()
+    return _IS_CONFINED not in request and (limit is None or limit.has_artifact(artifact))
 
 
 def check_readable(artifact: str) -> None:

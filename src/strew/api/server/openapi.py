@@ -29,12 +29,15 @@ from strew.api.formats.releases import ReleaseReport
 from strew.api.formats.values import (
     ACCESS,
     AWAY,
+    BASE,
     CHANGES,
     DATABASE,
     DEPLOYMENTS,
+    DETACHED,
     DIRECT,
     DRAFT,
     HELD,
+    PACK,
     PEM,
     PORT,
     RECORDING,
@@ -146,10 +149,10 @@ OPERATIONS: Final[dict[str, DescribedOperation]] = {
     "artifacts": DescribedOperation("All artifacts.", list[ArtifactReport]),
     "artifact": DescribedOperation("An artifact and its names.", ArtifactReport),
     "manifest": DescribedOperation(
-        "The exact bytes of a manifest.", BYTES, query=(HELD, PORT), also=(304, 307)
+        "The exact bytes of a manifest.", BYTES, query=(HELD, PORT, PACK, BASE), also=(304, 307)
     ),
     "envelope": DescribedOperation(
-        "The signed manifest, as a DSSE envelope.", Schema, query=(HELD,)
+        "The signed manifest, as a DSSE envelope.", Schema, query=(HELD, DETACHED)
     ),
     "contents": DescribedOperation(
         "The files of an artifact, and what it shares with other versions.", ContentsReport

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TypeVar
 
+from strew.api.client.arriving import Arriving
 from strew.api.client.client import NodeClient
 from strew.api.client.connection import NoAnswerError
 from strew.client.access import OUTAGE, Access
@@ -22,7 +23,7 @@ from strew.client.versions.records import forget_name, remembered_manifest, reme
 from strew.content.digest import ARTIFACT_ID_PREFIX, ArtifactId
 from strew.content.manifest import Manifest
 from strew.content.reference import Address, Link, Name, Reference, parse_name
-from strew.discovery.announce.patterns import follows
+from strew.discovery.announce.patterns import follows, name_of
 from strew.errors import DeniedError, NotFoundError, StrewError, UnavailableError
 from strew.limits.bounded import BoundedMap
 from strew.logs import Logger
@@ -178,7 +179,8 @@ async def find_manifest(access: Access, found: Found) -> Manifest:
     Raises NotFoundError, UnavailableError or DeniedError."""
 
     async def at_tracker(tracker: NodeClient) -> bytes:
-        return await tracker.manifest(found.artifact)
+        base = await in_thread(_earlier_manifest, access, found)
+        return await tracker.manifest(found.artifact, Arriving(base))
 
     async def here(outage: StrewError) -> bytes:
         with suppress(StrewError):
@@ -192,6 +194,17 @@ async def find_manifest(access: Access, found: Found) -> Manifest:
     else:
         raw = await access.ask(at_tracker, here)
     return await in_thread(Manifest.parse, raw)
+
+
+def _earlier_manifest(access: Access, found: Found) -> Manifest | None:
+    """The manifest of the newest version of the same NAME that was downloaded to this machine."""
+    data, name = access.settings.data, name_of(found.reference)
+    known = remembered_names(data, access.fleet) if name else []
+    for each in sorted(known, key=lambda each: -each.version):
+        if name_of(each.reference) == name and (raw := remembered_manifest(data, each.artifact)):
+            with suppress(StrewError):
+                return Manifest.parse(raw, is_checked=True)
+    return None
 
 
 async def _manifest_at_own_node(access: Access, found: Found) -> bytes:
