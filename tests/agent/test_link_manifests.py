@@ -1,6 +1,8 @@
 """Manifests and names reach nodes behind NAT over their links."""
 
 import asyncio
+import random
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -18,8 +20,9 @@ from strew.protocol.hidden import PART_BYTES, NewName
 from strew.protocol.messages import LinkUp, MessageReceived, Send, swarm_key_of
 from strew.protocol.publication import Publication
 from tests.node.test_node import FILE, HIGHER, LOWER, Play
+from tests.packing.test_manifests import NEW, OLD
 
-RAW = bytes(range(256)) * (2 * PART_BYTES // 256 + 1)
+RAW = random.Random(1).randbytes(2 * PART_BYTES + 256)
 ARTIFACT = artifact_id_of(RAW)
 
 
@@ -29,18 +32,22 @@ class End:
     host = "10.0.0.1"
 
     def __init__(self, manifests):
-        self.peers = LinkManifests(None, {}, manifests)
+        self.peers = LinkManifests(SimpleNamespace(spawn=asyncio.create_task), {}, manifests)
+        self.sent_bytes, self.is_confined = 0, False
         self.other = None
 
     def send(self, message):
         frame = codec.encode(message)
         received = codec.decode(frame[4], frame[5:])
-        asyncio.get_running_loop().call_soon(self.other.peers.on_message, self.other, received)
+        self.sent_bytes += len(frame)
+        deliver = partial(self.other.peers.on_message, is_confined=self.other.is_confined)
+        asyncio.get_running_loop().call_soon(deliver, self.other, received)
 
 
-def asker_of(raw):
+def asker_of(raw, *others):
     asker = End({})
-    holder = End({swarm_key_of(ARTIFACT): SimpleNamespace(raw=raw)} if raw else {})
+    held = (SimpleNamespace(raw=raw, id=ARTIFACT), *others)
+    holder = End({swarm_key_of(each.id): each for each in held if each.raw})
     asker.other, holder.other = holder, asker
     return asker
 
@@ -58,6 +65,24 @@ async def test_a_missing_or_wrong_manifest_is_an_error(raw, error):
     asker = asker_of(raw)
     with pytest.raises(error):
         await asker.peers.manifest(asker, ARTIFACT)
+
+
+@pytest.mark.parametrize(
+    ("held", "is_confined", "is_patch"),
+    [((NEW, OLD), False, True), ((NEW,), False, False), ((NEW, OLD), True, False)],
+)
+async def test_a_manifest_is_a_patch_or_else_compressed(held, is_confined, is_patch):
+    asker = asker_of(b"", *held)
+    asker.other.is_confined = is_confined
+    assert await asker.peers.manifest(asker, NEW.id, base=OLD) == NEW.raw
+    assert asker.other.sent_bytes < len(NEW.raw) / 2
+    assert (asker.other.sent_bytes < 500) == is_patch
+
+
+async def test_tasks_with_different_bases_both_get_the_manifest():
+    asker = asker_of(b"", NEW, OLD)
+    requests = [asker.peers.manifest(asker, NEW.id, base=base) for base in (OLD, None)]
+    assert await asyncio.gather(*requests) == [NEW.raw, NEW.raw]
 
 
 async def test_a_manifest_above_the_limit_is_left_to_http():

@@ -288,7 +288,7 @@ class Links:
         if self._confinement is not None and not self._confinement.admits_message(message):
             return
         if type(message) is ManifestWanted or type(message) is ManifestPart:
-            self.link_manifests.on_message(link, message)
+            self.link_manifests.on_message(link, message, is_confined=self._confinement is not None)
         elif type(message) is Unpacks:
             self._packs.on_message(link, message)
         elif type(message) not in PACING_MESSAGES:

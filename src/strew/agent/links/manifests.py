@@ -8,14 +8,18 @@ more than a link that is open, which a whole distant site would wait for.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterable, Mapping
 
 from strew.agent.driver import Driver
+from strew.api.server.packed_manifests import PACKED_FROM_BYTES, PackedManifests
 from strew.content.digest import ArtifactId, artifact_id_of
 from strew.content.manifest import MANIFEST_BYTES_MAX, Manifest
 from strew.errors import IntegrityError, NotFoundError, StrewError, UnavailableError
 from strew.logs import Logger
 from strew.net.peer import PeerLink
+from strew.packing.compression import HAS_ZSTD
+from strew.packing.manifests import fits, is_packed, unpacked
 from strew.protocol.hidden import PART_BYTES, ManifestPart, ManifestWanted
 from strew.protocol.messages import PeerId, swarm_key_of
 from strew.tasks import in_thread
@@ -26,6 +30,9 @@ PART_WITHIN_S = 20.0
 SHORTCUT_BYTES_MAX, SHORTCUT_WITHIN_S = 2 * PART_BYTES, 3.0
 """If HTTP can reach the peer, the link is used only for a manifest that is this small and quick.
 Trackers spread the requests for larger ones."""
+
+PACKING_PER_LINK_MAX = 8
+"""The requests of one peer that may wait for packing. Further ones get the plain manifest."""
 
 _log = Logger(__name__)
 
@@ -42,6 +49,8 @@ class LinkManifests:
         self._manifests = manifests
         self._awaited: dict[tuple[PeerLink, int, int], list[asyncio.Future[ManifestPart]]] = {}
         """By link, swarm and offset."""
+        self._packed = PackedManifests(self._raw)
+        self._packing = Counter[PeerLink]()
 
     def hidden(self, peers: Iterable[PeerId]) -> list[PeerLink]:
         """The links to those of these peers that are behind the NAT of another site."""
@@ -49,7 +58,9 @@ class LinkManifests:
         hidden = filter(node.is_hidden, peers) if node is not None else ()
         return [self._links[peer] for peer in hidden if peer in self._links]
 
-    async def from_inviter(self, artifact: ArtifactId, *, only_hidden: bool) -> bytes:
+    async def from_inviter(
+        self, artifact: ArtifactId, base: Manifest | None = None, *, only_hidden: bool
+    ) -> bytes:
         """Get the manifest from a far peer that joined its swarm before this node. Returns no bytes
         if there is no such peer, or if it does not send the manifest. With `only_hidden`, only a
         peer that HTTP cannot reach is asked."""
@@ -58,29 +69,37 @@ class LinkManifests:
         links = [self._links[peer] for peer in peers if peer in self._links]
         try:
             if hidden := self.hidden(peers):
-                return await self.manifest(hidden[0], artifact)
+                return await self.manifest(hidden[0], artifact, base=base)
             if links and not only_hidden and all(link.is_far for link in links):
                 async with asyncio.timeout(SHORTCUT_WITHIN_S):
-                    return await self.manifest(links[0], artifact, SHORTCUT_BYTES_MAX)
+                    return await self.manifest(links[0], artifact, SHORTCUT_BYTES_MAX, base)
         except (StrewError, TimeoutError) as error:
             _log.debug("a link did not bring the manifest", artifact=artifact, reason=str(error))
         return b""
 
     async def manifest(
-        self, link: PeerLink, artifact: ArtifactId, bytes_max: int = MANIFEST_BYTES_MAX
+        self,
+        link: PeerLink,
+        artifact: ArtifactId,
+        bytes_max: int = MANIFEST_BYTES_MAX,
+        base: Manifest | None = None,
     ) -> bytes:
         """Get the exact bytes of a manifest. Raises NotFoundError if the peer lacks it,
         UnavailableError if the peer does not answer, and IntegrityError if the bytes do not match
-        the id."""
-        raw = bytearray()
+        the id. At most `bytes_max` travel, perhaps as a patch against `base`."""
+        raw, swarm, base_id = bytearray(), swarm_key_of(artifact), base.id if base else None
+        first = ManifestWanted(swarm, 0, HAS_ZSTD, swarm_key_of(base_id) if base_id else 0)
+        part = await self._part(link, first)
+        if part.data and is_packed(part.data) and not fits(part.data, base_id):
+            part = await self._part(link, first)  # that was the answer to another task
         while True:
-            part = await self._part(link, ManifestWanted(swarm_key_of(artifact), len(raw)))
             if not part.data or part.total > bytes_max:
                 raise NotFoundError(f"{link.host} has no manifest of {artifact} to send")
             raw += part.data
             if len(raw) >= part.total or len(part.data) < PART_BYTES:  # only the last is short
                 break
-        whole = bytes(raw)
+            part = await self._part(link, ManifestWanted(swarm, len(raw)))
+        whole = await in_thread(unpacked, bytes(raw), base)
         if await in_thread(artifact_id_of, whole) != artifact:
             raise IntegrityError(f"{link.host} sent a wrong manifest for {artifact}")
         return whole
@@ -100,15 +119,50 @@ class LinkManifests:
             if not self._awaited[key]:
                 del self._awaited[key]
 
-    def on_message(self, link: PeerLink, message: ManifestWanted | ManifestPart) -> None:
-        """Answer a request, or pass an answer on to the tasks that wait for it."""
+    def on_message(
+        self, link: PeerLink, message: ManifestWanted | ManifestPart, *, is_confined: bool = False
+    ) -> None:
+        """Answer a request, or pass an answer on to the tasks that wait for it. The peers of a
+        confined node get no patch, which would reveal some of another manifest."""
         if isinstance(message, ManifestWanted):
-            manifest, offset = self._manifests.get(message.swarm), message.offset
-            raw = manifest.raw if manifest is not None and offset >= 0 else b""
-            link.send(
-                ManifestPart(message.swarm, offset, len(raw), raw[offset : offset + PART_BYTES])
-            )
+            self._answer(link, message, None if is_confined else self._manifests.get(message.base))
             return
         for future in self._awaited.get((link, message.swarm, message.offset), ()):
             if not future.done():
                 future.set_result(message)
+
+    def _answer(self, link: PeerLink, wanted: ManifestWanted, base: Manifest | None) -> None:
+        manifest = self._manifests.get(wanted.swarm)
+        if manifest is None or wanted.offset < 0:
+            link.send(_part_of(b"", wanted))
+        elif (
+            wanted.takes_packed
+            and wanted.offset == 0
+            and len(manifest.raw) >= PACKED_FROM_BYTES
+            and self._packing[link] < PACKING_PER_LINK_MAX
+        ):
+            self._packing[link] += 1
+            self._driver.spawn(self._answer_packed(link, wanted, manifest, base))
+        else:
+            link.send(_part_of(manifest.raw, wanted))
+
+    async def _answer_packed(
+        self, link: PeerLink, wanted: ManifestWanted, manifest: Manifest, base: Manifest | None
+    ) -> None:
+        try:
+            packed = await self._packed.get(manifest.id, base.id if base is not None else None)
+        finally:
+            self._packing[link] -= 1
+            if not self._packing[link]:
+                del self._packing[link]
+        link.send(_part_of(packed if 0 < len(packed) <= PART_BYTES else manifest.raw, wanted))
+
+    async def _raw(self, artifact: ArtifactId) -> bytes:
+        if (manifest := self._manifests.get(swarm_key_of(artifact))) is None:
+            raise NotFoundError(f"the swarm of {artifact} is not open")
+        return manifest.raw
+
+
+def _part_of(whole: bytes, wanted: ManifestWanted) -> ManifestPart:
+    offset = wanted.offset
+    return ManifestPart(wanted.swarm, offset, len(whole), whole[offset : offset + PART_BYTES])
