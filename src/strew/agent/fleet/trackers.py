@@ -25,6 +25,7 @@ from strew.api.client.client import Clients, NodeClient
 from strew.api.client.connection import FeedEvent
 from strew.api.formats.values import PublicationEvent
 from strew.api.server.events import READERS, Opened, ReadersChanged
+from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
 from strew.discovery.announce.patterns import follows
@@ -418,21 +419,21 @@ class Trackers:
 
     # --- manifests -------------------------------------------------------------------------------
 
-    async def manifest(self, transfer: Transfer) -> bytes:
+    async def manifest(self, transfer: Transfer, base: Manifest | None = None) -> bytes:
         """Get the exact bytes of a transfer's manifest from the first machine that has it. Raises
         the last error after MANIFEST_ROUNDS rounds, and DeniedError at once if all machines deny
-        the request."""
+        the request. It may travel as a patch against `base`."""
         last_error: StrewError = UnavailableError(
             f"no known tracker or peer has the manifest of {transfer.artifact}",
             hint="name one with --at or --join",
         )
-        transfer.arriving, from_inviter = Arriving(), self._link_manifests.from_inviter
+        transfer.arriving, from_inviter = Arriving(base), self._link_manifests.from_inviter
         for attempt in range(MANIFEST_ROUNDS):
             holders = self.holders(transfer)
             denials = 0
             for client in holders:
                 only_hidden = attempt > 0 or client is not holders[0]
-                if raw := await from_inviter(transfer.artifact, only_hidden=only_hidden):
+                if raw := await from_inviter(transfer.artifact, base, only_hidden=only_hidden):
                     return raw
                 try:
                     return await self._manifest_from(client, transfer)
