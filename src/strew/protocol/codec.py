@@ -22,7 +22,7 @@ import msgspec
 
 from strew.errors import ProtocolError
 from strew.protocol.gateways import Enrol, Feeders, Fetching, Gateway, Inlet
-from strew.protocol.hidden import ManifestPart, ManifestWanted, NewName
+from strew.protocol.hidden import ManifestPart, ManifestWanted, NarrowPath, NewName
 from strew.protocol.messages import (
     BadChunk,
     Cancel,
@@ -98,6 +98,7 @@ _TYPES: dict[int, type[Wire]] = {
     0x24: ManifestWanted,
     0x25: ManifestPart,
     0x26: NewName,
+    0x27: NarrowPath,
     0x28: Priority,
     0x29: Pace,
     0x2A: Echo,

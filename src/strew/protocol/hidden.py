@@ -1,4 +1,4 @@
-"""Names and manifests over a link. Neither gossip nor HTTP reaches a node behind NAT."""
+"""What a node behind NAT must be told over a link, as neither gossip nor HTTP reaches it."""
 
 from __future__ import annotations
 
@@ -13,6 +13,11 @@ class NewName(Wire, frozen=True, array_like=True, gc=False):
     """A name that was just published or withdrawn. It is about no swarm."""
 
     publication: Publication
+
+
+class NarrowPath(Wire, frozen=True, array_like=True, gc=False):
+    """The sender ends this link because its large packets are lost. Only the side that dials can
+    choose small segments for the next one. It is about no swarm."""
 
 
 class ManifestWanted(Wire, frozen=True, array_like=True, gc=False):

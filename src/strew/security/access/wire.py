@@ -63,6 +63,7 @@ CONTROL: Final[Mapping[type[Wire], Proof]] = {
     gateways.Fetching: Proof.LINK,
     gateways.Inlet: Proof.LINK,
     hidden.ManifestWanted: Proof.LINK,
+    hidden.NarrowPath: Proof.LINK,
     hidden.NewName: Proof.LINK,
     hidden.ManifestPart: Proof.LINK,
     packing.Unpacks: Proof.LINK,
