@@ -4,7 +4,7 @@ On such a path connections open and small messages arrive, but full-size packets
 HTTP connections use small segments from the start (TCP_MAXSEG, which applies to both sides). For
 chunks this would be slower, so data connections start with large segments. If these are
 retransmitted repeatedly while the control connection still works, the link is replaced by one with
-small segments.
+small segments. A route can change at any time, so this is checked for as long as a link lives.
 """
 
 from __future__ import annotations
@@ -28,7 +28,15 @@ RETRIES_MIN = 3
 """Retransmissions of one segment that are not accidental loss any more: 1.5 s on a fast path."""
 
 PASSED_BYTES = 8 << 10
-"""After so many acknowledged bytes large packets evidently arrive."""
+"""After so many acknowledged bytes large packets evidently have arrived."""
+
+WITNESSED_RETRIES = 2
+"""On a path that has carried large packets, so many more retransmissions must take place while the
+control connection answers. Lower: the end of an outage looks like a narrow path, because the data
+connection still waits for its next retransmission."""
+
+ANSWERING_MS = 2000
+"""A control connection that is probed each second works if its last answer is not older."""
 
 REMEMBERED_S = 3600.0
 """How long new connections to such a host use small segments. Lower: each new link first stalls for
@@ -36,8 +44,9 @@ seconds; higher: a repaired path stays 2 % slower."""
 
 HOSTS_MAX = 4096
 
-_TCP_INFO = struct.Struct("=2xB53xI60xQ")
-"""From TCP_INFO (linux/tcp.h): tcpi_retransmits, tcpi_last_ack_recv in ms, tcpi_bytes_acked."""
+_TCP_INFO = struct.Struct("=2xB49xII60xQ")
+"""From TCP_INFO (linux/tcp.h): tcpi_retransmits, tcpi_last_data_recv and tcpi_last_ack_recv in
+ms, tcpi_bytes_acked."""
 
 _MIN_RTT = struct.Struct("=148xI")
 """From TCP_INFO: tcpi_min_rtt in us, with all bits set before the first sample."""
@@ -85,7 +94,7 @@ class SendStatistics(NamedTuple):
     retries: int
     """Consecutive retransmissions of the oldest segment."""
     answered_ms: int
-    """Time since the last acknowledgement."""
+    """Time since the last data or acknowledgement came."""
     acked_bytes: int
 
 
@@ -95,16 +104,41 @@ def sent_on(sock: socket.socket) -> SendStatistics | None:
         info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
     except OSError:
         return None
-    return SendStatistics(*_TCP_INFO.unpack(info)) if len(info) == _TCP_INFO.size else None
+    if len(info) != _TCP_INFO.size:
+        return None
+    retries, data_ms, ack_ms, acked_bytes = _TCP_INFO.unpack(info)
+    return SendStatistics(retries, min(data_ms, ack_ms), acked_bytes)
 
 
 def loses_large(control: SendStatistics, data: SendStatistics) -> bool:
-    """Whether the path loses chunks but not messages."""
+    """Whether the path has lost chunks from the start, but not messages."""
     return (
         data.retries >= RETRIES_MIN
         and data.acked_bytes < PASSED_BYTES
         and control.answered_ms < data.answered_ms
     )
+
+
+class Stall:
+    """A time in which a data connection retransmits one segment."""
+
+    def __init__(self, data: SendStatistics) -> None:
+        self._since = data
+        """The data connection when the control connection began to answer without a pause."""
+        self._is_answered = False
+
+    def is_narrow(self, control: SendStatistics, data: SendStatistics) -> bool:
+        """Whether the size of the packets is the cause. To be called each second."""
+        if not self._is_answered or data.acked_bytes != self._since.acked_bytes:
+            self._since = data
+        self._is_answered = control.answered_ms <= ANSWERING_MS
+        enough = max(self._since.retries + WITNESSED_RETRIES, RETRIES_MIN + 1)
+        return loses_large(control, data) or (self._is_answered and data.retries >= enough)
+
+
+def sends_small(sock: socket.socket) -> bool:
+    """Whether an open connection has small segments."""
+    return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= SEGMENT_BYTES
 
 
 def send_small(sock: socket.socket, host: str) -> None:

@@ -7,6 +7,7 @@ connections were 4 % faster (1.24 instead of 1.29 times the theoretical minimum)
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import socket
 from collections.abc import Callable, Container
@@ -16,12 +17,11 @@ from strew.errors import ProtocolError
 from strew.net.data import DataConnection
 from strew.net.limits import LOST_AFTER_S, Buckets, CongestionControl, keep_alive
 from strew.net.paths import (
-    PASSED_BYTES,
-    RETRIES_MIN,
+    Stall,
     arrived_bytes,
     delivery_rate,
-    loses_large,
     min_rtt_s,
+    sends_small,
     sent_on,
 )
 from strew.net.payload_loops import DataLoop, PayloadLoops
@@ -37,6 +37,7 @@ from strew.protocol.codec import (
     decode,
     encode,
 )
+from strew.protocol.hidden import NarrowPath
 from strew.protocol.messages import PeerFault, PeerId, Wire
 from strew.security.access.wire import on_link
 
@@ -113,7 +114,9 @@ class ControlConnection(asyncio.Protocol):
         try:
             for kind, body in self._reader.feed(data):
                 message = decode(kind, body)
-                if message is not None and on_link(message) and not self._link.closed:
+                if type(message) is NarrowPath:
+                    self._link.is_narrow = True
+                elif message is not None and on_link(message) and not self._link.closed:
                     self._link.owner.on_message(self._link, message)
         except ProtocolError as error:
             self._link.lose(error.message, PeerFault.BREACH)
@@ -178,8 +181,9 @@ class PeerLink:
         self._data: DataConnection | None = None
         self.sockets: tuple[socket.socket, socket.socket] | None = None
         """Sockets of the control and the data connection."""
-        self._passes_large = False
-        """Large packets reach the peer, so `loses_large` need not look again."""
+        self.is_narrow = False
+        """Whether the peer has said that its large packets are lost."""
+        self._stall: Stall | None = None
 
     def attach(
         self,
@@ -256,20 +260,21 @@ class PeerLink:
     def loses_large(self) -> bool:
         """Whether the path loses large packets, while small ones arrive. To be called
         repeatedly."""
-        if self._passes_large or self.sockets is None or self.closed or not self.sent_bytes:
+        if self.sockets is None or self.closed or not self.sent_bytes:
             return False
         control, data = self.sockets
         sent = sent_on(data)
-        if sent is None or sent.acked_bytes >= PASSED_BYTES:
-            self._passes_large = True
+        if sent is None or not (sent.retries or self._stall):
             return False
-        if sent.retries < RETRIES_MIN:
-            return False
-        control_sent = sent_on(control)
-        if control_sent is None or loses_large(control_sent, sent):
-            return control_sent is not None
-        # A keep-alive probe makes the peer answer, if nothing was sent on the control connection.
-        control.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
+        with contextlib.suppress(OSError):  # a connection has just been closed
+            if not sent.retries:
+                self._stall = None
+                keep_alive(control, LOST_AFTER_S)
+            elif not sends_small(data) and (answered := sent_on(control)) is not None:
+                # Keep-alive probes make the peer answer on an idle control connection.
+                control.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
+                self._stall = self._stall or Stall(sent)
+                return self._stall.is_narrow(answered, sent)
         return False
 
     # --- sending ---------------------------------------------------------------------------------
