@@ -15,6 +15,7 @@ from strew.net.paths import (
     SEGMENT_BYTES,
     Paths,
     SendStatistics,
+    Stall,
     close_stale_sockets,
     connected,
     loses_large,
@@ -41,6 +42,38 @@ def test_only_what_messages_survive_and_chunks_never_did_is_a_narrow_path(
     control: SendStatistics, data: SendStatistics, lost: bool
 ) -> None:
     assert loses_large(control, data) is lost
+
+
+@pytest.mark.parametrize(
+    ("retries", "silent_s", "is_narrow"),
+    [
+        ((2, 3, 4, 4, 5), (9, 1, 1, 1, 1), True),
+        ((2, 3, 4, 4, 5), (1, 2, 3, 4, 5), False),  # an outage begins
+        ((2, 5, 5, 5, 6), (1, 9, 0, 1, 0), False),  # it has ended, and the segment is on its way
+        ((1, 2, 3), (0, 0, 0), False),  # a lossy link
+    ],
+)
+def test_a_path_has_become_narrow_if_chunks_fail_while_messages_pass(retries, silent_s, is_narrow):
+    data = SendStatistics(retries[0], 20_000, 1 << 20)
+    stall = Stall(data)
+    verdicts = [
+        stall.is_narrow(ANSWERED._replace(answered_ms=1000 * s), data._replace(retries=count))
+        for count, s in zip(retries, silent_s, strict=True)
+    ]
+    assert verdicts == [False] * (len(retries) - 1) + [is_narrow]
+
+
+async def test_a_peer_that_cannot_be_dialled_comes_back_with_small_segments(monkeypatch):
+    monkeypatch.setattr(port, "PATH_CHECK_S", 0.01)
+    monkeypatch.setattr(paths, "is_loopback", lambda host: False)
+    low, high = await two_linked()
+    first, low.link.port = low.link, 0
+    monkeypatch.setattr(PeerLink, "loses_large", lambda link: link is first)
+    await until(lambda: not high.port.links)
+    link = await high.port.dial("127.0.0.1", low.port.port)
+    assert segment_bytes(link.sockets[1]) <= SEGMENT_BYTES
+    await low.port.close()
+    await high.port.close()
 
 
 def segment_bytes(sock: socket.socket) -> int:

@@ -62,6 +62,7 @@ from strew.protocol.codec import (
     PREFACE,
     Hello,
 )
+from strew.protocol.hidden import NarrowPath
 from strew.protocol.messages import PROTOCOL_VERSION, PeerId
 from strew.security.certificates.identity import CERTIFIED, certified_zone
 from strew.security.certificates.keyring import Keyring
@@ -483,8 +484,9 @@ class Port:
                     host=link.host,
                 )
             self._paths.note(link.host, loop.time())
+            link.send(NarrowPath(0))
             link.lose(f"large packets are lost on the way to {link.host}")
-            if link.port:  # the peer may not notice the problem, and would dial with large segments
+            if link.port:  # a released version ignores that, and would dial with large segments
                 self._tasks.start(self._redial(link.host, link.port))
 
     async def _redial(self, host: str, port: int) -> None:
@@ -594,6 +596,8 @@ class Port:
         return True
 
     def _link_closed(self, link: PeerLink) -> None:
+        if link.is_narrow:
+            self._paths.note(link.host, asyncio.get_running_loop().time())
         if self.links.get(link.peer) is link:
             del self.links[link.peer]
 
