@@ -19,7 +19,7 @@ from prometheus_client import generate_latest
 from strew.agent.data_folder import open_tracker, peer_id_in
 from strew.agent.driver import Driver
 from strew.agent.fleet import gossiping, udp_check
-from strew.agent.fleet.gossiping import Gossiping, next_incarnation, own_host
+from strew.agent.fleet.gossiping import Gossiping, next_incarnation
 from strew.agent.fleet.saved_names import NAMES_FILE
 from strew.agent.process import PORT_TRIES, Process, open_process
 from strew.api.client.client import NodeClient
@@ -30,6 +30,7 @@ from strew.discovery.gossip.protocol import EXCHANGES_MAX, Differences, Entries,
 from strew.errors import NotFoundError, ProtocolError, UnavailableError
 from strew.limits.backoff import Backoff
 from strew.net.datagram import DatagramPort, Label
+from strew.net.hosts import own_host
 from strew.net.sealing import Seal
 from strew.protocol.messages import swarm_key_of
 from strew.store.disk import DiskStore

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from socketserver import BaseRequestHandler
 
 import pytest
 
@@ -133,6 +134,20 @@ def test_an_older_process_is_reported_as_unable(fleet: Fleet) -> None:
     thread.join()
     server.server_close()
     assert findings["reached"]["level"] == "warning" and "older" in findings["reached"]["detail"]
+
+
+def test_an_http_proxy_is_named_although_it_passes_the_health_check_on(fleet: Fleet) -> None:
+    class Proxy(BaseRequestHandler):
+        def handle(self) -> None:
+            status = 200 if self.request.recv(65536).startswith(b"GET") else 400
+            self.request.sendall(b"HTTP/1.1 %d \r\nContent-Length: 0\r\n\r\n" % status)
+
+    with HTTPServer(("127.0.0.1", 0), Proxy) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        address = f"127.0.0.1:{server.server_port}"
+        findings = doctor(fleet, "--listen", "127.0.0.1:0", "--join", address, "--data", "data")
+        server.shutdown()
+    assert findings["tracker"]["level"] == "failed" and "proxy" in findings["tracker"]["remedy"]
 
 
 def wrapped(fleet: Fleet, wrapping: Sequence[str]) -> dict[str, dict[str, str]]:

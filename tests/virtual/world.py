@@ -29,8 +29,8 @@ import aiohttp.web_app
 import pytest
 
 import strew
-from strew.agent.fleet import gossiping
 from strew.cli.main import main
+from strew.net import hosts
 from strew.store.system.cores import available_cores
 from tests.virtual import chance, clocks, loops, sockets, threads
 from tests.virtual.disks import Disks
@@ -171,8 +171,7 @@ class World:
             (gc, "isenabled"): lambda: True,  # else a command would freeze all, and enable it
             (gc, "callbacks"): [],  # those of killed processes would slow down all later tests
             (gc, "set_threshold"): lambda *_: None,
-            (gossiping, "LOCAL_ADDRESSES"): Path(os.devnull),  # those of the real machine
-            (gossiping, "LOCAL_IPV6_ADDRESSES"): Path(os.devnull),
+            (hosts, "interfaces"): lambda: [hosts.Interface("eth0", own().machine.host)],
             (os, "getpid"): lambda: own().pid,
             (os, "chdir"): chdir,
             (os, "kill"): send,

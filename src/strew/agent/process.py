@@ -40,10 +40,11 @@ from strew.agent.data_folder import asks_for_signatures, asks_for_token
 from strew.agent.driver import Driver
 from strew.agent.fleet.gossip_events import GossipEvents
 from strew.agent.fleet.gossip_fleet import NodeGossip
-from strew.agent.fleet.gossiping import Gossiping, first_host, next_incarnation
+from strew.agent.fleet.gossiping import Gossiping, next_incarnation
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.fleet.known_tokens import KnownTokens
 from strew.agent.fleet.publishing import GossipPublisher
+from strew.agent.fleet.reach import Reach
 from strew.agent.fleet.saved_names import SavedNames
 from strew.agent.fleet.site_reporter import SiteReporter
 from strew.agent.fleet.trackers import Trackers
@@ -105,13 +106,14 @@ from strew.net.clients import (
     CLIENTS_TRACKER_MAX,
     ClientConnections,
 )
+from strew.net.hosts import first_host
 from strew.net.limits import Buckets
 from strew.net.pacing import Pacer
 from strew.net.payload_loops import threads_for
 from strew.net.port import HttpFactory, Identity
 from strew.node import FollowsChanged
 from strew.node.node import Node
-from strew.protocol.messages import Leaving, PeerId, Retiring
+from strew.protocol.messages import Dial, Leaving, PeerId, Retiring
 from strew.protocol.publication import Publication
 from strew.protocol.releases import DeploymentChanged
 from strew.security.access.confinement import Confinement
@@ -189,9 +191,6 @@ class Process:
             key, self.protection.for_clients, signed_only=settings.signed_requests
         )
         self.metrics = AgentMetrics()
-        self._machine = ThisMachine(
-            settings, self.metrics.image_pulls, trusting.trust, self.protection
-        )
         trusting.on_refusal = self.metrics.name_refused
         self.tracing = tracing_of(settings, self.identity.node)
         self.driver = Driver(loop)
@@ -349,6 +348,10 @@ class Process:
         self.link_manifests = self._links.link_manifests
         self._site = SiteReporter(self.driver, self.port.links, self.sampler, rates.site)
         self._rates = RateKeeper(settings, rates, self.port, pacer, self._site)
+        self._reach = Reach(self.driver, self.port, settings.listen, trackers)
+        self._machine = ThisMachine(
+            settings, self.metrics.image_pulls, self.trusting.trust, self.protection, self._reach
+        )
         self.trackers = Trackers(
             structs.replace(settings, follow=self._follows),
             self.driver,
@@ -363,6 +366,7 @@ class Process:
             keeps_state=self.saved_names is not None,
             is_tracker=tracker is not None,
             on_published=self.retention.named,
+            on_handout=self._reach.on_handout,
             on_date=self.trusting.set_tracker_date,
             readers=self._readers if tracker is None else None,
         )
@@ -514,6 +518,7 @@ class Process:
         handlers: dict[type, Callable[[Any], None]] = {
             **self._links.handlers(),
             **self._name_events.handlers(),
+            Dial: self._reach.dial,
             SendAnnounce: self.trackers.announce,
         }
         if self.gossiping is not None:
@@ -801,6 +806,7 @@ class Process:
         """Load the saved names, and start what runs as long as the process does."""
         keep = self.driver.keep
         if self.saved_names is not None:
+            self._reach.check_listen()
             await self.saved_names.load(self.names)
             if self._locking is not None and self.issuer is not None:
                 await self._locking.tell_of_lock()

@@ -40,3 +40,13 @@ def is_dialable(host: str) -> bool:
     return address is not None and not (
         address.is_multicast or address.is_unspecified or str(address) == "255.255.255.255"
     )
+
+
+@lru_cache(maxsize=CACHED_MAX)
+def is_routable(host: str) -> bool:
+    """Whether a node may claim `host` as its address: it is dialable, and neither loopback nor
+    link-local, where clouds have their metadata."""
+    address = parse_ip(host)
+    if address is None or address.is_loopback or address.is_link_local:
+        return False
+    return is_dialable(host) and "%" not in host

@@ -26,6 +26,13 @@ NEAR_REPORTED, FAR_REPORTED = 4, 6
 """Peers in a report, some 40 bytes each. Fewer near ones: a large site may be shown as two; fewer
 far ones: more round trips between small sites are unknown."""
 
+NOT_SHARING: Final = (
+    "machines of a site cannot reach each other, so each downloads its own copy",
+    "open the TCP port of the nodes between them; if they are in different places, give each place "
+    "its own zone",
+)
+"""Cause and remedy, for the log, `strew doctor` and `strew status`."""
+
 _LISTED: Final = msgspec.Meta(max_length=16)
 """Leaves room for later releases to report more."""
 

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ipaddress
 import itertools
 import random
-import re
 import socket
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -34,7 +32,7 @@ from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
 from strew.net.datagram import DatagramPort, Kind, Label
-from strew.net.listening import ALL_V4, ALL_V6
+from strew.net.hosts import ALL_INTERFACES, own_host
 from strew.net.port import Port
 from strew.node import Moved, SeedsResolved
 from strew.protocol.addresses import is_dialable, is_loopback
@@ -45,18 +43,6 @@ from strew.store.system.saved import SavedFile
 from strew.tasks import in_thread
 
 INCARNATION_FILE = "incarnation"
-
-ALL_INTERFACES = (ALL_V4, ALL_V6)
-
-OUTSIDE = {socket.AF_INET: "192.0.2.1", socket.AF_INET6: "2001:db8::1"}
-"""Addresses for documentation (RFC 5737, RFC 3849), which are reached by the default route."""
-
-LOCAL_ADDRESSES = Path("/proc/self/net/fib_trie")
-_LOCAL = re.compile(r"([\d.]+)\n\s+/32 host LOCAL")
-
-LOCAL_IPV6_ADDRESSES = Path("/proc/self/net/if_inet6")
-_UNUSABLE = 0x08 | 0x20 | 0x40
-"""The flags of an IPv6 address that is a duplicate, deprecated or tentative (linux/if_addr.h)."""
 
 ADDRESS_EVERY_S = 2.0
 """How often the address of this machine is checked, by the routing table only."""
@@ -269,62 +255,6 @@ async def _decode_exchange(body: bytes) -> protocol.ExchangeMessage:
     if len(body) <= DECODED_AT_ONCE_BYTES:
         return protocol.decode_exchange(body)
     return await in_thread(protocol.decode_exchange, body)
-
-
-def own_host(
-    listen: Address, seeds: Sequence[tuple[str, int]], *, prefers_ipv4: bool = False
-) -> str:
-    """The address at which others reach this machine. If it listens on all interfaces, that of the
-    interface towards the fleet: connecting a datagram socket looks up the route and sends
-    nothing. Without seeds it is that of a default route, of IPv6 first unless `prefers_ipv4`."""
-    if listen.host not in ALL_INTERFACES:
-        return listen.host
-    takes_both = listen.host == ALL_V6
-    outside = [host for host, _ in seeds if not is_loopback(host)]
-    defaults = (OUTSIDE[socket.AF_INET6], OUTSIDE[socket.AF_INET])
-    for towards in (*outside, *(reversed(defaults) if prefers_ipv4 else defaults)):
-        family = socket.AF_INET6 if ":" in towards else socket.AF_INET
-        if family == socket.AF_INET6 and not takes_both:
-            continue
-        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((towards, 9))
-            return str(probe.getsockname()[0])
-    return "127.0.0.1"
-
-
-def first_host(
-    listen: Address, seeds: Sequence[tuple[str, int]], *, prefers_ipv4: bool = False
-) -> str:
-    """The address at which others reach this machine, at the start of a process. Without seeds and
-    without a default route it is the first address of this machine that is not loopback."""
-    host = own_host(listen, seeds, prefers_ipv4=prefers_ipv4)
-    if listen.host not in ALL_INTERFACES or not is_loopback(host):
-        return host
-    return next(iter(local_hosts(listen)), host)
-
-
-def local_hosts(listen: Address) -> list[str]:
-    """The addresses of a process that listens on all interfaces, without those of loopback."""
-    return _ipv4_hosts() + (ipv6_hosts() if listen.host == ALL_V6 else [])
-
-
-def ipv6_hosts() -> list[str]:
-    """The IPv6 addresses of this machine that are valid beyond one link."""
-    with contextlib.suppress(OSError, ValueError):
-        rows = map(str.split, LOCAL_IPV6_ADDRESSES.read_text("ascii").splitlines())
-        return [
-            str(ipaddress.IPv6Address(int(digits, 16)))
-            for digits, _, _, scope, flags, *_ in rows
-            if scope == "00" and not int(flags, 16) & _UNUSABLE
-        ]
-    return []
-
-
-def _ipv4_hosts() -> list[str]:
-    with contextlib.suppress(OSError):
-        own = _LOCAL.findall(LOCAL_ADDRESSES.read_text("ascii"))
-        return [address for address in dict.fromkeys(own) if not is_loopback(address)]
-    return []
 
 
 def next_incarnation(folder: Path, now_unix_s: float) -> int:

@@ -29,7 +29,7 @@ from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.discovery.announce.announcer import AnnounceAnswered, AnnounceFailed, Nudge, SendAnnounce
 from strew.discovery.announce.patterns import follows
-from strew.discovery.announce.protocol import LIVES_THERE, decoded
+from strew.discovery.announce.protocol import LIVES_THERE, Handout, decoded
 from strew.discovery.announce.redirects import REFERRED_WITHIN_S
 from strew.errors import (
     DeniedError,
@@ -108,8 +108,9 @@ class Trackers:
 
     With `announces` false this node asks them but does not announce itself. `keeps_state` says that
     the data folder outlives the process, `is_tracker` that this process is a tracker itself.
-    `on_published` is called for each publication that a tracker tells of, `on_date` with the unix
-    time in each of its responses. `readers` is told the versions of their read tokens.
+    `on_published` is called for each publication that a tracker tells of, `on_handout` with each
+    of its responses, and `on_date` with the unix time in that. `readers` is told the versions of
+    their read tokens.
     """
 
     def __init__(
@@ -128,6 +129,7 @@ class Trackers:
         keeps_state: bool,
         is_tracker: bool,
         on_published: Callable[[Publication], None],
+        on_handout: Callable[[Handout], None],
         on_date: Callable[[float], None],
         readers: KnownTokens | None,
     ) -> None:
@@ -143,6 +145,7 @@ class Trackers:
         self._keeps_state = keeps_state
         self._is_tracker = is_tracker
         self._on_published = on_published
+        self._on_handout = on_handout
         self._on_date = on_date
         self.addresses = tuple(Address(*address) for address in addresses)
         """The configured trackers, and the one in this process."""
@@ -162,6 +165,8 @@ class Trackers:
         """The group that each tracker named last (strew.api.server.events.Opened), if its stream
         opens."""
         self._denied_by: set[str] = set()
+        self._foreign: set[str] = set()
+        """Addresses at which something else than a tracker answers, such as a reverse proxy."""
         self._admitted = False
         self.is_denied = False
         """Whether a tracker has denied an announce, and none has accepted one since."""
@@ -248,6 +253,9 @@ class Trackers:
             self._driver.tell(AnnounceFailed(action.tracker, error.message))
             if isinstance(error, DeniedError):
                 await self._on_denied(action.tracker, error)
+            elif isinstance(error, ProtocolError) and action.tracker not in self._foreign:
+                self._foreign.add(action.tracker)
+                _log.warning("cannot join, trying again", reason=error.message, remedy=error.hint)
         except Exception as error:  # a bug: else the node would wait for the answer for ever
             self._driver.tell(AnnounceFailed(action.tracker, repr(error)))
             raise
@@ -257,6 +265,8 @@ class Trackers:
                 self._driver.spawn(self._remember_joined())
             self.answering, self.is_denied = action.tracker, False
             self._choose_streams()
+            self._foreign.discard(action.tracker)
+            self._on_handout(handout)
             self._on_date(handout.date_s)
             self._heard_of_readers(action.tracker, handout.readers)
             self._site.interval_s = handout.interval_s

@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from strew import __version__
+from strew.agent.fleet.reach import Reach
 from strew.agent.observe.image_pulls import ImagePulls
 from strew.agent.trust.protection import Protection
 from strew.discovery.announce.protocol import NAME_CHARS_MAX, TRUSTED_KEYS_MAX, MachineFacts
@@ -26,8 +27,14 @@ class ThisMachine:
     thread, for the next call."""
 
     def __init__(
-        self, settings: Settings, image_pulls: ImagePulls, trust: Trust, protection: Protection
+        self,
+        settings: Settings,
+        image_pulls: ImagePulls,
+        trust: Trust,
+        protection: Protection,
+        reach: Reach,
     ) -> None:
+        self._reach = reach
         self._protection = protection
         self._trust = trust
         self._image_pulls = image_pulls if "oci" in settings.mirror else None
@@ -45,14 +52,14 @@ class ThisMachine:
         self._folders = (settings.data, settings.into if settings.follow else None)
 
     def facts(self) -> MachineFacts:
-        """Host name, version, the fullest disk in use, state of the mirror, and trusted keys."""
+        """Host name, version, addresses, fullest disk, state of the mirror, and trusted keys."""
         if self._reading is None or self._reading.done():
             self._reading = in_detached_thread(self._read_disks)
         images = self._image_pulls.state() if self._image_pulls is not None else ""
         keys = self._trust.key_ids
         is_listed = not self._trust.trusts_members and len(keys) <= TRUSTED_KEYS_MAX
         return msgspec.structs.replace(
-            self._facts,
+            self._reach.added_to(self._facts),
             images=images,
             trusts=keys if is_listed else (),
             wire=self._protection.state,

@@ -16,7 +16,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from strew import clocks
-from strew.agent.fleet.gossiping import ALL_INTERFACES, local_hosts
 from strew.agent.fleet.trackers import Trackers
 from strew.api.client.client import Clients, NodeClient
 from strew.api.client.enrolling import enrol, renew, without_certificate
@@ -25,6 +24,7 @@ from strew.errors import DeniedError, DiskError, NotFoundError, StrewError
 from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
 from strew.logs import Logger
+from strew.net.hosts import ALL_INTERFACES, local_hosts
 from strew.security.certificates.authority import Authority
 from strew.security.certificates.holders import Holders
 from strew.security.certificates.holding import Holding

@@ -32,6 +32,7 @@ from strew.client.machine.data_folders import is_loopback
 from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import Address
 from strew.errors import ConfigurationError
+from strew.net.hosts import ONLY_IPV4, misses_ipv6
 from strew.packing.compression import HAS_ZSTD, WITHOUT_ZSTD, ZSTD_REMEDY
 from strew.security.certificates.refusals import refusal
 from strew.settings.quantity import GIB, MIB, format_size
@@ -298,6 +299,8 @@ def _folder(check: str, folder: Path) -> Finding:
 def _port(settings: Settings) -> Iterator[Finding]:
     """Whether the listen address is free for TCP and UDP, or used by strew."""
     address = settings.listen
+    if misses_ipv6(address):
+        yield Finding("addresses", "warning", *ONLY_IPV4)
     for kind, name in ((socket.SOCK_STREAM, "TCP"), (socket.SOCK_DGRAM, "UDP")):
         trouble = _trouble(address, kind, name)
         if trouble is not None:
@@ -385,6 +388,10 @@ def _tracker(
         connected_s = clocks.monotonic_s() - started_s
         connection.request("GET", "/healthz")
         reply = connection.getresponse()
+        if reply.status == http.client.MISDIRECTED_REQUEST:  # as in strew.api.client.proving
+            connection.close()
+            connection.request("GET", "/healthz", headers={"Host": "localhost"})
+            reply = connection.getresponse()
         status, date_text = reply.status, reply.headers.get("Date", "")
     except (OSError, http.client.HTTPException) as error:
         refused = refusal(error, str(address))
@@ -396,7 +403,7 @@ def _tracker(
     finally:
         connection.close()
     if status != http.client.OK:
-        remedy = "check that this is the address of a strew tracker"
+        remedy = "check that this is the address of a strew tracker, and not of an HTTP proxy"
         return Finding("tracker", "failed", f"{address} answered {status}", remedy)
     detail = f"{address} answers, connected in {connected_s * 1000:.1f} ms"
     skew_s = _skew_s(date_text)

@@ -11,7 +11,7 @@ import asyncio
 import os
 import secrets
 from collections.abc import AsyncIterator, Iterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,12 +20,17 @@ from strew.api.client.client import NodeClient
 from strew.api.formats.values import PADDING_CHARS_MAX, ProbeReport, ProbeRequest
 from strew.api.handlers.dialback import probe_datagram
 from strew.cli.checks.machine import CLOCK_SKEW_MAX_S, Finding
+from strew.cli.checks.node import shares_in_its_site
 from strew.cli.inputs.packaged import trusted_by
 from strew.client.connection import connected_to
 from strew.client.machine.key_lookup import fleet_key
 from strew.content.reference import Address
-from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError
+from strew.discovery.announce.address import is_behind_nat
+from strew.errors import ConfigurationError, DeniedError, NotFoundError, ProtocolError, StrewError
 from strew.fleet_key import FleetKey
+from strew.net.hosts import announced_hosts, first_host
+from strew.net.listening import datagram_socket, stream_sockets
+from strew.net.paths import is_own_address
 from strew.settings.settings import Settings
 from strew.version import rank
 
@@ -107,7 +112,7 @@ async def _findings(
             return [
                 _version(address, report),
                 _skew(address, report, started_s, ended_s),
-                *_reached(address, report, listener),
+                *(await _hidden(settings, address, report) or _reached(address, report, listener)),
                 await _path(address, client),
             ], report
     except NotFoundError:
@@ -117,6 +122,8 @@ async def _findings(
     except DeniedError as error:
         remedy = error.hint or "use the fleet's key"
         return [Finding("fleet key", "failed", error.message, remedy)], None
+    except ProtocolError as error:
+        return [Finding("tracker", "failed", error.message, error.hint or "check --join")], None
     except (StrewError, OSError):
         return [], None
 
@@ -146,26 +153,20 @@ async def _listening(address: Address) -> AsyncIterator[_Listener]:
     """Listen for TCP and UDP where a node would, unless the port is in use."""
     listener = _Listener()
     loop = asyncio.get_running_loop()
-    try:
-        server = await asyncio.start_server(lambda _, writer: writer.close(), *address)
-    except OSError:
-        listener.port, listener.is_port_taken = address.port, True
+    with ExitStack() as opened:
+        try:
+            sockets = await stream_sockets(*address, backlog=1)
+        except StrewError:
+            listener.port, listener.is_port_taken = address.port, True
+        else:
+            for sock in sockets:
+                opened.enter_context(sock)
+            listener.port = sockets[0].getsockname()[1]
+            with suppress(StrewError):  # reported by the check of the port
+                sock = await datagram_socket(address.host, listener.port)
+                transport, _ = await loop.create_datagram_endpoint(lambda: listener, sock=sock)
+                opened.callback(transport.close)
         yield listener
-        return
-    async with server:
-        listener.port = server.sockets[0].getsockname()[1]
-        transport = None
-        try:
-            transport, _ = await loop.create_datagram_endpoint(
-                lambda: listener, local_addr=(address.host, listener.port)
-            )
-        except OSError:
-            pass  # reported by the check of the port
-        try:
-            yield listener
-        finally:
-            if transport is not None:
-                transport.close()
 
 
 def _version(address: Address, report: ProbeReport) -> Finding:
@@ -188,6 +189,20 @@ def _skew(address: Address, report: ProbeReport, started_s: float, ended_s: floa
     )
     detail = f"{address} and this machine differ by {skew_s:.0f} s"
     return Finding("clock skew", "warning", detail, remedy)
+
+
+async def _hidden(settings: Settings, address: Address, report: ProbeReport) -> list[Finding]:
+    """The finding for a machine that is not reached, if outgoing connections are all it needs."""
+    if report.tcp:
+        return []
+    own = announced_hosts(settings.listen, first_host(settings.listen, ()))
+    if is_behind_nat(report.host, own) and not is_own_address(report.host):
+        cause = f"{address} sees this machine behind NAT, at {report.host[:64]}"
+    elif own and await shares_in_its_site(settings):
+        cause = f"{address} cannot connect to this machine, which has links within its site"
+    else:
+        return []
+    return [Finding("reached", "ok", f"{cause}; it connects to other sites by itself")]
 
 
 def _reached(address: Address, report: ProbeReport, listener: _Listener) -> Iterator[Finding]:

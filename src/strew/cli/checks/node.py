@@ -18,6 +18,7 @@ from strew.protocol.prefetches import DELETED
 from strew.settings.quantity import MIB, format_duration, format_size
 from strew.settings.settings import Settings
 from strew.tasks import in_detached_thread
+from strew.telemetry.site_map import NOT_SHARING
 
 CHECK = "sharing"
 
@@ -52,6 +53,20 @@ def check_node(settings: Settings) -> Iterator[Finding]:
         yield Finding(CHECK, "warning", f"no strew process answers at {where}", remedy)
 
 
+async def shares_in_its_site(settings: Settings) -> bool:
+    """Whether the node at --listen has links both within its site and to another one."""
+    with suppress(StrewError, TimeoutError):
+        links = (await _snapshot(settings, settings.listen)).site_links
+        return links is not None and bool(links.near and links.far)
+    return False
+
+
+async def _snapshot(settings: Settings, address: Address) -> NodeSnapshot:
+    key = fleet_key(settings, address)
+    async with asyncio.timeout(ASK_WITHIN_S), connected_to(settings, address, key) as client:
+        return await client.node()
+
+
 async def _check_lock(settings: Settings) -> Finding | None:
     """What the fleet leaves open; None if no process says so."""
     for address in dict.fromkeys((*settings.at, settings.listen)):
@@ -72,9 +87,7 @@ async def _check_lock(settings: Settings) -> Finding | None:
 async def _check_transfer(settings: Settings, address: Address) -> Finding | None:
     """The finding for the process at `address`; None if there is none."""
     try:
-        key = fleet_key(settings, address)
-        async with asyncio.timeout(ASK_WITHIN_S), connected_to(settings, address, key) as client:
-            return judge(address, await client.node())
+        return judge(address, await _snapshot(settings, address))
     except ConfigurationError as error:
         if not await in_detached_thread(answers, settings, address):
             return None
@@ -99,6 +112,8 @@ def judge(address: Address, node: NodeSnapshot) -> Finding:
         f"{address}: {len(swarms)} artifacts, {node.links} peers, {members} other members, "
         f"sent {sent}, received {received}"
     )
+    if node.machine is not None and node.machine.addresses:
+        detail += f"; it announces {', '.join(node.machine.addresses)}"
     announcer = node.announcer
     if announcer.get("failures") and str(announcer.get("last_failure")).endswith(LIVES_THERE):
         return Finding(CHECK, "failed", f"{address}: {announcer['last_failure']}", OWN_FOLDER)
@@ -122,6 +137,10 @@ def judge(address: Address, node: NodeSnapshot) -> Finding:
         return Finding(
             CHECK, "failed", f"{detail}; it is downloading, but not connected to any node", remedy
         )
+    if node.machine is not None and node.machine.unreached:
+        cause, remedy = NOT_SHARING
+        unreached = ", ".join(node.machine.unreached)
+        return Finding(CHECK, "warning", f"{address} has no link to {unreached}: {cause}", remedy)
     suspects = int(node.gossip.get("suspects", 0))
     if suspects > SUSPECTS_RATIO * members:
         remedy = "open its UDP port both ways, and check the CPU load"

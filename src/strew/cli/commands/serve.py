@@ -14,7 +14,6 @@ import msgspec
 
 from strew import clocks
 from strew.agent.data_folder import TRACKER_FILE, open_guard, open_tracker, peer_id_in
-from strew.agent.fleet.gossiping import first_host
 from strew.agent.fleet.tracker_copies import TrackerCopies
 from strew.agent.process import Process, open_process
 from strew.agent.supervision import is_restarting, supervised
@@ -59,6 +58,7 @@ from strew.dashboard import assets as dashboard
 from strew.errors import DatabaseAwayError, StrewError
 from strew.fleet_key import FleetKey
 from strew.mirrors.service import Mirrors
+from strew.net.hosts import first_host
 from strew.security.access.links import LINK_S, link_token, session_token
 from strew.security.certificates.holders import Holders
 from strew.security.key_files import PUBLISHER_FILE, publisher_key

@@ -41,6 +41,7 @@ from strew.protocol.prefetches import is_image_name, is_mirror_pattern
 from strew.protocol.publication import Publication
 from strew.protocol.releases import reworded
 from strew.settings.quantity import format_duration, format_rate, format_size
+from strew.telemetry.site_map import NOT_SHARING
 from strew.telemetry.traffic import link_rates
 from strew.telemetry.view import MachineRow
 from strew.version import rank
@@ -126,6 +127,7 @@ def _overview(fleet: FleetStatus) -> list[str]:
     away = sorted(fleet.away, key=lambda node: node.away_s)
     nodes = sorted(fleet.nodes, key=lambda node: node.site)
     lines = _fleet([*away, *nodes]) + _versions(fleet.nodes) + _idle_mirrors(fleet.nodes)
+    lines += _not_sharing(fleet.nodes)
     lines += _in_clear(fleet)
     if sites := sites_of(nodes):
         lines += ["", *_sites(sites), *limit_lines(sites)]
@@ -221,6 +223,13 @@ def _idle_mirrors(nodes: list[NodeReport]) -> list[str]:
             where = f"{counted(len(names), 'machine')} ({one_line(first_few(names, NAMED_MAX))})"
             lines.append(f"images on {where}: {cause}; {remedy}")
     return ["", *lines] if lines else []
+
+
+def _not_sharing(nodes: list[NodeReport]) -> list[str]:
+    """Which machines reach no other of their site; empty if all do."""
+    names = [_host_name(node) for node in nodes if node.machine and node.machine.unreached]
+    where = f"{counted(len(names), 'machine')} ({one_line(first_few(names, NAMED_MAX))})"
+    return ["", f"no sharing on {where}: {'; '.join(NOT_SHARING)}"] if names else []
 
 
 def _in_clear(fleet: FleetStatus) -> list[str]:

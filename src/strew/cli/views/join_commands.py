@@ -3,15 +3,14 @@
 import os
 import shlex
 
-from strew.agent.fleet.gossiping import first_host
 from strew.agent.trust.trusting import Trusting
 from strew.client.machine.data_folders import ALL_INTERFACES, is_loopback
 from strew.content.reference import Address
 from strew.fleet_key import FleetKey
+from strew.net.hosts import first_host
+from strew.net.listening import ALL_V4, ALL_V6
 from strew.settings.config import default_data_folder
 from strew.settings.settings import NODE_PORT, Settings
-
-NODES_LISTEN = f"0.0.0.0:{NODE_PORT}"
 
 HAND_MADE = (
     "  with these flags: --profile strict --tls-ca CA.pem --tls-cert NAME.pem --tls-key NAME.key"
@@ -60,9 +59,11 @@ def token_command(settings: Settings, address: Address) -> str:
 
 
 def _join(address: Address) -> str:
+    target = reachable(address)
+    every = Address(ALL_V6 if ":" in target.host else ALL_V4, NODE_PORT)
     # a node that listens on loopback can only download
-    listen = "" if is_loopback(address) else f" --listen {NODES_LISTEN}"
-    return f"strew node --join {reachable(address)}{listen}"
+    listen = "" if is_loopback(address) else f" --listen {every}"
+    return f"strew node --join {target}{listen}"
 
 
 def _secret(key: FleetKey) -> str:

@@ -11,6 +11,7 @@ from strew.api.formats.values import NodeReport, SwarmNode
 from strew.client.machine import data_folders
 from strew.client.output.text import one_line
 from strew.content.reference import Address
+from strew.net.hosts import first_host
 from strew.protocol.addresses import is_loopback
 from strew.telemetry.view import MachineRow
 
@@ -64,7 +65,5 @@ def with_addresses(
 
 
 def _own_host(tracker: Address) -> str:
-    from strew.agent.fleet.gossiping import first_host  # takes long to import
-
-    every = "::" if ":" in tracker.host else "0.0.0.0"
-    return first_host(Address(every, tracker.port), ())
+    host = first_host(Address("::" if ":" in tracker.host else "0.0.0.0", tracker.port), ())
+    return first_host(Address("::", tracker.port), ()) if is_loopback(host) else host

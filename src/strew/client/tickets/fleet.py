@@ -25,7 +25,6 @@ from msgspec import structs
 
 from strew import clocks
 from strew.agent.data_folder import asks_for_signatures
-from strew.agent.fleet.gossiping import ALL_INTERFACES, first_host, ipv6_hosts, local_hosts
 from strew.agent.process import Process, open_process
 from strew.agent.trust.profile import security_for
 from strew.agent.trust.securing import Security
@@ -44,6 +43,7 @@ from strew.content.reference import Address, Name
 from strew.errors import IntegrityError, NotFoundError, PeerError, UnavailableError
 from strew.fleet_key import FleetKey
 from strew.limits.backoff import Backoff
+from strew.net.hosts import ALL_INTERFACES, first_host, ipv6_hosts, local_hosts
 from strew.net.listening import ALL_V4, ALL_V6
 from strew.net.paths import connected, small_socket
 from strew.security.access.confinement import Confinement

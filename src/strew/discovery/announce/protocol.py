@@ -72,18 +72,35 @@ spread over time, at SPREAD_NODES_PER_S."""
 SPREAD_NODES_PER_S = 1500.0
 """Announces per second that one core can handle, with a reserve (see bench/tracker/announce.py)."""
 
+ADDRESSES_MAX = 8
+"""Addresses that a node can announce. Each one that does not answer delays a dial by 5 s."""
+
+NEARBY_MAX = 4
+"""Nearby machines in a response. With fewer, one machine that takes no part in a transfer divides
+its site."""
+
+Hosts = Annotated[tuple[HostText, ...], msgspec.Meta(max_length=ADDRESSES_MAX)]
+
 _SAME_VERSION = "both sides should run the same version of strew"
 
 
 class Peer(msgspec.Struct, frozen=True, omit_defaults=True):
     """A node's id and address. `complete`: it has the whole artifact for which a response lists
-    it."""
+    it. `others` are addresses to try if `host` does not answer."""
 
     id: PeerText
     host: HostText
     port: Port
     zone: ZoneText = ""
     complete: bool = False
+    others: Hosts = ()
+
+
+class Nearby(msgspec.Struct, frozen=True):
+    """A machine to keep a link to, and the time since its last announce."""
+
+    peer: Peer
+    silent_s: Seconds
 
 
 class Holding(Traffic, frozen=True, omit_defaults=True, kw_only=True):
@@ -143,6 +160,10 @@ class MachineFacts(msgspec.Struct, frozen=True, kw_only=True):
     """Whether it has a certificate of its own."""
     plain_payload: bool = False
     """Whether it exchanges chunks unencrypted with others that do."""
+    addresses: Hosts = ()
+    """Where it listens, the address towards the fleet first. Empty from released versions."""
+    unreached: Hosts = ()
+    """The nearby machines, if they are running and it has a link to none of them."""
 
 
 class Announce(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -187,7 +208,8 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     `manifests` has their manifests, if small. `peers` has an entry for each wanted artifact and for
     each one in `publications`. `seen` goes into the next announce to this tracker. `node` is the id
     of the node in the tracker's process and `date_s` its unix time; older trackers say neither.
-    `readers` is the version of its read tokens (strew.security.access.node_tokens)."""
+    `readers` is the version of its read tokens (strew.security.access.node_tokens). For `nearby`
+    see strew.discovery.announce.nearby."""
 
     lease_s: Seconds
     interval_s: Seconds
@@ -198,6 +220,7 @@ class Handout(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     node: PeerText | None = None
     date_s: float = 0.0
     readers: str = ""
+    nearby: Annotated[tuple[Nearby, ...], msgspec.Meta(max_length=NEARBY_MAX)] = ()
 
 
 class _Lists(msgspec.Struct):

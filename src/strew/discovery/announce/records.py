@@ -18,6 +18,7 @@ from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
 from strew.discovery.announce.protocol import Handout, Holding, MachineFacts, Peer
 from strew.limits.token_bucket import TokenBucket
+from strew.protocol.addresses import is_routable
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import image_size_in
 from strew.protocol.publication import Publication, ReferenceText
@@ -74,6 +75,11 @@ class NodeRecord:
     def is_elsewhere(self) -> bool:
         """Whether it announces to another tracker, which is alive and keeps its lease."""
         return self.lease_until_s == math.inf
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """The addresses that it has announced, as far as others may be given them."""
+        return tuple(filter(is_routable, self.machine.addresses)) if self.machine else ()
 
     def holds_all_of(self, artifact: ArtifactId) -> bool:
         """Whether the node reported all chunks of the artifact."""
@@ -193,6 +199,9 @@ class RegistryView(Protocol):
     ) -> list[Candidate]:
         """Members of a swarm, without duplicates: up to `limit` random ones from the zone, from all
         members, and from those with the whole artifact."""
+
+    def nearby(self, record: NodeRecord) -> list[NodeRecord]:
+        """The nodes to which this one should keep links (strew.discovery.announce.nearby)."""
 
     def has_complete(self, artifact: ArtifactId) -> bool:
         """Whether any node has the whole artifact."""

@@ -21,7 +21,7 @@ from collections.abc import Iterable
 import msgspec
 
 from strew.content.digest import ArtifactId
-from strew.discovery.announce.address import address_of, reachable_host
+from strew.discovery.announce.address import address_of, hosts_for
 from strew.discovery.announce.naming import (
     PublishAsked,
     RecordGiven,
@@ -44,6 +44,7 @@ from strew.discovery.announce.protocol import (
     Announce,
     Handout,
     Holding,
+    Nearby,
     Peer,
 )
 from strew.discovery.announce.rate_limit import ANNOUNCE_EVERY_S, TRACKER_SLACK, full_bucket
@@ -59,6 +60,7 @@ from strew.discovery.announce.records import (
     Rival,
     TrackedHolding,
 )
+from strew.protocol.addresses import is_loopback
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, is_withdrawn
 
@@ -107,6 +109,9 @@ that were offline may learn of a withdrawal only through gossip."""
 
 INLINE_BYTES_PER_REPLY_MAX = 256 << 10
 """Total size of the manifests in one response. As JSON they take a third more."""
+
+DETAILED_PEERS_MAX = 256
+"""Peers in one response that have all their addresses. Only an origin gets more peers."""
 
 assert ANNOUNCE_EVERY_S <= FETCHING_INTERVAL_S < IDLE_INTERVAL_S
 
@@ -198,6 +203,10 @@ class Registry:
             peers=peers,
             publications=news,
             manifests=_small_manifests(news, announce, view, nodes),
+            nearby=tuple(
+                Nearby(_seen_from(record, n.peer, event.reached, view), max(0.0, now - n.heard_s))
+                for n in view.nearby(record)
+            ),
         )
         return Decision(handout, (PutNode(record), *listed), changed_swarms(known, record))
 
@@ -229,10 +238,11 @@ class Registry:
                 limit=limit,
                 rng=self._rng,
             )
-            given += len(chosen)
             peers[artifact] = tuple(
-                _seen_from(peer, record.peer.host, event.reached) for peer in chosen
+                _seen_from(record, peer, event.reached, view, is_brief=number >= DETAILED_PEERS_MAX)
+                for number, peer in enumerate(chosen, given)
             )
+            given += len(chosen)
             # an origin gets the whole fleet, so counting that would not change the order
             if chosen and not origin:
                 listed.append(CountListed(artifact, tuple(peer.id for peer in chosen)))
@@ -366,10 +376,15 @@ def _small_manifests(
     return found
 
 
-def _seen_from(peer: Peer, asker: str, reached: str) -> Peer:
-    """The peer, with the address at which the machine `asker` reaches it."""
-    host = reachable_host(peer.host, asker=asker, reached=reached)
-    return peer if host == peer.host else msgspec.structs.replace(peer, host=host)
+def _seen_from(
+    asker: NodeRecord, peer: Peer, reached: str, view: RegistryView, *, is_brief: bool = False
+) -> Peer:
+    """The peer, with the addresses at which `asker` may reach it, or only with the first."""
+    node = view.node(peer.id)
+    if node is None or (is_brief and peer.host != asker.peer.host and not is_loopback(peer.host)):
+        return peer
+    hosts = hosts_for(asker, node, reached)
+    return msgspec.structs.replace(peer, host=hosts[0], others=() if is_brief else hosts[1:])
 
 
 def _leases_ended(view: RegistryView, now: float) -> Decision:

@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import Final
 
 from strew.content.digest import ArtifactId
+from strew.discovery.announce.nearby import SiteOrder
 from strew.discovery.announce.records import (
     Candidate,
     CountListed,
@@ -35,6 +36,7 @@ class NodeLeases:
     def __init__(self) -> None:
         self._records: dict[PeerId, NodeRecord] = {}
         self._rosters: dict[ArtifactId, Roster] = {}
+        self._sites = SiteOrder()
         self._ends: list[tuple[float, PeerId]] = []
         """A heap with an entry for each record, at or before the true end of its lease."""
         self._due_s: dict[PeerId, float] = {}
@@ -47,12 +49,14 @@ class NodeLeases:
         match write:
             case PutNode():
                 self._put(write.record)
+                self._sites.put(write.record)
             case NoteRival():
                 known = self._records.get(write.peer)
                 if known is not None:
                     self._records[write.peer] = replace(known, rival=write.rival)
             case DropNode():
                 self._drop(write.peer)
+                self._sites.discard(write.peer)
             case CountListed():
                 roster = self._rosters.get(write.artifact)
                 if roster is not None:
@@ -83,6 +87,9 @@ class NodeLeases:
     ) -> list[Candidate]:
         roster = self._rosters.get(artifact)
         return [] if roster is None else roster.candidates(self._records, zone, limit, rng)
+
+    def nearby(self, record: NodeRecord) -> list[NodeRecord]:
+        return [self._records[peer] for peer in self._sites.around(record)]
 
     def expired(self, now: float) -> list[PeerId]:
         """As RegistryView.expired, but EXPIRED_MAX at most. Entries of renewed leases move to their

@@ -168,6 +168,10 @@ class MemoryState:
         with self._lock:
             return self._leases.candidates(artifact, zone, limit, rng)
 
+    def nearby(self, record: NodeRecord) -> list[NodeRecord]:
+        with self._lock:
+            return self._leases.nearby(record)
+
     def has_complete(self, artifact: ArtifactId) -> bool:
         return self._leases.has_complete(artifact)
 

@@ -1,0 +1,62 @@
+"""The machines to which a tracker has a node keep links, so that links connect each site.
+
+A site takes one copy only if its machines are linked when a transfer begins. Gossip sees to that
+(strew.node.mesh), but needs UDP and knows one address of each member. So a tracker groups the nodes
+by their zone, or else by their NAT, and names those that are next to a node in the order of
+addresses. Gossip uses the same order, so where it works these links exist already.
+"""
+
+from bisect import bisect_left, bisect_right, insort
+from typing import NamedTuple
+
+from strew.discovery.announce.address import is_behind_nat
+from strew.discovery.announce.protocol import NEARBY_MAX
+from strew.discovery.announce.records import NodeRecord
+from strew.protocol.messages import PeerId
+from strew.protocol.zones import canonical
+
+
+class _Place(NamedTuple):
+    group: str
+    host: str
+    port: int
+    id: PeerId
+
+
+class SiteOrder:
+    """The nodes that follow names and have announced an address, in that order."""
+
+    def __init__(self) -> None:
+        self._order: list[_Place] = []
+        self._places: dict[PeerId, _Place] = {}
+
+    def put(self, record: NodeRecord) -> None:
+        """A node has announced."""
+        place = _place_of(record)
+        if place != self._places.get(record.peer.id):
+            self.discard(record.peer.id)
+            if place is not None:
+                self._places[place.id] = place
+                insort(self._order, place)
+
+    def discard(self, peer: PeerId) -> None:
+        """A node is gone."""
+        if (place := self._places.pop(peer, None)) is not None:
+            del self._order[bisect_left(self._order, place)]
+
+    def around(self, record: NodeRecord) -> list[PeerId]:
+        """The nodes before and after one, which need not have been put yet."""
+        own, order, count = _place_of(record), self._order, NEARBY_MAX // 2
+        if own is None:
+            return []
+        start, end = bisect_left(order, own), bisect_right(order, own)
+        places = order[max(0, start - count) : start] + order[end : end + count]
+        return [place.id for place in places if place.group == own.group and place.id != own.id]
+
+
+def _place_of(record: NodeRecord) -> _Place | None:
+    peer, own = record.peer, record.addresses
+    if not (own and record.follows):
+        return None
+    group = canonical(peer.zone) or (peer.host if is_behind_nat(peer.host, own) else "")
+    return _Place(group, own[0], peer.port, peer.id)
