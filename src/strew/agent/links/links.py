@@ -23,7 +23,7 @@ from strew.agent.packs.receiving import Unpacking
 from strew.agent.packs.sending import PackedSending
 from strew.content.digest import ArtifactId
 from strew.content.manifest import Manifest
-from strew.errors import NotFoundError, StrewError
+from strew.errors import NotFoundError
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.net.limits import Buckets
@@ -42,9 +42,6 @@ from strew.protocol.messages import (
     ChunkRotten,
     ChunkSent,
     Completed,
-    Dial,
-    DialDone,
-    DialFailed,
     Disconnect,
     DistanceChanged,
     Join,
@@ -139,7 +136,6 @@ class Links:
             Send: self._send,
             SendChunk: self._send_chunk,
             CancelSend: self._cancel_send,
-            Dial: self._dial,
             Disconnect: self._disconnect,
             DistanceChanged: self._set_distance,
             Completed: self._completed,
@@ -182,20 +178,6 @@ class Links:
         link = self.port.links.get(action.peer)
         if link is not None:
             self._sending.cancel(link, action.swarm, action.index)
-
-    def _dial(self, action: Dial) -> None:
-        self._driver.spawn(self._dial_out(action.host, action.port))
-
-    async def _dial_out(self, host: str, port: int) -> None:
-        try:
-            link = await self.port.dial(host, port)
-        except StrewError as error:
-            self._driver.tell(DialFailed(host, port, error.message))
-        except Exception as error:  # a bug: else the node would wait for the link for ever
-            self._driver.tell(DialFailed(host, port, repr(error)))
-            raise
-        else:
-            self._driver.tell(DialDone(host, port, link.peer))
 
     def _disconnect(self, action: Disconnect) -> None:
         link = self.port.links.get(action.peer)
