@@ -37,13 +37,15 @@ class Pace(Wire, frozen=True, array_like=True, gc=False):
     replaces the last one, and is about no swarm.
 
     `is_held_back`: the sender's own chunks come slowly on purpose. A `probe` other than 0 is
-    answered by an `Echo`.
+    answered by an `Echo`. `is_passing`, to near peers only: a small transfer of the sender is
+    crossing between sites (strew.node.passing).
     """
 
     rate: Number = 0
     background_rate: Number = 0
     is_held_back: bool = False
     probe: Number = 0
+    is_passing: bool = False
 
 
 class Echo(Wire, frozen=True, array_like=True, gc=False):
