@@ -7,6 +7,9 @@ this module measures the links for them and divides the results.
 Background chunks yield on links with a round trip beyond that of a LAN. Within a LAN the receive
 windows keep queues short already (strew.net.window), and a busy process delays a probe more
 than a switch does. There background chunks only let other chunks go first.
+
+While a small transfer passes (strew.node.passing), senders on slow far links treat large transfers
+as background transfers. Their receivers do not, so the rate stays at FIRST_RATE.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from strew.limits.shares import Demand, fair_shares
 from strew.net.limits import PACED_QUANTUM_BYTES_MIN
 from strew.net.progress import PROGRESS_BYTES_MIN, PROGRESS_S
 from strew.net.sending import RateLimits
+from strew.node.passing import SLOW_BYTES_PER_S, IsAwaited, Passing
 from strew.node.site_rate import SiteRate
 from strew.node.sites import NEAR_S
 from strew.node.yielding import RATE_START, STEPS, BaseDelay, Yielding
@@ -70,6 +74,8 @@ class PacedLink(Protocol):
     @property
     def is_sending(self) -> bool: ...
     @property
+    def sending_rate(self) -> float: ...
+    @property
     def is_receiving(self) -> bool: ...
     @property
     def sent_bytes(self) -> int: ...
@@ -80,6 +86,16 @@ class PacedLink(Protocol):
     def interleave(self, *, is_distant: bool) -> None: ...
     def set_rates(self, rates: RateLimits) -> None: ...
     def hold_back(self, until_s: float) -> None: ...
+
+
+class _Swarms:
+    """The keys of the swarms that pass a test."""
+
+    def __init__(self, test: Callable[[int], bool]) -> None:
+        self._test = test
+
+    def __contains__(self, swarm: object) -> bool:
+        return isinstance(swarm, int) and self._test(swarm)
 
 
 class _Flow:
@@ -174,6 +190,10 @@ class Pacer:
         self._is_background = is_background
         self.background: set[int] = set()
         """The keys of the swarms that were pushed in the background."""
+        self.is_small: Callable[[int], bool] = lambda swarm: False
+        """Whether the swarm with this key is of a small artifact. Any thread may ask."""
+        self._passing = Passing(self._clock())
+        self._gives_way = self._asks_for_way = False
         self._links: dict[PacedLink, _Link] = {}
         self._busy: dict[_Link, None] = {}
         """The distant links that have chunks under way which a rate applies to."""
@@ -228,6 +248,11 @@ class Pacer:
         if self._site.limit is not None and link.is_far and link in self._links:
             self._mark_as_busy(self._links[link], self._links[link].up)
 
+    def swarm_crosses(self, swarm: int, is_awaited: IsAwaited) -> None:
+        """This node joins a swarm on a far link."""
+        if self.is_small(swarm) and not (self._is_background or swarm in self.background):
+            self._let_pass(swarm, is_awaited)
+
     def slice_arrives(self, link: PacedLink, swarm: int) -> None:
         """A slice of a chunk begins or ends on a distant link."""
         state = self._links.get(link)
@@ -246,6 +271,8 @@ class Pacer:
             case Pace():
                 if message.probe:
                     link.send(Echo(0, message.probe))
+                if message.is_passing and not (state.received_pace.is_passing or link.is_far):
+                    self._let_pass(state, lambda: state.received_pace.is_passing)
                 state.received_pace = message
             case Echo() if state.bottleneck is not None and 0 < 1e-6 * message.probe <= now:
                 yielding, rtt_s = state.bottleneck.yielding, now - 1e-6 * message.probe
@@ -297,7 +324,10 @@ class Pacer:
             self._measure(state, now)
         if self._divide_at_s <= now:
             self._divide_site_rate(now)
-        due_s = min(self._divide_at_s, now + BUSY_EVERY_S if self._busy else math.inf)
+        if self._passing.transfers:
+            self._give_way(now)
+        is_busy = self._busy or self._passing.transfers
+        due_s = min(self._divide_at_s, now + BUSY_EVERY_S if is_busy else math.inf)
         for bottlenecks in self._bottlenecks.values():
             for bottleneck in bottlenecks:
                 if bottleneck.links:
@@ -340,6 +370,30 @@ class Pacer:
         self._divide_at_s = math.inf
         if self._site.limit is not None:
             self._divide_at_s = now + (BUSY_EVERY_S if self._busy else IDLE_EVERY_S)
+
+    # --- small transfers -------------------------------------------------------------------------
+
+    def _let_pass(self, transfer: int | _Link, is_awaited: IsAwaited) -> None:
+        """The transfer is a swarm of this node, or the link to a near peer that has asked."""
+        now = self._clock()
+        self._passing.begin(transfer, is_awaited, now)
+        self._wake_at(now + BUSY_EVERY_S if self._gives_way else now)
+
+    def _give_way(self, now: float) -> None:
+        """Begin or cease to slow large transfers down, and to ask that of near peers, which may not
+        follow the small one."""
+        self._passing.review(now)
+        transfers = self._passing.transfers
+        if self._gives_way != bool(transfers):
+            self._gives_way = bool(transfers)
+            large = _Swarms(lambda swarm: swarm in self.background or not self.is_small(swarm))
+            for link in self._links:
+                is_slow = link.is_far and link.sending_rate < SLOW_BYTES_PER_S
+                link.set_background(large if transfers and is_slow else self.background)
+        if self._asks_for_way != any(isinstance(transfer, int) for transfer in transfers):
+            self._asks_for_way = not self._asks_for_way
+            for state in self._links.values():
+                self._apply(state)
 
     # --- background transfers --------------------------------------------------------------------
 
@@ -396,13 +450,15 @@ class Pacer:
         down = int(_limit(state.down.site_rate) or 0)
         background_down = state.background_rate if state.is_distant else 0
         is_slow = state.up.site_rate < HELD_BACK_BELOW
+        is_passing = self._asks_for_way and state.is_near
         if (
             probe
+            or is_passing != sent_pace.is_passing
             or is_slow != sent_pace.is_held_back
             or _is_news(down, sent_pace.rate)
             or _is_news(background_down, sent_pace.background_rate)
         ):
-            state.sent_pace = Pace(0, down, background_down, is_slow, probe)
+            state.sent_pace = Pace(0, down, background_down, is_slow, probe, is_passing)
             link.send(state.sent_pace)
         lowest = min(down or math.inf, state.background_rate if state.bottleneck else math.inf)
         is_held_back = received_pace.is_held_back or lowest < HELD_BACK_BELOW

@@ -117,6 +117,7 @@ class ChunkSender:
     def set_background(self, swarms: Container[int]) -> None:
         """These are the keys of background swarms, live."""
         self._queue.background = swarms
+        self._review_pace()
 
     def interleave(self, *, is_distant: bool) -> None:
         """The peer accepts the slices of several chunks in turn."""

@@ -4,6 +4,7 @@ on them."""
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +33,7 @@ from strew.net.payload_loops import Threads
 from strew.net.peer import PeerLink
 from strew.net.port import Identity, Port, PortSecurity
 from strew.net.receiving import SliceBuffer
+from strew.node.passing import SMALL_BYTES
 from strew.node.sites import NEAR_S
 from strew.protocol.codec import ChunkHeader
 from strew.protocol.hidden import ManifestPart, ManifestWanted
@@ -102,6 +104,7 @@ class Links:
         """For each swarm in which a check runs, the chunks that wait for the next one."""
         self.port = Port(identity, key, self, buckets, security, payload_threads)
         self._pacer = pacer
+        pacer.is_small = self._is_small
         self.link_manifests = LinkManifests(driver, self.port.links, swarms.manifests)
         self.priorities = Priorities(driver, self.port.links, pacer.background, saves_in)
         self.sampler = Sampler(
@@ -164,7 +167,24 @@ class Links:
                 self.priorities.before_join(link, action.message.swarm)
                 if (manifest := self._swarms.manifests.get(action.message.swarm)) is not None:
                     self._packs.before_join(link, manifest)
+                    if link.is_far and manifest.id not in self._swarms.unlisted:
+                        swarm = action.message.swarm
+                        self._pacer.swarm_crosses(swarm, partial(self._is_awaited, swarm))
             link.send(action.message)
+
+    def _is_small(self, swarm: int) -> bool:
+        manifest = self._swarms.manifests.get(swarm)
+        return manifest is not None and manifest.size_bytes <= SMALL_BYTES
+
+    def _is_awaited(self, swarm: int) -> bool | None:
+        """See strew.node.passing.IsAwaited."""
+        part, links = self._driver.participation(swarm), self.port.links
+        if part is None:
+            return False
+        far = [n for peer, n in part.swarm.neighbours.items() if peer in links and links[peer].is_far]
+        if not far:
+            return None
+        return not (part.swarm.have.complete and all(n.have.complete for n in far))
 
     def _send_chunk(self, action: SendChunk) -> None:
         link = self.port.links.get(action.peer)
