@@ -42,7 +42,7 @@ from strew.protocol.messages import (
     Wire,
     ZoneText,
 )
-from strew.protocol.pacing import Claims, Echo, Pace, Priority
+from strew.protocol.pacing import Claims, Echo, Pace, Priority, Stripe
 from strew.protocol.packing import Unpacks
 
 PREFACE = b"\x00strew\r\n"
@@ -104,6 +104,7 @@ _TYPES: dict[int, type[Wire]] = {
     0x2A: Echo,
     0x2B: Claims,
     0x2C: Unpacks,
+    0x30: Stripe,
 }
 _NUMBERS = {kind: number for number, kind in _TYPES.items()}
 _DECODERS = {number: msgspec.msgpack.Decoder(kind) for number, kind in _TYPES.items()}
@@ -214,7 +215,7 @@ def decode_hello(body: bytes) -> Hello:
         raise ProtocolError(
             "HELLO from a peer has an invalid id: ids are hex digits, 32 for the node"
         )
-    if hello.channel not in ("control", "data") or not 0 <= hello.port <= 65535:
+    if hello.channel not in ("control", "data", "stripe") or not 0 <= hello.port <= 65535:
         raise ProtocolError("HELLO from a peer has an unknown channel or a port out of range")
     if len(hello.nonce) != 32:
         raise ProtocolError("HELLO from a peer has a nonce that is not 32 bytes")

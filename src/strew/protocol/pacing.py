@@ -49,9 +49,15 @@ class Pace(Wire, frozen=True, array_like=True, gc=False):
 
 
 class Echo(Wire, frozen=True, array_like=True, gc=False):
-    """Answers the `probe` of a `Pace` at once."""
+    """Answers the `probe` of a `Pace` at once. `rtt_us` is about the longest round trip that the
+    sender's chunks have had lately, as its kernel measures it."""
 
     probe: Number
+    rtt_us: Number = 0
+
+
+class Stripe(Wire, frozen=True, array_like=True, gc=False):
+    """The sender accepts stripes for this link (strew.net.striping). It is about no swarm."""
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -72,4 +78,4 @@ class Claims(Wire, frozen=True, array_like=True, gc=False):
     claims: Annotated[list[Claim], msgspec.Meta(max_length=CLAIMS_MAX)]
 
 
-PACING_MESSAGES: frozenset[type[Wire]] = frozenset((Priority, Pace, Echo, Claims))
+PACING_MESSAGES: frozenset[type[Wire]] = frozenset((Priority, Pace, Echo, Claims, Stripe))
