@@ -14,6 +14,7 @@ from collections.abc import Callable, Container
 from typing import Protocol
 
 from strew.errors import ProtocolError
+from strew.net.congestion import packets_rtt_s
 from strew.net.data import DataConnection
 from strew.net.limits import LOST_AFTER_S, Buckets, CongestionControl, keep_alive
 from strew.net.paths import (
@@ -154,6 +155,7 @@ class PeerLink:
     ) -> None:
         self.peer = PeerId(hello.node)
         self.epoch = hello.epoch
+        self.session = hello.session
         self.zone = hello.zone
         self.takes_runs = hello.takes_runs
         self.host = host
@@ -225,6 +227,12 @@ class PeerLink:
         if self._data is not None and self._congestion_control is not None and not self.closed:
             self._data.set_far(is_far)
             self._congestion_control.choose(is_far=is_far)
+
+    @property
+    def data(self) -> DataConnection:
+        """The data connection, after `attach`."""
+        assert self._data is not None
+        return self._data
 
     @property
     def data_loop(self) -> DataLoop:
@@ -314,7 +322,14 @@ class PeerLink:
     @property
     def arrived_bytes(self) -> int:
         """Bytes that have reached this machine on the data connection, read or not."""
-        return arrived_bytes(self.sockets[1]) if self.sockets and not self.closed else 0
+        if self.sockets is None or self.closed:
+            return 0
+        return arrived_bytes(self.sockets[1]) + self.data.striped_bytes
+
+    @property
+    def packets_rtt_s(self) -> float:
+        """See strew.net.congestion.packets_rtt_s."""
+        return packets_rtt_s(self.sockets[1]) if self.sockets and not self.closed else 0.0
 
     def set_background(self, swarms: Container[int]) -> None:
         """These are the keys of background swarms, live."""
