@@ -12,12 +12,13 @@ from strew.net.limits import CongestionControl
 from strew.net.linux import TCP_CONGESTION
 from strew.net.pacing import FIRST_RATE, Pacer
 from strew.net.sending import RateLimits
+from strew.node.passing import BURST_S, JOIN_S, PASS_S, TIME_RATIO
 from strew.node.yielding import RATE_MIN
 from strew.protocol.codec import decode, encode
 from strew.protocol.messages import Wire
 from strew.protocol.pacing import Claim, Claims, Echo, Pace, Priority
 
-SWARM = 7
+SWARM, SMALL = 7, 8
 
 
 class Link:
@@ -26,6 +27,7 @@ class Link:
         self.rtt_s = 0.06 if is_far else 0.0002
         self.is_sending = self.is_receiving = False
         self.sent_bytes = self.arrived_bytes = 0
+        self.sending_rate, self.packets_rtt_s = 1e6, 0.0
         self.messages: list[Wire] = []
         self.rates, self.pace = RateLimits(), Pace(0)
         self.held_back_until_s = 0.0
@@ -40,7 +42,7 @@ class Link:
             self.pace = message
 
     def set_background(self, swarms: Container[int]) -> None:
-        pass
+        self.background = swarms
 
     def interleave(self, *, is_distant: bool) -> None:
         pass
@@ -58,6 +60,7 @@ class Bench:
     def __init__(self, site_rate: int | None = None, is_background: bool = False) -> None:
         self.now = 1000.0
         self.pacer = Pacer("me", site_rate, is_background, lambda: self.now)
+        self.pacer.is_small = lambda swarm: swarm >= SMALL
         self.pacer.stop()
 
     def receive(self, *links: Link) -> None:
@@ -134,6 +137,48 @@ async def test_a_site_limit_is_divided_among_far_links_and_claimed_on_near_ones(
     one.is_far = False
     bench.pacer.distance_changed(one)
     assert (one.pace.rate, one.rates) == (0, RateLimits())
+
+
+@pytest.mark.parametrize(("later", "for_s"), [(False, 0.5), (None, JOIN_S), (True, PASS_S)])
+async def test_large_transfers_give_way_to_a_small_one_on_slow_far_links(
+    later: bool | None, for_s: float
+) -> None:
+    bench = Bench()
+    far, fast, near = Link(bench.pacer), Link(bench.pacer), Link(bench.pacer, is_far=False)
+    fast.sending_rate, began_s = 1e8, bench.now
+    bench.pacer.swarm_crosses(SMALL, lambda: bench.now < began_s + 0.5 or later)
+    bench.run(for_s - 0.1, {})
+    assert SWARM in far.background and SMALL not in far.background
+    assert SWARM not in fast.background and SWARM not in near.background
+    assert near.pace.is_passing and not far.pace.is_passing
+    bench.run(0.2, {})
+    assert SWARM not in far.background and not near.pace.is_passing
+
+
+async def test_only_a_near_peer_or_a_small_foreground_swarm_makes_way() -> None:
+    bench = Bench()
+    far, near = Link(bench.pacer), Link(bench.pacer, is_far=False)
+    bench.pacer.background.add(SMALL)
+    for swarm in (SWARM, SMALL):
+        bench.pacer.swarm_crosses(swarm, lambda: True)
+    bench.pacer.on_message(far, Pace(0, is_passing=True))
+    bench.run(0.1, {})
+    assert SWARM not in far.background
+    bench.pacer.on_message(near, Pace(0, is_passing=True))
+    bench.run(0.1, {})
+    assert SWARM in far.background and not near.pace.is_passing
+    bench.run(PASS_S, {})
+    assert SWARM not in far.background
+
+
+async def test_many_small_transfers_do_not_starve_a_large_one() -> None:
+    bench = Bench()
+    far, slowed_s = Link(bench.pacer), 0.0
+    for number in range(1000):
+        bench.pacer.swarm_crosses(SMALL + number, lambda: True)
+        bench.run(0.1, {})
+        slowed_s += 0.1 * (SWARM in far.background)
+    assert slowed_s == pytest.approx(BURST_S + 100 * TIME_RATIO, abs=2.0)
 
 
 def test_a_far_connection_gets_bbr_where_the_kernel_allows_it() -> None:

@@ -35,8 +35,10 @@ def run(
     rounds: int = 300,
     receivers: int = 1,
     other: tuple[float, float] = (0.0, 0.0),
+    paced: float = 0.0,
 ) -> Course:
-    """During the part `other` of the time, a download keeps 1.6 round trips of data in flight."""
+    """During the part `other` of the time, a download keeps 1.6 round trips of data in flight.
+    Or it begins with the share `paced` of the link, and sets its rate as BBR does."""
     rng, course = random.Random(1), Course()
     controllers = [Yielding(rtt_s, 0.0) for _ in range(receivers)]
     step_s, steps = controllers[0].step_s, rounds * STEPS
@@ -44,13 +46,21 @@ def run(
     arrivals: list[deque[float]] = [deque(maxlen=STEPS) for _ in controllers]
     probes: deque[tuple[float, float]] = deque()
     queue_s = 0.0
+    delivered = deque([paced * link_per_s], maxlen=10 * STEPS)
     for step in range(steps):
         now, sent = step * step_s, rates.popleft()
         offered = sum(sent) + 1.0
         if other[0] <= step / steps < other[1]:
-            offered += 1.6 * link_per_s * rtt_s / (rtt_s + queue_s)
+            if paced:
+                gain = {0: 1.25, 1: 0.75}.get(step // STEPS % 8, 1.0)
+                offered += gain * max(delivered)
+            else:
+                offered += 1.6 * link_per_s * rtt_s / (rtt_s + queue_s)
         passed = min(offered, link_per_s) if queue_s == 0.0 else link_per_s
         queue_s = max(0.0, queue_s + (offered / link_per_s - 1) * step_s)
+        if paced:  # the buffer is short
+            queue_s = min(queue_s, 0.15 * rtt_s)
+            delivered.append(passed * (1 - sum(sent) / offered))
         probes.append((now + queue_s, queue_s + rng.expovariate(1000.0)))
         returned = []
         while probes and probes[0][0] <= now:
@@ -83,6 +93,21 @@ def test_another_download_gets_the_link_and_gives_it_back(mbit: int, rtt_s: floa
     assert course.share(0.3, 0.5) < 0.15
     assert course.share(0.4, 0.5) * mbit * MBIT > 0.9 * RATE_MIN
     assert course.share(0.75, 1.0) > 0.9
+
+
+@pytest.mark.parametrize("receivers", [1, 3])
+@pytest.mark.parametrize(("mbit", "rtt_s"), LINKS[1:3])
+def test_a_download_that_builds_no_long_queue_gets_the_link(
+    mbit: int, rtt_s: float, receivers: int
+) -> None:
+    course = run(mbit * MBIT, rtt_s, receivers=receivers, other=(0.0, 1.0), paced=0.1)
+    assert course.share(0.5, 1.0) < 0.1
+
+
+@pytest.mark.parametrize(("packets_rtt_s", "queued_s"), [(0.052, 0.002), (0.3, 0.1), (0.001, 0.1)])
+def test_a_busy_process_is_not_taken_for_a_queue(packets_rtt_s: float, queued_s: float) -> None:
+    found_s = BaseDelay(0.05).queued_s(0.15, 0.0, is_starved=False, packets_rtt_s=packets_rtt_s)
+    assert found_s == pytest.approx(queued_s)
 
 
 def test_a_longer_route_becomes_the_base_only_while_the_link_is_starved() -> None:

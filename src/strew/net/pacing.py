@@ -78,6 +78,8 @@ class PacedLink(Protocol):
     @property
     def is_receiving(self) -> bool: ...
     @property
+    def packets_rtt_s(self) -> float: ...
+    @property
     def sent_bytes(self) -> int: ...
     @property
     def arrived_bytes(self) -> int: ...
@@ -270,14 +272,16 @@ class Pacer:
         match message:
             case Pace():
                 if message.probe:
-                    link.send(Echo(0, message.probe))
+                    link.send(Echo(0, message.probe, int(1e6 * link.packets_rtt_s)))
                 if message.is_passing and not (state.received_pace.is_passing or link.is_far):
                     self._let_pass(state, lambda: state.received_pace.is_passing)
                 state.received_pace = message
             case Echo() if state.bottleneck is not None and 0 < 1e-6 * message.probe <= now:
                 yielding, rtt_s = state.bottleneck.yielding, now - 1e-6 * message.probe
-                is_starved = yielding.is_starved
-                yielding.add_sample(state.base_delay.queued_s(rtt_s, now, is_starved=is_starved))
+                queued_s = state.base_delay.queued_s(
+                    rtt_s, now, is_starved=yielding.is_starved, packets_rtt_s=1e-6 * message.rtt_us
+                )
+                yielding.add_sample(queued_s)
             case Priority():
                 state.is_background = self._is_background or message.is_background
                 state.is_greeted = True

@@ -15,7 +15,7 @@ SMALL_BYTES = 4 << 20
 """An artifact of up to this size is small."""
 
 SLOW_BYTES_PER_S = 4 << 20
-"""A link that sends faster does not give way: that would lose more than the small transfer gains."""
+"""A faster link does not give way: that would lose more than the small transfer gains."""
 
 JOIN_S, PASS_S = 1.0, 3.0
 """A small transfer has the first time to find a receiver in another site, and the second to end.
@@ -45,7 +45,9 @@ class Passing:
 
     def review(self, now: float) -> None:
         """Forget the transfers that have ended or had their time."""
-        self._seconds = self._seconds.spent(now, now - self._seconds.at_s if self.transfers else 0.0)
+        self._seconds = self._seconds.spent(
+            now, now - self._seconds.at_s if self.transfers else 0.0
+        )
         for transfer, (began_s, is_awaited) in list(self.transfers.items()):
             limit_s = {True: PASS_S, None: JOIN_S, False: 0.0}[is_awaited()]
             if now - began_s >= limit_s or self._seconds.tokens <= 0.0:

@@ -4,6 +4,10 @@ As in LEDBAT at the receiver (RFC 6817, RFC 9840), the receiver takes the round 
 minimum for the time in a queue, and steers that towards a small target. Ordinary TCP builds a
 longer queue, so it gets the link.
 
+BBR does not, and no sender can where the router's buffer is short. So whenever the link is full,
+the receiver also leaves a little of it free for a while. If other traffic takes that, it leaves
+more (`Room`).
+
 The result is a rate for the senders, and not a receive window. A sender with BBR would take a small
 window for the rate of the path, and need many seconds to speed up for a foreground chunk. A window
 also cannot be less than two segments for each connection.
@@ -54,9 +58,30 @@ PEAK_ROUNDS = 2
 """What arrives is the most in so many round trips: less arrives while a queue is drained, or a lost
 packet is sent again."""
 
+WATCH_ROUNDS, SETTLE_ROUNDS = 8, 4
+"""The queue is watched for the round trips in which BBR tries a higher rate once. After a cut it
+first gets time to drain."""
+
+FULL_RATIO = 0.3
+"""The link is full if the queue was above half of the target for this share of that time. Lower:
+jitter and busy processes are taken for other traffic."""
+
+ROOMS = ((0.05, 16), (0.12, 20), (0.3, 32), (0.5, 56))
+"""The share of the rate that is left free, and for how many round trips: at first, and each time
+that other traffic has taken it. CUBIC needs about the longest time to recover from a loss."""
+
+TAKEN_RATIO = 0.7
+"""The room counts as taken if the link is full again while this share of it is still left free."""
+
+RETURN_RATIO = 1.02
+"""Afterwards the rate first rises only to this multiple of what it was."""
+
 REBASE_S = 120.0
 """After this long at the minimum rate, the shortest round trip of that time is the new minimum: the
 route may have changed. Lower: a long download beside this one is taken for such a change."""
+
+WHOLE_PATH_RATIO = 0.9
+"""The sender's kernel has measured the whole path if it tells at least this share of the base."""
 
 
 class BaseDelay:
@@ -68,9 +93,17 @@ class BaseDelay:
         self._least_s = math.inf
         self._starved_s: float | None = None
 
-    def queued_s(self, rtt_s: float, now: float, *, is_starved: bool) -> float:
+    def queued_s(
+        self, rtt_s: float, now: float, *, is_starved: bool, packets_rtt_s: float = 0.0
+    ) -> float:
         """How long a probe with this round trip has waited in queues. `is_starved`: the link has
-        the minimum rate, so that any queue is not its own."""
+        the minimum rate, so that any queue is not its own.
+
+        The sender's packets have lately taken `packets_rtt_s` at most, so the probe has spent the
+        rest waiting for a process. A time well below the base is only that to a tunnel or proxy.
+        """
+        if packets_rtt_s > WHOLE_PATH_RATIO * self._base_s:
+            rtt_s = min(rtt_s, max(packets_rtt_s, self._base_s))
         self._base_s = min(self._base_s, rtt_s)
         self._least_s = min(self._least_s, rtt_s)
         if not is_starved or self._starved_s is None:
@@ -78,6 +111,45 @@ class BaseDelay:
         elif now - self._starved_s >= REBASE_S:
             self._base_s, self._starved_s = self._least_s, None
         return rtt_s - self._base_s
+
+
+class Room:
+    """Leaves a part of a full link free. It counts time in steps of the controller."""
+
+    def __init__(self) -> None:
+        self.ceiling = math.inf
+        """The highest rate for now, in bytes/s."""
+        self._level = 0
+        """The index in ROOMS of the last cut."""
+        self._full_rate = 0.0
+        """The rate before that cut."""
+        self._steps = math.inf
+        """Since the last cut."""
+        self._full_rates: deque[float] = deque(maxlen=WATCH_ROUNDS * STEPS)
+        """The rate at each of the last steps, or 0 if there was no queue."""
+
+    def step(self, bytes_per_s: float, *, is_queued: bool) -> None:
+        """One step has passed at this rate."""
+        self._steps += 1
+        over_rounds = self._steps / STEPS - ROOMS[self._level][1]
+        if over_rounds > 0:  # back to the former rate first: a search would overshoot it
+            self.ceiling = (
+                RETURN_RATIO * self._full_rate if over_rounds < WATCH_ROUNDS else math.inf
+            )
+        if self._steps > SETTLE_ROUNDS * STEPS:
+            self._full_rates.append(bytes_per_s if is_queued else 0.0)
+        if len(self._full_rates) == WATCH_ROUNDS * STEPS and self._full_rates[0]:
+            rates = [rate for rate in self._full_rates if rate]
+            if len(rates) >= FULL_RATIO * len(self._full_rates):
+                self._cut(sum(rates) / len(rates))
+
+    def _cut(self, full_rate: float) -> None:
+        is_taken = full_rate < self._full_rate * (1 - TAKEN_RATIO * ROOMS[self._level][0])
+        is_taken |= full_rate < 2 * RATE_MIN
+        self._level = min(self._level + 1, len(ROOMS) - 1) if is_taken else 0
+        self.ceiling, self._full_rate = full_rate * (1 - ROOMS[self._level][0]), full_rate
+        self._steps = 0
+        self._full_rates.clear()
 
 
 class Yielding:
@@ -95,6 +167,7 @@ class Yielding:
         self._stepped_s = now
         self._samples: deque[float] = deque(maxlen=SAMPLES)
         self._queued_s = 0.0
+        self._room = Room()
         self._arrivals: deque[float] = deque(maxlen=PEAK_ROUNDS * STEPS)
 
     @property
@@ -125,5 +198,10 @@ class Yielding:
             growth = GAIN * error + self._boost
             ceiling = max(self._steady, AHEAD_RATIO * max(self._arrivals))
             steady = min(self._steady * math.exp(growth * rounds), ceiling)
+        room = self._room
+        room.step(self.bytes_per_s, is_queued=queued_s > self.target_s / 2)
+        if steady >= room.ceiling:
+            steady, self._boost = room.ceiling, 0.0
         self._steady = max(steady, RATE_MIN)
-        self.bytes_per_s = max(self._steady * math.exp(DAMPING * error), RATE_MIN)
+        rate = min(self._steady * math.exp(DAMPING * error), room.ceiling)
+        self.bytes_per_s = max(rate, RATE_MIN)
