@@ -113,8 +113,9 @@ def start_routing(router: str, address: str, *, masquerades: bool) -> None:
 
 
 def route_line(gateway: str, sites: Sites) -> str:
-    """The ip command that gives a host its route to the other sites."""
-    algorithm = f" congctl {sites.congestion_control}" if sites.congestion_control else ""
+    """The ip command that gives a host its route to the other sites. With `lock`, the kernel
+    refuses a program that asks for another congestion control."""
+    algorithm = f" congctl lock {sites.congestion_control}" if sites.congestion_control else ""
     return f"route add {NETWORK} via {gateway} mtu {SITE_MTU_BYTES}{algorithm}"
 
 
