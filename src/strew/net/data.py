@@ -24,6 +24,7 @@ from strew.net.sealed_slices import SliceOpener, SliceSealer
 from strew.net.secured import BUFFERED_BYTES_MAX, SecuredTransport
 from strew.net.secured_sending import SecuredChunkSender
 from strew.net.sending import ChunkSender, RateLimits
+from strew.net.stripes import Stripes
 from strew.net.turns import Outgoing
 from strew.net.window import FILLING_SENDERS_MAX, FILLING_SLACK_S, Window
 from strew.protocol.codec import PAYLOAD_PLAIN, PAYLOAD_SEALED, ChunkHeader
@@ -64,6 +65,9 @@ class DataConnection:
         self._receiver: ChunkReceiver | None = None
         self._sender: ChunkSender | None = None
         self._window: Window | None = None
+        self._stripes: Stripes | None = None
+        self._new_stripes: list[socket.socket] = []
+        """The sockets of stripes that are on their way to its loop."""
         self._after_tls: bytes | None = None
         """Until `start`, if TLS has ended with the handshake: what was received after it."""
         self._may_move = True
@@ -131,6 +135,25 @@ class DataConnection:
     def set_rates(self, rates: RateLimits) -> None:
         self.data_loop.run(self._do, lambda sender: sender.set_rates(rates))
 
+    @property
+    def takes_stripes(self) -> bool:
+        """Slices that stay in TLS cannot continue on stripes."""
+        return not isinstance(self._transport, SecuredTransport)
+
+    def add_stripe(self, sock: socket.socket, *, dialled: bool) -> None:
+        """Take over the socket of a stripe. The connection then stays on its event loop."""
+        self._may_move = False
+        self._new_stripes.append(sock)
+        self.data_loop.run(self._do, lambda sender: self._add_stripe(sender, dialled=dialled))
+
+    def prefer_stripes(self) -> None:
+        self.data_loop.run(self._do, lambda sender: sender.prefer_stripes())
+
+    @property
+    def striped_bytes(self) -> int:
+        """Bytes that have reached this machine on stripes."""
+        return self._stripes.arrived_bytes if self._stripes is not None else 0
+
     def set_far(self, is_far: bool) -> None:
         if self._window is not None:
             self._window.is_far = is_far
@@ -185,6 +208,9 @@ class DataConnection:
         assert transport is not None and receiver is not None and sender is not None
         raw = transport.raw if isinstance(transport, SecuredTransport) else transport
         if self._closed or raw.is_closing():
+            return
+        if self._stripes is not None:
+            receiver.resume()
             return
         sock = None
         try:
@@ -250,6 +276,12 @@ class DataConnection:
         else:
             call(self._sender)
 
+    def _add_stripe(self, sender: ChunkSender, *, dialled: bool) -> None:
+        assert self._receiver is not None
+        if self._stripes is None:
+            self._stripes = sender.stripes = Stripes(self._receiver, self._lost)
+        self._stripes.add(self._new_stripes.pop(0), dialled=dialled)
+
     def _close(self) -> None:
         self._closed = True
         self._early = None
@@ -257,6 +289,10 @@ class DataConnection:
             self._sender.close()
         if self._receiver is not None:
             self._receiver.stop()
+        if self._stripes is not None:
+            self._stripes.close()
+        while self._new_stripes:
+            self._new_stripes.pop().close()
 
     # --- events (ChunkSink) ----------------------------------------------------------------------
 

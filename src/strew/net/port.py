@@ -53,6 +53,7 @@ from strew.net.paths import (
 from strew.net.payload_loops import PayloadLoops, Threads
 from strew.net.peer import ControlEncoder, LinkOwner, PeerLink
 from strew.net.secured import FIRST_BYTE, SecuredTransport
+from strew.net.striping import Striping
 from strew.net.web import WebConnection
 from strew.protocol.codec import (
     CAN_ENCRYPT,
@@ -236,6 +237,7 @@ class Port:
         self._paths = Paths()
         self._path_timer: asyncio.TimerHandle | None = None
         self._tasks = Tasks()
+        self.striping = Striping(lambda link: self._tasks.start(self._dial_stripe(link)))
         self.on_failed_handshake: Callable[[str, StrewError], None] | None = None
         """Called with the address of an incoming peer connection that sent a Hello and then failed
         to prove the fleet key, and with the error. A peer with another fleet key closes the
@@ -452,6 +454,23 @@ class Port:
             if not isinstance(error, OSError):
                 raise
 
+    async def _dial_stripe(self, link: PeerLink) -> None:
+        """Open a stripe to the address at which a link was dialled. It has small segments, so its
+        path needs no check."""
+        hello = self._hello(link.session, "stripe", secrets.token_bytes(32))
+        failed = partial(self.striping.on_failure, link)
+        protocol: asyncio.BaseProtocol
+        protocol = HandshakeProtocol(Handshake(self._key, hello), True, self._established, failed)
+        if link.is_secured:
+            protocol = self._secured(protocol)
+        assert link.sockets is not None
+        try:
+            async with asyncio.timeout(HANDSHAKE_S):
+                sock = await connected(link.host, link.sockets[0].getpeername()[1], small_socket)
+            await asyncio.get_running_loop().create_connection(lambda: protocol, sock=sock)
+        except OSError as error:
+            failed(error)
+
     def _secured(self, protocol: asyncio.BaseProtocol) -> SecuredTransport:
         if self.security is not None:
             return SecuredTransport(self.security.met, protocol, server_side=False)
@@ -471,12 +490,13 @@ class Port:
         return self._dials_by_address.get((host, theirs.port))
 
     def _check_paths(self) -> None:
-        """Replace links that lose large packets by links with small segments, and measure round
-        trips."""
+        """Replace links that lose large packets by links with small segments, measure round trips,
+        and find the links that need stripes."""
         loop = asyncio.get_running_loop()
         self._path_timer = loop.call_later(until_beat_s(PATH_CHECK_S), self._check_paths)
         for link in list(self.links.values()):
             link.measure_round_trip()
+            self.striping.check(link)
         for link in [link for link in self.links.values() if link.loses_large()]:
             if not self._paths.are_narrow(link.host, loop.time()):
                 _log.warning(
@@ -519,6 +539,9 @@ class Port:
     ) -> None:
         """A connection has finished its handshake. The second one of a dial completes the link."""
         is_secured, is_certified = _protection_of(transport)
+        if hello.channel == "stripe":
+            self._add_stripe(hello, transport, rest, dialled)
+            return
         if not self._admits(hello.encryption, is_secured=is_secured, is_certified=is_certified):
             transport.close()
             dial = self._dials.get(hello.session) if dialled else None
@@ -574,6 +597,21 @@ class Port:
         if future is not None and not future.done():
             future.set_result(link)
 
+    def _add_stripe(
+        self, hello: Hello, transport: asyncio.Transport, rest: bytes, dialled: bool
+    ) -> None:
+        """A stripe must come from the same dial as its link, and have the same protection."""
+        link, raw = self.links.get(PeerId(hello.node)), _raw(transport)
+        if (
+            link is not None
+            and (link.epoch, link.session, link.dialled) == (hello.epoch, hello.session, dialled)
+            and (link.is_secured, link.is_certified) == _protection_of(transport)
+            and not rest
+        ):
+            self.striping.add(link, transport)
+        self.clients.remove(raw)
+        raw.abort()
+
     def _expire(self, key: tuple[str, str], transport: asyncio.Transport) -> None:
         """The second connection of a link did not come in time."""
         half = self._half_open.get(key)
@@ -600,6 +638,7 @@ class Port:
             self._paths.note(link.host, asyncio.get_running_loop().time())
         if self.links.get(link.peer) is link:
             del self.links[link.peer]
+        self.striping.forget(link)
 
     async def close(self) -> None:
         """Stop listening and close all links, without telling their owner."""

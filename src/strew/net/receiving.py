@@ -182,6 +182,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
         """Until then the sender is slow on purpose (strew.net.pacing)."""
         self.before_chunk: Callable[[ChunkHeader], None] | None = None
         """Called before a chunk begins. If it calls `pause`, the chunk begins with `resume`."""
+        self.on_ready: Callable[[], None] | None = None
+        """Called when `received_bytes` has grown, and when a pause ends (strew.net.stripes)."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -199,6 +201,10 @@ class ChunkReceiver(asyncio.BufferedProtocol):
     @property
     def is_between_chunks(self) -> bool:
         return self._header is None and not self._unfinished
+
+    @property
+    def is_reading(self) -> bool:
+        return not (self._paused or self._ended)
 
     @property
     def is_under_way(self) -> bool:
@@ -247,6 +253,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         self._filled += nbytes
         self.received_bytes += nbytes
+        if self.on_ready is not None:
+            self.on_ready()
         header = self._header
         if header is None:
             if self._filled == self._head_bytes:
@@ -383,6 +391,8 @@ class ChunkReceiver(asyncio.BufferedProtocol):
             if self._postponed is not None:
                 self._header_complete()
             self.feed(self._early)
+            if self.on_ready is not None:
+                self.on_ready()
 
     def stop(self) -> None:
         """Close the connection without telling the sink."""

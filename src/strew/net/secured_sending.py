@@ -42,10 +42,6 @@ class SecuredChunkSender(ChunkSender):
         if isinstance(cipher, SecuredTransport):
             cipher.divert(lambda data: self._encrypted.append(memoryview(data)))
 
-    def _has_left(self) -> bool:
-        self._flush()
-        return super()._has_left()
-
     def _want_writable(self, wants: bool) -> None:
         if not (wants or self._closed):
             try:
@@ -87,7 +83,7 @@ class SecuredChunkSender(ChunkSender):
         sealed_bytes = self._cipher.seal(data, scratch.sealed)
         rest = scratch.sealed[:sealed_bytes]
         with contextlib.suppress(BlockingIOError):
-            sent_bytes = self.socket.send(rest)
+            sent_bytes = self._put(rest)
             rest = rest[sent_bytes:]
         if rest:
             self._encrypted.append(memoryview(bytes(rest)))
@@ -96,7 +92,7 @@ class SecuredChunkSender(ChunkSender):
         """Write encrypted data to the socket. Raises BlockingIOError if it does not take all."""
         while self._encrypted:
             data = self._encrypted[0]
-            count = self.socket.send(data)
+            count = self._put(data)
             if count == len(data):
                 self._encrypted.popleft()
             else:

@@ -19,6 +19,7 @@ from strew.errors import NotFoundError
 from strew.logs import Logger
 from strew.net.limits import PACED_QUANTUM_BYTES_MIN, Buckets, ByteRate
 from strew.net.linux import TCP_NOTSENT_LOWAT
+from strew.net.stripes import Stripes
 from strew.net.turns import Outgoing, SendQueue, Slicing
 from strew.protocol.codec import (
     INTERLEAVED_MAX,
@@ -105,6 +106,12 @@ class ChunkSender:
         self._timer: asyncio.TimerHandle | None = None
         self._closed = False
         self.payload_bytes = 0
+        self._stream_bytes = 0
+        """All that was handed to the kernel, with headers and tags."""
+        self.stripes: Stripes | None = None
+        self._prefers_stripes = False
+        self._striped: Stripes | None = None
+        """The stripes, once they have replaced the socket."""
 
     def put(self, outgoing: Outgoing) -> None:
         """Queue a chunk."""
@@ -123,6 +130,10 @@ class ChunkSender:
         """The peer accepts the slices of several chunks in turn."""
         if self._slicing is None:
             self._slicing = Slicing(is_distant=is_distant)
+
+    def prefer_stripes(self) -> None:
+        """Send on the stripes as soon as there are some."""
+        self._prefers_stripes = True
 
     def set_rates(self, rates: RateLimits) -> None:
         """Change the limits, also for the chunk that is being sent."""
@@ -167,9 +178,8 @@ class ChunkSender:
         """Stop sending, also in the middle of a chunk, until `enter_loop`."""
         if self._timer is not None:
             self._timer.cancel()
-        if self._writing:
-            self._loop.remove_writer(self._fd)
-        self._timer, self._writing = None, False
+        self._timer = None
+        self._watch(False)
 
     def enter_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         """Continue on the running loop."""
@@ -247,19 +257,40 @@ class ChunkSender:
         return self._leaving is not None and not self._closed
 
     def _has_left(self) -> bool:
-        return bool(self._poll.poll(0))
+        self._flush()
+        return self._striped is not None or bool(self._poll.poll(0))
+
+    def _flush(self) -> None:
+        """Send what a subclass has kept back. Raises BlockingIOError if some of it remains."""
 
     def _want_writable(self, wants: bool) -> None:
-        if self._closed:
+        if not self._closed:
+            self._watch(wants)
+
+    def _watch(self, wants: bool) -> None:
+        if wants == self._writing:
             return
-        if wants and not self._writing:
+        if self._striped is not None:
+            self._striped.when_room(self._pump if wants else None)
+        elif wants:
             self._loop.add_writer(self._fd, self._pump)
-        elif not wants and self._writing:
+        else:
             self._loop.remove_writer(self._fd)
         self._writing = wants
 
+    def _use_stripes(self, stripes: Stripes) -> None:
+        """The change comes between two slices, because the receiver may sleep until all of a slice
+        is in its socket (strew.net.window). Raises BlockingIOError."""
+        if self._striped is None and stripes.count > 1:
+            self._flush()
+            self._watch(False)
+            self._striped = stripes
+        stripes.fit(self.sending_rate)
+
     def _next(self) -> bool:
         """Begin a slice of the chunk whose turn it is; False if there is none."""
+        if self._prefers_stripes and self.stripes is not None:
+            self._use_stripes(self.stripes)
         slicing = self._slicing
         if slicing is not None:
             slicing.measure(self.payload_bytes, self._loop.time())
@@ -346,12 +377,16 @@ class ChunkSender:
         """Send the rest of the header, then payload; returns payload bytes. Raises
         BlockingIOError."""
         if self._pending:  # MSG_MORE: on its own it would wake the receiver
-            count = self.socket.send(self._pending, socket.MSG_MORE)
+            count = self._put(self._pending, socket.MSG_MORE)
             self._pending = self._pending[count:]
             if self._pending:
                 return 0
         try:
-            count = os.sendfile(self._fd, fd, offset, wanted)
+            if self._striped is None:
+                count = os.sendfile(self._fd, fd, offset, wanted)
+                self._stream_bytes += count
+            else:
+                count = self._put(os.pread(fd, min(wanted, self._striped.block_bytes), offset))
         except OSError as error:
             if error.errno not in _READ_ERRORS:
                 raise
@@ -371,7 +406,16 @@ class ChunkSender:
         return 0
 
     def _send_bytes(self, data: bytes) -> int:
-        return self.socket.send(data)
+        return self._put(data)
+
+    def _put(self, data: bytes | memoryview, flags: int = 0) -> int:
+        """Hand bytes to the kernel; returns how many it took. Raises BlockingIOError."""
+        if self._striped is None:
+            count = self.socket.send(data, flags)
+        else:
+            count = self._striped.send(self._stream_bytes, data)
+        self._stream_bytes += count
+        return count
 
     def _end(self, outgoing: Outgoing) -> None:
         self._current = None

@@ -58,7 +58,7 @@ from strew.protocol.messages import (
     SendChunk,
     Wire,
 )
-from strew.protocol.pacing import PACING_MESSAGES, Priority
+from strew.protocol.pacing import PACING_MESSAGES, Priority, Stripe
 from strew.protocol.packing import Form, Unpacks
 from strew.security.access.confinement import Confinement
 from strew.security.certificates.keyring import Keyring
@@ -181,7 +181,9 @@ class Links:
         part, links = self._driver.participation(swarm), self.port.links
         if part is None:
             return False
-        far = [n for peer, n in part.swarm.neighbours.items() if peer in links and links[peer].is_far]
+        far = [
+            n for peer, n in part.swarm.neighbours.items() if peer in links and links[peer].is_far
+        ]
         if not far:
             return None
         return not (part.swarm.have.complete and all(n.have.complete for n in far))
@@ -295,6 +297,8 @@ class Links:
             self._packs.on_message(link, message)
         elif type(message) not in PACING_MESSAGES:
             self._driver.tell(MessageReceived(link.peer, message))
+        elif type(message) is Stripe:
+            self.port.striping.on_offer(link)
         elif type(message) is Priority and message.swarm:
             self.priorities.on_message(link, message)
         else:

@@ -1,0 +1,227 @@
+"""Carries the bytes of one data connection over several TCP connections, its *stripes*.
+
+Without BBR, TCP takes each lost packet for congestion, so the rate of one connection depends on
+loss and round trip and not on the link. Several connections have several times that rate.
+
+The bytes are those that the data connection would have carried, so they are sealed in the same way.
+They travel in blocks, each on any stripe that has room. A block begins with its offset in the whole
+stream. The receiver reads a block only when its turn has come, so early ones wait in the kernel and
+take no memory here. The listener begins each stripe with an empty block, to show that it accepts
+it. strew.net.striping decides which links get stripes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import select
+import socket
+import struct
+from collections import deque
+from collections.abc import Callable
+
+from strew.net.linux import TCP_NOTSENT_LOWAT
+from strew.net.paths import arrived_bytes
+from strew.net.receiving import ChunkReceiver
+
+BLOCK_S, BLOCK_BYTES_MIN, BLOCK_BYTES_MAX = 0.002, 4 << 10, 256 << 10
+"""A block has what the link sends in this time, within these bounds. Lower: more system calls.
+Higher: all later blocks wait for longer behind one on a slow stripe."""
+
+READS_MAX = 32
+"""Blocks that are read in one iteration of the event loop."""
+
+BLOCK_HEAD = struct.Struct("!QI")
+"""The offset and the length of a block, in bytes."""
+
+
+class _Stripe:
+    def __init__(self, sock: socket.socket) -> None:
+        self.socket = sock
+        self.poll = select.poll()
+        self.poll.register(sock.fileno(), select.POLLOUT)
+        self.unsent = b""
+        """The rest of a block that the socket took only in part."""
+        self.is_writing = False
+        self.head = b""
+        self.left_bytes = 0
+        """What is still to be read of the present block."""
+
+    @property
+    def has_room(self) -> bool:
+        return not self.unsent and bool(self.poll.poll(0))
+
+
+class Stripes:
+    """The stripes of a data connection, on its event loop. `lost` is called if one of them ends."""
+
+    def __init__(self, receiver: ChunkReceiver, lost: Callable[[str], None]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._receiver = receiver
+        self._lost = lost
+        self._all: tuple[_Stripe, ...] = ()
+        self._accepted: deque[_Stripe] = deque()
+        """Those that may carry blocks; the one that was used last is at the end."""
+        self._waiting: dict[int, _Stripe] = {}
+        """The stripes that are not being read, by the offset of their next byte."""
+        self._due: _Stripe | None = None
+        """The stripe whose turn has come with the last read."""
+        self._on_room: Callable[[], None] | None = None
+        self.block_bytes = BLOCK_BYTES_MIN
+        receiver.on_ready = self._read_next
+
+    def add(self, sock: socket.socket, *, dialled: bool) -> None:
+        """Take over a connection whose handshake has ended."""
+        stripe = _Stripe(sock)
+        self._all += (stripe,)
+        sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, 2 * self.block_bytes)
+        self._loop.add_reader(sock.fileno(), self._read, stripe)
+        if not dialled:
+            stripe.unsent = BLOCK_HEAD.pack(0, 0)
+            self._accept(stripe)
+
+    def _accept(self, stripe: _Stripe) -> None:
+        self._accepted.append(stripe)
+        self._watch(stripe)
+
+    def close(self) -> None:
+        for stripe in self._all:
+            self._remove(stripe)
+        self._accepted.clear()
+        self._waiting.clear()
+
+    def _remove(self, stripe: _Stripe) -> None:
+        self._all = tuple(other for other in self._all if other is not stripe)
+        self._loop.remove_reader(stripe.socket.fileno())
+        self._loop.remove_writer(stripe.socket.fileno())
+        stripe.socket.close()
+
+    def _fail(self, stripe: _Stripe, error: OSError) -> None:
+        if stripe in self._accepted:
+            self.close()
+            self._lost(f"data connection: {error.strerror or error}")
+        else:
+            self._remove(stripe)
+
+    @property
+    def count(self) -> int:
+        """The number of stripes that may carry blocks. Any thread may ask."""
+        return len(self._accepted)
+
+    @property
+    def arrived_bytes(self) -> int:
+        """Bytes that have reached this machine, read or not. Any thread may ask."""
+        return sum(arrived_bytes(stripe.socket) for stripe in self._all)
+
+    # --- sending ---------------------------------------------------------------------------------
+
+    def fit(self, bytes_per_s: float) -> None:
+        """Fit the length of blocks to the rate of the link."""
+        block_bytes = int(min(max(bytes_per_s * BLOCK_S, BLOCK_BYTES_MIN), BLOCK_BYTES_MAX))
+        if block_bytes != self.block_bytes:
+            self.block_bytes = block_bytes
+            for stripe in self._all:
+                stripe.socket.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, 2 * block_bytes)
+
+    def send(self, offset: int, data: bytes | memoryview) -> int:
+        """Send one block from the beginning of the data; returns its length. Raises OSError, and
+        BlockingIOError if no stripe has room."""
+        for _ in range(len(self._accepted)):
+            self._accepted.rotate(-1)
+            stripe = self._accepted[-1]
+            if stripe.has_room:
+                count = min(len(data), self.block_bytes)
+                block = BLOCK_HEAD.pack(offset, count) + data[:count]
+                stripe.unsent = block[stripe.socket.send(block) :]
+                self._watch(stripe)
+                return count
+        raise BlockingIOError
+
+    def when_room(self, call: Callable[[], None] | None) -> None:
+        """Call this whenever a stripe has room, until None is given."""
+        self._on_room = call
+        for stripe in self._accepted:
+            self._watch(stripe)
+
+    def _watch(self, stripe: _Stripe) -> None:
+        is_writing = bool(stripe.unsent) or self._on_room is not None
+        if is_writing and not stripe.is_writing:
+            self._loop.add_writer(stripe.socket.fileno(), self._write, stripe)
+        elif stripe.is_writing and not is_writing:
+            self._loop.remove_writer(stripe.socket.fileno())
+        stripe.is_writing = is_writing
+
+    def _write(self, stripe: _Stripe) -> None:
+        if stripe.unsent:
+            try:
+                stripe.unsent = stripe.unsent[stripe.socket.send(stripe.unsent) :]
+                self._watch(stripe)
+            except BlockingIOError:
+                pass
+            except OSError as error:
+                self._fail(stripe, error)
+        elif self._on_room is not None:
+            self._on_room()
+
+    # --- receiving -------------------------------------------------------------------------------
+
+    def _read_next(self) -> None:
+        """Read on from the stripe that has the next byte of the stream."""
+        stripe = self._waiting.pop(self._receiver.received_bytes, None)
+        if stripe is not None:
+            self._loop.add_reader(stripe.socket.fileno(), self._read, stripe)
+            self._due = stripe
+
+    def _read(self, stripe: _Stripe) -> None:
+        """Read the blocks that have arrived in a row: one in each iteration of a busy event loop
+        would be too few."""
+        try:
+            for _ in range(READS_MAX):
+                self._due = None
+                if stripe.left_bytes:
+                    self._read_block(stripe)
+                if not stripe.left_bytes and self._all:
+                    with contextlib.suppress(BlockingIOError):
+                        self._read_head(stripe)
+                if self._due is None or not self._all:
+                    return
+                stripe = self._due
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            self._fail(stripe, error)
+
+    def _read_head(self, stripe: _Stripe) -> None:
+        part = stripe.socket.recv(BLOCK_HEAD.size - len(stripe.head))
+        if not part:
+            raise ConnectionError("peer closed a stripe")
+        stripe.head += part
+        if len(stripe.head) < BLOCK_HEAD.size:
+            return
+        offset, stripe.left_bytes = BLOCK_HEAD.unpack(stripe.head)
+        stripe.head = b""
+        if stripe not in self._accepted:
+            self._accept(stripe)
+        if not stripe.left_bytes:
+            return
+        if offset < self._receiver.received_bytes or offset in self._waiting:
+            raise ConnectionError("blocks of stripes overlap")
+        if offset == self._receiver.received_bytes:
+            self._due = stripe
+        else:
+            self._wait(stripe, offset)
+
+    def _read_block(self, stripe: _Stripe) -> None:
+        receiver = self._receiver
+        if not receiver.is_reading:
+            self._wait(stripe, receiver.received_bytes)
+            return
+        count = stripe.socket.recv_into(receiver.get_buffer(-1)[: stripe.left_bytes])
+        if not count:
+            raise ConnectionError("peer closed a stripe")
+        stripe.left_bytes -= count
+        receiver.buffer_updated(count)
+
+    def _wait(self, stripe: _Stripe, offset: int) -> None:
+        self._waiting[offset] = stripe
+        self._loop.remove_reader(stripe.socket.fileno())
