@@ -62,9 +62,9 @@ WATCH_ROUNDS, SETTLE_ROUNDS = 8, 4
 """The queue is watched for the round trips in which BBR tries a higher rate once. After a cut it
 first gets time to drain."""
 
-FULL_RATIO = 0.3
-"""The link is full if the queue was above half of the target for this share of that time. Lower:
-jitter and busy processes are taken for other traffic."""
+QUEUED_RATIO, FULL_RATIO = 0.9, 0.3
+"""The link is full if the queue was above the first share of the target for the second share of
+that time. Lower: jitter and busy processes are taken for other traffic."""
 
 ROOMS = ((0.05, 16), (0.12, 20), (0.3, 32), (0.5, 56))
 """The share of the rate that is left free, and for how many round trips: at first, and each time
@@ -114,7 +114,10 @@ class BaseDelay:
 
 
 class Room:
-    """Leaves a part of a full link free. It counts time in steps of the controller."""
+    """Leaves a part of a full link free. It counts time in steps of the controller.
+
+    It never goes below RATE_START, in case the queue is only jitter.
+    """
 
     def __init__(self) -> None:
         self.ceiling = math.inf
@@ -137,7 +140,7 @@ class Room:
                 RETURN_RATIO * self._full_rate if over_rounds < WATCH_ROUNDS else math.inf
             )
         if self._steps > SETTLE_ROUNDS * STEPS:
-            self._full_rates.append(bytes_per_s if is_queued else 0.0)
+            self._full_rates.append(bytes_per_s if is_queued and bytes_per_s > RATE_START else 0.0)
         if len(self._full_rates) == WATCH_ROUNDS * STEPS and self._full_rates[0]:
             rates = [rate for rate in self._full_rates if rate]
             if len(rates) >= FULL_RATIO * len(self._full_rates):
@@ -145,9 +148,9 @@ class Room:
 
     def _cut(self, full_rate: float) -> None:
         is_taken = full_rate < self._full_rate * (1 - TAKEN_RATIO * ROOMS[self._level][0])
-        is_taken |= full_rate < 2 * RATE_MIN
         self._level = min(self._level + 1, len(ROOMS) - 1) if is_taken else 0
         self.ceiling, self._full_rate = full_rate * (1 - ROOMS[self._level][0]), full_rate
+        self.ceiling = max(self.ceiling, RATE_START)
         self._steps = 0
         self._full_rates.clear()
 
@@ -199,7 +202,7 @@ class Yielding:
             ceiling = max(self._steady, AHEAD_RATIO * max(self._arrivals))
             steady = min(self._steady * math.exp(growth * rounds), ceiling)
         room = self._room
-        room.step(self.bytes_per_s, is_queued=queued_s > self.target_s / 2)
+        room.step(self.bytes_per_s, is_queued=queued_s > QUEUED_RATIO * self.target_s)
         if steady >= room.ceiling:
             steady, self._boost = room.ceiling, 0.0
         self._steady = max(steady, RATE_MIN)
