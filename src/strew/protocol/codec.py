@@ -104,7 +104,7 @@ _TYPES: dict[int, type[Wire]] = {
     0x2A: Echo,
     0x2B: Claims,
     0x2C: Unpacks,
-    0x30: Stripe,
+    0x2F: Stripe,
 }
 _NUMBERS = {kind: number for number, kind in _TYPES.items()}
 _DECODERS = {number: msgspec.msgpack.Decoder(kind) for number, kind in _TYPES.items()}
