@@ -177,15 +177,17 @@ class Stripes:
         would be too few."""
         try:
             for _ in range(READS_MAX):
-                self._due = None
+                if self._due is stripe:
+                    self._due = None
                 if stripe.left_bytes:
                     self._read_block(stripe)
                 if not stripe.left_bytes and self._all:
                     with contextlib.suppress(BlockingIOError):
                         self._read_head(stripe)
-                if self._due is None or not self._all:
+                due, self._due = self._due, None
+                if due is None or not self._all:
                     return
-                stripe = self._due
+                stripe = due
         except BlockingIOError:
             pass
         except OSError as error:
