@@ -96,7 +96,7 @@ def test_another_download_gets_the_link_and_gives_it_back(mbit: int, rtt_s: floa
 
 
 @pytest.mark.parametrize("receivers", [1, 3])
-@pytest.mark.parametrize(("mbit", "rtt_s"), LINKS[1:3])
+@pytest.mark.parametrize(("mbit", "rtt_s"), [(100, 0.15), (10_000, 0.08)])
 def test_a_download_that_builds_no_long_queue_gets_the_link(
     mbit: int, rtt_s: float, receivers: int
 ) -> None:

@@ -73,8 +73,8 @@ that other traffic has taken it. CUBIC needs about the longest time to recover f
 TAKEN_RATIO = 0.7
 """The room counts as taken if the link is full again while this share of it is still left free."""
 
-RETURN_RATIO = 1.02
-"""Afterwards the rate first rises only to this multiple of what it was."""
+RETURN_RATIO, RETURN_ROUNDS = 1.03, 12
+"""Afterwards the rate rises only to this multiple of what it was, for so many round trips."""
 
 REBASE_S = 120.0
 """After this long at the minimum rate, the shortest round trip of that time is the new minimum: the
@@ -137,7 +137,7 @@ class Room:
         over_rounds = self._steps / STEPS - ROOMS[self._level][1]
         if over_rounds > 0:  # back to the former rate first: a search would overshoot it
             self.ceiling = (
-                RETURN_RATIO * self._full_rate if over_rounds < WATCH_ROUNDS else math.inf
+                RETURN_RATIO * self._full_rate if over_rounds < RETURN_ROUNDS else math.inf
             )
         if self._steps > SETTLE_ROUNDS * STEPS:
             self._full_rates.append(bytes_per_s if is_queued and bytes_per_s > RATE_START else 0.0)
