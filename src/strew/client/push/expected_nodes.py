@@ -194,7 +194,9 @@ class ExpectedNodes(Roster[ExpectedNode]):
 def _may_be_cut_off(expected: ExpectedNode, now: float) -> bool:
     """Whether a link that is away would explain all that is known of a node."""
     node = expected.node
-    if node.state in ("failed", "paused") or node.why.endswith(PORT_CLOSED):
+    # a tracker also lists a node as failed whose lease has ended
+    has_reported = node.state == "failed" and (node.cause == "failed" or bool(node.reason))
+    if has_reported or node.state == "paused" or node.why.endswith(PORT_CLOSED):
         return False
     is_unheard = node.cause in SILENT or now - expected.listed_s + node.heard_s > GONE_S
     return is_unheard or node.state == "fetching"

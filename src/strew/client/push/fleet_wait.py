@@ -12,7 +12,7 @@ import msgspec
 
 from strew.api.client.client import NodeClient
 from strew.api.formats.values import NodeReport, SwarmNode, SwarmReport, SwarmSummary
-from strew.client.connection import Deadline, Reached
+from strew.client.connection import Reached
 from strew.client.fleet import waiting
 from strew.client.fleet.addresses import address_of
 from strew.client.fleet.away import away_from, finish
@@ -56,11 +56,8 @@ class _Received(NamedTuple):
 class FleetWait:
     """The wait of one push. `expected` is the number given by --expect."""
 
-    def __init__(
-        self, pushing: Pushing, published: PublishedName, expected: int | None, limit: Deadline
-    ) -> None:
-        has_deadline = limit.within_s is not None
-        self._tracker_s = math.inf if has_deadline else None
+    def __init__(self, pushing: Pushing, published: PublishedName, expected: int | None) -> None:
+        self._tracker_s = math.inf if pushing.is_patient else None
         """How long a tracker that does not answer is waited for; None is the usual time."""
         self._pushing = pushing
         self._publication = published.publication
@@ -73,7 +70,7 @@ class FleetWait:
         self._updated_s = self._now()
         self._limits_due_s = self._updated_s + LIMITS_AFTER_S
         self._nodes = ExpectedNodes(
-            self._updated_s, published.requested_s, expected, has_deadline=has_deadline
+            self._updated_s, published.requested_s, expected, has_deadline=pushing.is_patient
         )
         self._replaced = ""
         """What happened to the name in the meantime, if it no longer means the artifact."""

@@ -148,6 +148,7 @@ async def run_push(
         pushing = Pushing(tracker, settings, name, signatory, hand_over, out)
         pushing.activates, pushing.waits = not request.stage, request.waits
         pushing.stages, pushing.background = request.stage, request.background
+        pushing.is_patient = request.waits and limit.within_s is not None
         pushing.is_model = isinstance(source, str) and source.lower().startswith("hf://")
         published = await pushing.run()
         is_by_id = isinstance(source, str) and _is_id(source)
@@ -182,6 +183,7 @@ async def _push_image(
         name, to_count = await name_for(tracker, image, zone, wave, given, out)
         pushing = Pushing(tracker, settings, name, signatory, describe, out, second_name=given)
         pushing.activates, pushing.waits = False, request.waits
+        pushing.is_patient = request.waits and limit.within_s is not None
         published = await pushing.run()
         record = published.publication
         facts = _facts_of(record, pushing) | {"image": str(image), "digest": digest}
@@ -207,7 +209,7 @@ async def _finish(
         return 0
     from strew.client.push.fleet_wait import FleetWait  # only now: the upload would begin later
 
-    wait = FleetWait(pushing, published, request.expect, limit)
+    wait = FleetWait(pushing, published, request.expect)
     limit.reached = wait.reached
     return await wait.run(facts, fails_if_away=request.fail_if_away, to_count=to_count)
 

@@ -1,5 +1,6 @@
 """The steps of `strew push` at a tracker, which begin again at another one if it dies."""
 
+import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -9,8 +10,10 @@ from typing import NamedTuple, TypeVar
 from msgspec.structs import replace
 
 from strew.api.client.client import NodeClient
+from strew.api.client.connection import NoAnswerError
 from strew.api.client.failover import MovedError, bound
 from strew.api.formats.values import PriorityRequest, SwarmNode
+from strew.client.fleet import waiting
 from strew.client.naming import PublishedName, keep_published, publish
 from strew.client.output.listener import Listener
 from strew.client.output.text import counted
@@ -20,7 +23,7 @@ from strew.client.release.history import save_history
 from strew.client.release.rollout import PushActivation, activate_pushed
 from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
-from strew.errors import UnavailableError
+from strew.errors import StrewError, UnavailableError
 from strew.protocol.history import History
 from strew.security.trust.signing import Signatory
 from strew.settings.settings import Settings
@@ -55,6 +58,8 @@ class Pushing:
     """Whether it is a version that is not to be activated. An image is neither."""
     waits: bool = False
     """Whether the command also waits for nodes."""
+    is_patient: bool = False
+    """Whether a tracker that stops answering is waited for. The user's deadline ends that."""
     background: bool = False
     is_model: bool = False
     """Whether it comes from a hub, where many owners use the same names."""
@@ -75,7 +80,7 @@ class Pushing:
         """The result of `work` at a tracker that knows and stores what was published."""
         while True:
             try:
-                return await work(bound(self.tracker))
+                return await self._patiently(work)
             except MovedError as moved:
                 self._warn(moved)
                 await self.run()
@@ -94,9 +99,24 @@ class Pushing:
         state."""
         while True:
             try:
-                return await self._run_at(bound(self.tracker))
+                return await self._patiently(self._run_at)
             except MovedError as moved:
                 self._warn(moved)
+
+    async def _patiently(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
+        """The result of `work`, which begins again after an outage if the push is patient."""
+        has_warned = False
+
+        def warn(error: StrewError) -> None:
+            nonlocal has_warned
+            if not has_warned:
+                self.out.warn(f"{error.message}: trying again until the deadline")
+            has_warned = True
+
+        errors = (NoAnswerError,) if self.is_patient else ()
+        return await waiting.retrying(
+            lambda: work(bound(self.tracker)), errors, math.inf, on_error=warn
+        )
 
     async def _save_history(self, tracker: NodeClient) -> None:
         """Save the history, with the result of the version that is active now."""

@@ -397,8 +397,11 @@ class Observer:
         self._probing.start(self._probe(board, row))
 
     async def _probe(self, board: Board, row: Row) -> None:
+        is_router = self._fleet.is_behind_nat(row.id)
         async with self._probes:
-            board.set_probe(row.id, await probe(row.host, row.port))
+            found = await probe(row.host, row.port)
+        # a router refuses whether or not the process behind it runs
+        board.set_probe(row.id, "cut-off" if is_router and found == "refused" else found)
 
     async def _keep_followers(self) -> None:
         while True:

@@ -24,6 +24,7 @@ from strew.api.server.turns import LoopTurns
 from strew.content.digest import ArtifactId
 from strew.content.manifest import CHUNKS_MAX, Manifest
 from strew.content.reference import Address
+from strew.discovery.announce.address import is_behind_nat
 from strew.discovery.announce.naming import newest_version
 from strew.discovery.announce.patterns import follower_of, name_of
 from strew.discovery.announce.records import ArtifactFacts, NodeRecord
@@ -156,6 +157,11 @@ class FleetView:
         """The living members by gossip, this process first."""
         members = self.gossip.members() if self.gossip is not None else []
         return list(filter(self._is_living, members))
+
+    def is_behind_nat(self, peer: PeerId) -> bool:
+        """Whether a node that announces is known by the address of its router."""
+        record = self._state.node(peer)
+        return record is not None and is_behind_nat(record.peer.host, record.addresses)
 
     def member(self, peer: PeerId) -> Member | None:
         """One of `members`."""
