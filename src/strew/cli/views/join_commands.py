@@ -35,7 +35,7 @@ def join_by_token_command(token: str, address: Address) -> str:
 
 def push_command(key: FleetKey, address: Address) -> str:
     """The command that publishes to the process at `address`. It contains the fleet key."""
-    return f"{_secret(key)} strew push PATH NAME:TAG --at {reachable(address)}"
+    return f"{_secret(key)} strew push PATH NAME:TAG --at {_word(reachable(address))}"
 
 
 def dashboard_address(settings: Settings, address: Address, token: str) -> str:
@@ -55,15 +55,20 @@ def token_command(settings: Settings, address: Address) -> str:
     usual = default_data_folder(os.environ, "serve")
     found = is_loopback(target) and settings.data_folder == usual
     data = "" if found else f" --data {shlex.quote(str(settings.data_folder.absolute()))}"
-    return f"strew token new --role join --at {target}{data}"
+    return f"strew token new --role join --at {_word(target)}{data}"
 
 
 def _join(address: Address) -> str:
     target = reachable(address)
     every = Address(ALL_V6 if ":" in target.host else ALL_V4, NODE_PORT)
     # a node that listens on loopback can only download
-    listen = "" if is_loopback(address) else f" --listen {every}"
-    return f"strew node --join {target}{listen}"
+    listen = "" if is_loopback(address) else f" --listen {_word(every)}"
+    return f"strew node --join {_word(target)}{listen}"
+
+
+def _word(address: Address) -> str:
+    """A shell takes the brackets of IPv6 for a pattern."""
+    return shlex.quote(str(address))
 
 
 def _secret(key: FleetKey) -> str:
