@@ -8,6 +8,7 @@ from contextlib import closing
 
 import pytest
 
+from strew.agent.fallbacks import Fallbacks
 from strew.agent.packs import packs
 from strew.agent.packs.making import RecordMaker
 from strew.agent.packs.packs import SWARMS_PER_LINK_MAX, Packs, RecordKey
@@ -75,7 +76,9 @@ class Node:
         self.folder, self.store = folder, DiskStore(folder / "store")
         self.told, self.tasks, self.links, self.running = [], [], {}, {}
         self.pushed_with, self.clock_s = "auto", 100.0
-        self.packs = Packs("auto", self, self.store.records, self.running, ByteRate(5000, self.now))
+        self.packs = Packs(
+            "auto", self, self.store.records, self.running, ByteRate(5000, self.now), Fallbacks()
+        )
         self.unpacking = Unpacking(self.packs, self.store)
         self.sending = PackedSending(
             *(self.packs, self, self.store, ByteRate(None, self.now)),
@@ -247,6 +250,14 @@ async def test_a_patch_against_one_base_is_not_the_last_word_for_another(node):
     assert await node.forms(node.link(), 0) == ["compressed"]
     for base in (node.old, other):
         assert await node.forms(node.link(SLOW, base), 0) == ["patch"]
+
+
+async def test_a_sender_that_found_no_patch_has_not_tried_every_base(node):
+    manifest, swarm, unrelated = node.manifest, node.swarm, node.add(b"unrelated" * 1000)
+    node.manifest, node.swarm = manifest, swarm
+    node.packs.offer(manifest, [node.old, unrelated])
+    node.unpacking.on_stored(manifest, 0, Form.COMPRESSION_TRIED | Form.PATCH_TRIED)
+    assert await node.forms(node.link(SLOW, node.old), 0) == ["patch"]
 
 
 async def test_a_record_is_made_once_for_all_peers_and_again_when_it_is_gone(node):

@@ -22,6 +22,10 @@ def version(number):
     return bytes(data)
 
 
+def unpatched(node):
+    return [each.cause for each in node.fallbacks if each.check == "patches"]
+
+
 class Fleet:
     """An origin, and nodes whose names begin with their site."""
 
@@ -77,7 +81,7 @@ async def test_empty_machines_do_not_take_the_patch_from_their_site(fleet):
     for name in ("office2", "office3"):
         await fleet.start(name, follow=("app:2",))
     assert 0 < await fleet.push(2) < 0.01
-    assert not any(node.packs.unpatched for node in fleet.nodes.values())
+    assert not any(unpatched(node) for node in fleet.nodes.values())
 
 
 async def test_a_machine_that_comes_late_and_skips_a_version_gets_a_patch(fleet):
@@ -103,6 +107,5 @@ async def test_a_gateway_says_why_it_got_no_patch_until_it_gets_one(fleet):
     await asyncio.sleep(2 * CHECK_EVERY_S)
     await fleet.start("office1", pack="always")
     assert await fleet.entered(2) == 1
-    unpatched = fleet.nodes["office1"].packs.unpatched
-    assert list(unpatched.values()) == [("app", *NO_SENDER)]
-    assert await fleet.push(3) < 0.01 and not unpatched
+    assert unpatched(fleet.nodes["office1"]) == [f"app: {NO_SENDER.cause}"]
+    assert await fleet.push(3) < 0.01 and not unpatched(fleet.nodes["office1"])

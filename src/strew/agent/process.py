@@ -38,6 +38,7 @@ from strew.agent.artifacts.transfer import Transfer
 from strew.agent.artifacts.versions import Versions
 from strew.agent.data_folder import asks_for_signatures, asks_for_token
 from strew.agent.driver import Driver
+from strew.agent.fallbacks import Fallbacks
 from strew.agent.fleet.gossip_events import GossipEvents
 from strew.agent.fleet.gossip_fleet import NodeGossip
 from strew.agent.fleet.gossiping import Gossiping, next_incarnation
@@ -56,6 +57,7 @@ from strew.agent.install.name_events import NameEvents
 from strew.agent.install.places import FlatPlaces, Places, VersionPlaces
 from strew.agent.links.links import Links
 from strew.agent.links.storing import StoreThread
+from strew.agent.links.watch import LinkWatch
 from strew.agent.observe.metrics import AgentMetrics, Readings, watch_event_loop
 from strew.agent.observe.telemetry_reporter import TelemetryReporter
 from strew.agent.observe.this_machine import ThisMachine
@@ -191,6 +193,7 @@ class Process:
             key, self.protection.for_clients, signed_only=settings.signed_requests
         )
         self.metrics = AgentMetrics()
+        self.fallbacks = Fallbacks()
         trusting.on_refusal = self.metrics.name_refused
         self.tracing = tracing_of(settings, self.identity.node)
         self.driver = Driver(loop)
@@ -321,7 +324,9 @@ class Process:
         settings, tracker = self.settings, self.tracker
         pacer = Pacer(self.identity.node, rates.site, settings.background)
         records, running = self.store.records, self.artifacts.running
-        self.packs = Packs(settings.pack, self.driver, records, running, self.buckets.down)
+        self.packs = Packs(
+            settings.pack, self.driver, records, running, self.buckets.down, self.fallbacks
+        )
         self._links = Links(
             self.identity,
             self.key,
@@ -347,8 +352,13 @@ class Process:
         )
         self.link_manifests = self._links.link_manifests
         self._site = SiteReporter(self.driver, self.port.links, self.sampler, rates.site)
-        self._rates = RateKeeper(settings, rates, self.port, pacer, self._site)
         self._reach = Reach(self.driver, self.port, settings.listen, trackers)
+        watch = LinkWatch(
+            self.identity.zone, self.port.links, pacer, self._reach.tracker, self.fallbacks
+        )
+        self.rates = RateKeeper(
+            settings, rates, self.port, pacer, self._site, watch, self.fallbacks
+        )
         self._machine = ThisMachine(
             settings, self.metrics.image_pulls, self.trusting.trust, self.protection, self._reach
         )
@@ -580,6 +590,7 @@ class Process:
             fleet.nodes,
             self._site,
             self._machine,
+            self.fallbacks,
         )
         notices = Notices(self.artifacts, self.names, self.trusting, tracker)
         transfers = TransferRequests(
@@ -818,7 +829,7 @@ class Process:
             keep("revocations", partial(self._revocations.run, self.settings.join))
         if self.follower is not None:
             keep("follower", self.follower.run, is_vital=True)
-        keep("rates", self._rates.run)
+        keep("rates", self.rates.run)
         keep("cache", self.cached.run)
         keep("trust", partial(self.trusting.watch, self._name_events.trust_changed))
         keep("event loop", partial(watch_event_loop, self.metrics.lagged))
@@ -888,7 +899,7 @@ class Process:
         has_new_trust = self.trusting.apply(settings)  # first, because only this can refuse
         self.settings = settings
         for part in (
-            self._rates,
+            self.rates,
             self.retention,
             self.space,
             self._machine,

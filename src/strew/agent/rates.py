@@ -2,7 +2,10 @@
 
 from typing import NamedTuple, Never
 
+from strew.agent.fallbacks import Fallbacks
 from strew.agent.fleet.site_reporter import SiteReporter
+from strew.agent.links.watch import LinkWatch
+from strew.api.formats.values import Fallback
 from strew.logs import Logger
 from strew.net.pacing import Pacer
 from strew.net.port import Port
@@ -14,6 +17,12 @@ from strew.tasks import next_beat
 LOOK_EVERY_S = 1.0
 """How often timetables are compared with the clock. A timer for the next entry would be wrong after
 a change of the clock or the time zone, and after a suspension."""
+
+UNLIMITED_SOURCE = Fallback(
+    "limits",
+    "this machine has read from a source, to which neither site-rate nor rate-down applies",
+    "publish the address with 'strew push' at a tracker whose link needs no limit",
+)
 
 _log = Logger(__name__)
 
@@ -39,13 +48,31 @@ class RateKeeper:
     """Passes changed limits on to the parts that keep them, which were created with `rates`."""
 
     def __init__(
-        self, settings: Settings, rates: Rates, port: Port, pacer: Pacer, site: SiteReporter
+        self,
+        settings: Settings,
+        rates: Rates,
+        port: Port,
+        pacer: Pacer,
+        site: SiteReporter,
+        watch: LinkWatch,
+        fallbacks: Fallbacks,
     ) -> None:
         self._settings = settings
         self._rates = rates
         self._port = port
         self._pacer = pacer
         self._site = site
+        self._watch = watch
+        self._fallbacks = fallbacks
+
+    @property
+    def limits_downloads(self) -> bool:
+        """Whether a limit is set for what this machine gets from other sites."""
+        return self._rates.down is not None or self._pacer.has_site_rate
+
+    def on_source_read(self) -> None:
+        """This process begins to read from a source outside the fleet."""
+        self._fallbacks.set(UNLIMITED_SOURCE, holds=self.limits_downloads)
 
     def apply(self, settings: Settings) -> None:
         """Take over new settings."""
@@ -53,10 +80,13 @@ class RateKeeper:
         self._update()
 
     async def run(self) -> Never:
-        """Follow the timetables, until cancelled."""
+        """Follow the timetables and watch the links, until cancelled."""
         while True:
             await next_beat(LOOK_EVERY_S)
             self._update()
+            self._watch.look()
+            if not self.limits_downloads:
+                self._fallbacks.end(UNLIMITED_SOURCE)
 
     def _update(self) -> None:
         before, rates = self._rates, rates_now(self._settings)

@@ -309,6 +309,15 @@ class Host:
         node = self._process.node
         return node.gossip.member(peer) if node is not None and node.gossip is not None else None
 
+    @property
+    def limits_downloads(self) -> bool:
+        """Whether this machine or its site has a limit, which reading a source would ignore."""
+        return self._process.rates.limits_downloads
+
+    def on_source_read(self) -> None:
+        """This node begins to read a content from its source."""
+        self._process.rates.on_source_read()
+
     def is_far(self, peer: PeerId) -> bool:
         """Whether a node is connected, and in another site."""
         node = self._process.node

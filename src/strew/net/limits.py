@@ -172,14 +172,18 @@ class CongestionControl:
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
         self._replaced: bytes | None = None
+        self.is_refused = False
+        """Whether the kernel has refused BBR at the last choice."""
 
     def choose(self, *, is_far: bool) -> None:
         """Ask for BBR, or go back to what the connection had."""
+        self.is_refused = False
         with contextlib.suppress(OSError):
             present = self._sock.getsockopt(socket.IPPROTO_TCP, TCP_CONGESTION, 16).rstrip(b"\0")
             if is_far and not present.startswith(b"bbr"):
+                self.is_refused = True
                 self._sock.setsockopt(socket.IPPROTO_TCP, TCP_CONGESTION, b"bbr")
-                self._replaced = present
+                self._replaced, self.is_refused = present, False
             elif not is_far and self._replaced is not None:
                 self._sock.setsockopt(socket.IPPROTO_TCP, TCP_CONGESTION, self._replaced)
                 self._replaced = None

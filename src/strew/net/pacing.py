@@ -211,6 +211,20 @@ class Pacer:
         if self._timer is not None:
             self._timer.cancel()
 
+    @property
+    def has_site_rate(self) -> bool:
+        """Whether any machine of this site has set that limit."""
+        return self._site.limit is not None
+
+    @property
+    def has_background(self) -> bool:
+        """Whether any transfer of this node is to yield."""
+        return self._is_background or bool(self.background)
+
+    def is_paced(self, link: PacedLink) -> bool:
+        """Whether a peer keeps to the rates that it is told. Releases without sites do not."""
+        return link not in self._links or self._links[link].is_greeted
+
     # --- events ----------------------------------------------------------------------------------
 
     def set_site_rate(self, site_rate: int | None) -> None:

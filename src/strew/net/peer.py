@@ -229,6 +229,11 @@ class PeerLink:
             self._congestion_control.choose(is_far=is_far)
 
     @property
+    def lacks_bbr(self) -> bool:
+        """Whether it is far, and the kernel has refused BBR for it."""
+        return self._congestion_control is not None and self._congestion_control.is_refused
+
+    @property
     def data(self) -> DataConnection:
         """The data connection, after `attach`."""
         assert self._data is not None

@@ -59,6 +59,11 @@ class Reach:
         self._unreached: tuple[str, ...] = ()
         self._linking: asyncio.Task[None] | None = None
 
+    def tracker(self) -> PeerId | None:
+        """The node of the tracker that answered last; None if that is this one."""
+        node = self._driver.node
+        return self._tracker if node is not None and node.me != self._tracker else None
+
     def check_listen(self) -> None:
         """Warn if this process listens at none of the machine's addresses."""
         if misses_ipv6(self._listen):

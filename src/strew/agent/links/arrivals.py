@@ -373,7 +373,9 @@ class Arrivals:
             saved_bytes = arrival.manifest.wire_length(first) - arrival.total_bytes
         self._count(arrival, range(first, end), peer, saved_bytes)
         if arrival.form:
-            self._unpacking.on_stored(arrival.manifest, first, arrival.form)
+            node = self._driver.node
+            is_far = node is not None and node.sites.is_far(peer)
+            self._unpacking.on_stored(arrival.manifest, first, arrival.form, is_far=is_far)
         self._driver.tell(ChunkStored(peer, arrival.swarm, first, saved_bytes, end - first))
         self._on_stored(arrival.artifact)
 

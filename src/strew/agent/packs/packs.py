@@ -10,6 +10,8 @@ from typing import NamedTuple
 
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.driver import Driver
+from strew.agent.fallbacks import Fallbacks
+from strew.api.formats.values import Fallback
 from strew.content.digest import ArtifactId, parse_artifact_id
 from strew.content.manifest import Manifest
 from strew.errors import StrewError
@@ -49,25 +51,16 @@ PATCHED_SHARE_MIN = 0.97
 """A node can pass an artifact on as patches if so much of what it has received was packed against
 its base. It cannot make the others, because the new version usually replaces that base."""
 
-UNPATCHED_MAX = 16
-"""The downloads for which a node remembers why they got no patches."""
-
-NO_SENDER = (
-    "no sender has this machine's earlier version",
+NO_SENDER = Fallback(
+    "patches",
+    "the update comes without patches, as no sender has this machine's earlier version",
     "let the tracker keep the versions that machines still have (keep, keep-for)",
 )
-CHANGED_BASE = (
-    "the earlier version on this machine was changed or is damaged",
+CHANGED_BASE = Fallback(
+    "patches",
+    "the update comes without patches, as this machine's earlier version is changed or damaged",
     "do not edit installed files",
 )
-
-
-class Unpatched(NamedTuple):
-    """Why a download got no patches although this machine had a base, and what to do."""
-
-    name: str
-    reason: str
-    hint: str
 
 
 class RecordKey(NamedTuple):
@@ -131,6 +124,7 @@ class Packs:
         records: RecordFiles,
         running: Mapping[ArtifactId, Transfer],
         downlink: ByteRate,
+        fallbacks: Fallbacks,
     ) -> None:
         self.mode: PackMode = mode if HAS_ZSTD else "never"
         if self.mode != mode:
@@ -150,8 +144,7 @@ class Packs:
         self._taken: dict[PeerLink, BoundedMap[int, Unpacks]] = {}
         self._answers: dict[PeerLink, BoundedMap[int, int]] = {}
         """The `Patching` that peers in other sites were told last, by swarm."""
-        self.unpatched: BoundedMap[ArtifactId, Unpatched] = BoundedMap(UNPATCHED_MAX)
-        """The last downloads that got no patches, each until the next one with its file name."""
+        self.fallbacks = fallbacks
         self._sweep: asyncio.TimerHandle | None = None
 
     def close(self) -> None:
@@ -180,8 +173,6 @@ class Packs:
         pack = self.of(manifest)
         found = {base.key: base for base in (*bases, *pack.bases.values())}
         pack.bases = dict(list(found.items())[:BASES_MAX])
-        if manifest.id not in self.unpatched:
-            self.unpatched.retain(lambda earlier: earlier.name != manifest.name)
         if pack.bases:  # a gateway without a base is to wait for this node's Join
             swarm = swarm_key_of(manifest.id)
             pack.told.update(link for link, taken in self._taken.items() if swarm in taken)
@@ -195,6 +186,8 @@ class Packs:
             pack.bases = {key: b for key, b in pack.bases.items() if key not in pack.stored_keys}
             pack.stored_keys, pack.is_update = {base.key for base in bases}, is_update
             self.offer(manifest, bases)
+            for fallback in (NO_SENDER, CHANGED_BASE):  # those of the last update
+                self.fallbacks.end(fallback, manifest.name)
 
     def refuse(self, swarm: int, index: int, *, is_patch: bool) -> bool:
         """A record did not give its chunk, so ask for it in a simpler form. Returns False if the
@@ -206,7 +199,7 @@ class Packs:
             return is_patch
         if len(pack.refused) == REFUSED_MAX:
             pack.takes_patches, pack.refused = False, set()
-            self.warn_unpatched(pack.manifest, *CHANGED_BASE)
+            self.fallbacks.begin(CHANGED_BASE, pack.manifest.name)
         else:
             pack.refused.add(index)
         self._tell(pack, list(pack.told))
@@ -216,19 +209,6 @@ class Packs:
         """Too much of a download's base was changed to offer it. That is worth a warning only if
         its chunks turn out to be packed."""
         self.of(manifest).has_changed_base = True
-
-    def warn_unpatched(self, manifest: Manifest, reason: str, hint: str) -> None:
-        """Say once why a download gets no patches."""
-        if manifest.id not in self.unpatched:
-            self.unpatched[manifest.id] = Unpatched(manifest.name, reason, hint)
-            _log.warning(
-                "update comes without patches", name=manifest.name, reason=reason, hint=hint
-            )
-
-    def is_gateway(self, swarm: int) -> bool:
-        """Whether this node fetches an artifact for its site from other sites."""
-        part = self._driver.participation(swarm)
-        return part is not None and part.swarm.assigns and not part.origin
 
     def before_join(self, link: PeerLink, manifest: Manifest) -> None:
         """This node is about to tell a peer that it takes part in the swarm of an artifact."""

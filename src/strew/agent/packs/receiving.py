@@ -13,7 +13,7 @@ from strew.protocol.packing import Form
 from strew.store.disk import DiskStore
 
 UNPATCHED_SHARE = 0.1
-"""A gateway with a base warns when senders have packed this share of an artifact without it."""
+"""A node with a base warns when other sites have packed this share of an artifact without it."""
 
 
 class UnfitRecordError(IntegrityError):
@@ -45,8 +45,8 @@ class Unpacking:
             self._packs.records.add(RecordKey(swarm, index, base), record)
         return is_new
 
-    def on_stored(self, manifest: Manifest, index: int, form: int) -> None:
-        """A chunk that arrived in this form is stored."""
+    def on_stored(self, manifest: Manifest, index: int, form: int, *, is_far: bool = False) -> None:
+        """A chunk that arrived in this form is stored. It `is_far` if another site sent it."""
         pack = self._packs.of(manifest)
         pack.forms[index] = form
         if form & Form.RECORD:
@@ -54,11 +54,11 @@ class Unpacking:
         if form & Form.PATCH_TRIED:
             self._on_patched(pack, index)
         elif pack.has_changed_base:
-            self._packs.warn_unpatched(manifest, *CHANGED_BASE)
-        elif pack.bases and self._packs.is_gateway(swarm_key_of(manifest.id)):
+            self._packs.fallbacks.begin(CHANGED_BASE, manifest.name)
+        elif pack.bases and is_far:
             pack.unpatched_bytes += manifest.length(index)
             if pack.unpatched_bytes > UNPATCHED_SHARE * manifest.size_bytes and not pack.refused:
-                self._packs.warn_unpatched(manifest, *NO_SENDER)
+                self._packs.fallbacks.begin(NO_SENDER, manifest.name)
 
     def _on_patched(self, pack: Pack, index: int) -> None:
         """With the first such chunk, this node becomes a sender of patches for other sites."""
@@ -68,8 +68,8 @@ class Unpacking:
         pack.patched_bytes += pack.manifest.length(index)
         if keys:
             pack.first_patches.setdefault(keys[0], index)
-        else:
-            pack.no_patch.update((index, key) for key in pack.bases)
+        elif len(tried := pack.first_patches or pack.bases) == 1:  # a sender tries only one base
+            pack.no_patch.update((index, key) for key in tried)
         for link in list(pack.told) if is_first else ():
             packs.answer(link, swarm)
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from strew.agent.artifacts.space import Space
 from strew.agent.driver import Driver
+from strew.agent.fallbacks import Fallbacks
 from strew.agent.fleet.gossip_fleet import NodeGossip
 from strew.agent.fleet.gossiping import Gossiping
 from strew.agent.fleet.site_reporter import SiteReporter
@@ -58,12 +59,14 @@ class NodeRequests:
         nodes: Callable[[], Iterable[NodeReport]],
         site: SiteReporter,
         machine: ThisMachine,
+        fallbacks: Fallbacks,
     ) -> None:
         """`nodes`: all that are known, see Fleet."""
         self._nodes = nodes
         self._site = site
         self._settings = settings
         self._machine = machine
+        self._fallbacks = fallbacks
         self._driver = driver
         self._port = port
         self._identity = identity
@@ -86,6 +89,7 @@ class NodeRequests:
             if not part.listed:  # else a push of these files would take the cache for its origin
                 del facts["swarms"][part.artifact]
         facts["follows"] = self._settings.follow
+        facts["fallbacks"] = list(self._fallbacks)
         facts["site_links"] = self._site.site_links()
         return facts | {"dht_open": self._settings.dht_open, "machine": self._machine.facts()}
 

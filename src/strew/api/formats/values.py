@@ -474,6 +474,14 @@ class MembersReport(msgspec.Struct, frozen=True, kw_only=True):
     members: tuple[MemberReport, ...]
 
 
+class Fallback(msgspec.Struct, frozen=True):
+    """Something that is not in effect in a process. `check` names its line in `strew doctor`."""
+
+    check: str
+    cause: str
+    remedy: str
+
+
 class NodeSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """strew.node.Node.snapshot. `swarms` are by artifact, and so are the fetches without a swarm
     in `inactive`; `dht_open` says whether its DHT messages are unsealed."""
@@ -490,6 +498,7 @@ class NodeSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     site_links: SiteLinks | None = None
     swarms: dict[str, dict[str, Any]] = {}
     inactive: dict[str, dict[str, Any]] = {}
+    fallbacks: tuple[Fallback, ...] = ()
 
 
 class TargetGroup(msgspec.Struct, frozen=True):

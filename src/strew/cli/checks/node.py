@@ -5,12 +5,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from strew.api.formats.values import NodeSnapshot
+from strew.api.formats.values import Fallback, NodeSnapshot
 from strew.cli.checks.machine import Finding, answers
 from strew.cli.views.openness import PLAIN_PAYLOAD, what_is_open
 from strew.client.connection import connected_to
 from strew.client.machine.key_lookup import fleet_key
-from strew.client.output.text import counted
+from strew.client.output.text import counted, one_line
 from strew.content.reference import Address
 from strew.discovery.announce.protocol import LIVES_THERE, OWN_FOLDER
 from strew.errors import ConfigurationError, DeniedError, NotFoundError, StrewError
@@ -35,16 +35,15 @@ ASK_WITHIN_S = 3.0
 
 
 def check_node(settings: Settings) -> Iterator[Finding]:
-    """One finding for each process at --at and --listen, or one if none answers."""
+    """The findings for each process at --at and --listen, or one if none answers."""
     addresses = [*settings.at, settings.listen] if settings.listen.port else settings.at
     answered = False
     for address in dict.fromkeys(addresses):
-        finding = asyncio.run(_check_transfer(settings, address))
-        if finding is not None:
+        for finding in asyncio.run(_check_transfer(settings, address)):
             answered = True
             yield finding
-    if answered and (finding := asyncio.run(_check_lock(settings))) is not None:
-        yield finding
+    if answered and (lock := asyncio.run(_check_lock(settings))) is not None:
+        yield lock
     if settings.plain_payload:
         yield Finding("payload", "warning", *PLAIN_PAYLOAD)
     if not answered:
@@ -84,20 +83,30 @@ async def _check_lock(settings: Settings) -> Finding | None:
     return None
 
 
-async def _check_transfer(settings: Settings, address: Address) -> Finding | None:
-    """The finding for the process at `address`; None if there is none."""
+async def _check_transfer(settings: Settings, address: Address) -> list[Finding]:
+    """The findings for the process at `address`; none if there is no process."""
     try:
-        return judge(address, await _snapshot(settings, address))
+        node = await _snapshot(settings, address)
     except ConfigurationError as error:
         if not await in_detached_thread(answers, settings, address):
-            return None
-        return Finding(CHECK, "warning", f"{address} answers, but needs the fleet key", error.hint)
+            return []
+        return [
+            Finding(CHECK, "warning", f"{address} answers, but needs the fleet key", error.hint)
+        ]
     except NotFoundError:
-        return Finding(CHECK, "ok", f"{address} is a tracker only and stores no artifacts")
+        return [Finding(CHECK, "ok", f"{address} is a tracker only and stores no artifacts")]
     except DeniedError as error:
-        return Finding(CHECK, "failed", f"{address}: {error.message}", error.hint or "use its key")
+        return [
+            Finding(CHECK, "failed", f"{address}: {error.message}", error.hint or "use its key")
+        ]
     except (StrewError, TimeoutError):
-        return None
+        return []
+    return [judge(address, node), *(_warning_of(address, each) for each in node.fallbacks)]
+
+
+def _warning_of(address: Address, fallback: Fallback) -> Finding:
+    detail = f"{address}: {one_line(fallback.cause)}"
+    return Finding(one_line(fallback.check), "warning", detail, one_line(fallback.remedy))
 
 
 def judge(address: Address, node: NodeSnapshot) -> Finding:

@@ -23,7 +23,7 @@ from strew.client.chunks.unpacker import RECORDS_MAX, Unpacker
 from strew.client.connection import Found
 from strew.client.fleet.waiting import retrying
 from strew.client.machine.data_folders import is_local
-from strew.content.digest import digest_of
+from strew.content.digest import ArtifactId, digest_of
 from strew.content.manifest import Manifest
 from strew.content.reference import Address
 from strew.errors import (
@@ -166,6 +166,7 @@ class ChunkReader:
         self._is_local = cache(is_local)
         """Each answer takes system calls, and each chunk asks for all holders."""
         self._asking = asyncio.Lock()
+        self._base_id: ArtifactId | None = None
         self._seemed_far: dict[Address, bool] = {}
         """Unlike `Holders.is_far` it has those that did not answer, which cost a timeout."""
 
@@ -371,7 +372,7 @@ class ChunkReader:
         last = next(reversed(errors.values()))
         if all(isinstance(error, DeniedError) for error in errors.values()):
             raise last
-        if waited_s > GONE_AFTER_S and await self._is_gone():
+        if waited_s > GONE_AFTER_S and await self._is_gone(self._found.artifact):
             raise gone(self._found)
         if waited_s >= (FETCHING_S if any(map(_is_coming, errors.values())) else NO_PEER_S):
             raise UnavailableError(
@@ -392,6 +393,7 @@ class ChunkReader:
         """Take patches against a version on this machine, if the access opens its files. An
         outage is not waited out for that."""
         access, artifact = self._access, base.manifest.id
+        self._base_id = artifact
 
         async def without(_outage: StrewError) -> str:
             return ""
@@ -403,6 +405,15 @@ class ChunkReader:
                 ask = partial(_files_token_at, Found(artifact, "", None))
                 token = await access.ask(ask, without)
             self._unpacker.offer(base, token, await in_thread(base.fit_for, self.manifest))
+
+    async def has_missed_patches(self) -> bool:
+        """Whether chunks came from another site without patches, because the fleet no longer has
+        this machine's base. A token does not open a version that has lost its name."""
+        if self._base_id is None or self._source is None or self._unpacker.has_patched:
+            return False
+        if self._is_local(self._source) or not await self._is_far(self._source):
+            return False
+        return not self._unpacker.has_base or await self._is_gone(self._base_id)
 
     async def holders(self) -> list[Address]:
         """Machines to read from, the closest first. Without an answer of the tracker they are the
@@ -462,10 +473,10 @@ class ChunkReader:
                 holders.is_far[address] = seems_far(own, canonical(zone), round_trips_s[address])
         return holders.is_far[address]
 
-    async def _is_gone(self) -> bool:
-        """Whether the tracker says that the artifact has no name, and that no machine has it."""
+    async def _is_gone(self, artifact: ArtifactId) -> bool:
+        """Whether the tracker says that an artifact has no name, and that no machine has it."""
         try:
-            report = await self._access.ask(lambda tracker: tracker.artifact(self._found.artifact))
+            report = await self._access.ask(lambda tracker: tracker.artifact(artifact))
         except StrewError as error:
             return isinstance(error, NotFoundError)
         return report.is_gone

@@ -25,6 +25,8 @@ class Unpacker:
         self._fits: Callable[[int], bool] = lambda _index: False
         self._dictionaries: RecentRanges[Dictionary] = RecentRanges()
         self._refused_count = 0
+        self.has_patched = False
+        """Whether any record was a patch."""
 
     def offer(self, base: Base, files_token: str, fits: Callable[[int], bool]) -> None:
         """Take patches against a version, whose files the token opens, for the chunks that it
@@ -32,11 +34,13 @@ class Unpacker:
         self._base, self._base_token, self._fits = base, files_token, fits
 
     @property
+    def has_base(self) -> bool:
+        return self._base is not None
+
+    @property
     def takes_patches(self) -> bool:
         """Whether it has a base that has not failed too often."""
-        return (
-            self._base is not None and self._mode != "never" and self._refused_count < REFUSED_MAX
-        )
+        return self.has_base and self._mode != "never" and self._refused_count < REFUSED_MAX
 
     def terms(self, index: int, rate: float | None, refusals: int) -> Unpacking | None:
         """What to tell a machine whose link has this rate, after so many of its records of a chunk
@@ -61,4 +65,5 @@ class Unpacker:
     def _read_base(self, source: BaseRange) -> Dictionary:
         if self._base is None:
             raise IntegrityError("its base was not offered")
+        self.has_patched = True
         return self._base.dictionary(source, self._dictionaries)

@@ -222,7 +222,20 @@ async def _transfer(job: Job, agent: Process, out: Listener) -> Transfer:
                 await asyncio.wait(ends, timeout=POLL_S, return_when=asyncio.FIRST_COMPLETED)
                 show(transfer)
     transfer.finished.result()
+    await _warn_of_fallbacks(way, agent, out)
     return transfer
+
+
+async def _warn_of_fallbacks(way: Way, agent: Process, out: Listener) -> None:
+    """BBR is left out, because it matters only to a sender."""
+    from strew.agent.links.watch import NO_BBR
+    from strew.agent.packs.packs import NO_SENDER
+
+    if way.supply is not None and await way.supply.reader.has_missed_patches():
+        agent.fallbacks.begin(NO_SENDER, way.manifest.name)
+    for fallback in agent.fallbacks:
+        if fallback != NO_BBR:
+            out.warn(f"{fallback.cause} ({fallback.remedy})")
 
 
 def _received(way: Way, received_bytes: int, origin_bytes: int) -> tuple[int, float]:

@@ -186,6 +186,8 @@ async def upload(
             last = await _wait_for_origin(client, source, first, progress, agent, notice)
             if source.last and source.last.given and agent.packs.lacks_base(manifest.id):
                 out.warn(f"--base {source.last.given!r} is not the origin's last version: no patch")
+            for fallback in agent.fallbacks:
+                out.warn(f"{fallback.cause} ({fallback.remedy})")
             # the origin's transfer may have begun with a push that was interrupted
             return Uploaded(
                 min(manifest.size_bytes, max(0, last.fetched_bytes - first.fetched_bytes)),

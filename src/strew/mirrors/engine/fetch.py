@@ -317,7 +317,7 @@ class Fetch:
         if not (self._named and self._intake.is_provisional and content.original.is_streamed):
             return None
         reader = self._named[0].id
-        if not self._host.is_far(reader):
+        if not self._host.is_far(reader) or self._host.limits_downloads:
             return None
         trial = self._trials.setdefault(reader, Trial(content, now))
         return trial if trial.is_due(now) else None

@@ -184,6 +184,7 @@ class Reading:
     async def _read(self, offset: int) -> Pieces:
         content = self._content
         assert content.record is not None
+        self._host.on_source_read()
         source = content.original.read(content.record, offset, lambda: content.read(0, offset))
         async with aclosing(source) as pieces:
             async for piece in pieces:

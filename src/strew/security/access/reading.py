@@ -60,6 +60,7 @@ RULES: Final[Mapping[str, Rule]] = {
 
 _EMPTIED: Final[Mapping[str, Any]] = {
     "events": [],
+    "fallbacks": [],
     "announcer": {},
     "dht": None,
     "me": None,
