@@ -196,3 +196,12 @@ def test_the_key_of_a_base_depends_on_its_content_alone(tmp_path):
     one, renamed = saved(tmp_path / "one", PROGRAM), saved(tmp_path / "renamed", PROGRAM)
     assert one.id != renamed.id
     assert key_of(one) == key_of(renamed) != key_of(saved(tmp_path / "other", PROGRAM + b"x"))
+
+
+@pytest.mark.parametrize("new_bytes", [1_000_000, 3_000_000, 7_000_000])
+def test_moved_content_is_found_after_a_long_run_of_new_content(share, new_bytes):
+    rng = random.Random(2)
+    old = rng.randbytes(4_000_000)
+    pieces = (old[at : at + 20_000] for at in range(0, len(old), 20_000))
+    new = rng.randbytes(new_bytes) + b"#".join(pieces)
+    assert share(new, old) * len(new) < 1.25 * new_bytes

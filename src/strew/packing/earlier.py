@@ -33,6 +33,8 @@ class Earlier:
         self._has_moved = bytearray(manifest.chunk_count)
         self._shifts = array("q", (0,)) * manifest.chunk_count
         self._failures = Counter[int]()
+        self._skips = Counter[int]()
+        """By grade, the chunks that are left until the next search."""
 
     @classmethod
     def of(cls, manifest: Manifest, base: Base) -> Earlier:
@@ -53,10 +55,14 @@ class Earlier:
     def takes_search(self, share: float) -> bool:
         """Whether to search for a chunk whose patch has this share of its length. The chunk counts
         as a failure until `search_helped`."""
-        failures = self._failures[int(share * GRADES)]
-        self._failures[int(share * GRADES)] += 1
-        return failures % (1 + min(failures // FAILURES_PER_SKIP, SKIPS_MAX)) == 0
+        grade = int(share * GRADES)
+        self._failures[grade] += 1
+        if self._skips[grade] > 0:
+            self._skips[grade] -= 1
+            return False
+        self._skips[grade] = min(self._failures[grade] // FAILURES_PER_SKIP, SKIPS_MAX)
+        return True
 
     def search_helped(self, share: float) -> None:
         """A search has shortened a patch that had this share."""
-        self._failures[int(share * GRADES)] = 0
+        self._failures[int(share * GRADES)] = self._skips[int(share * GRADES)] = 0
