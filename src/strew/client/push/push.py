@@ -26,7 +26,7 @@ from strew.client.push.head_start import LARGE_BYTES, upload_unhashed
 from strew.client.push.images import name_for, withdraw_outdated
 from strew.client.push.last_push import last_push
 from strew.client.push.notice import UploadNotice
-from strew.client.push.tracker_steps import HandedOver, Pushing
+from strew.client.push.tracker_steps import HandedOver, Pushing, until_answered
 from strew.client.push.upload import LocalInput, check, ingested, is_intact_at, upload
 from strew.client.release.rollout import require_staging
 from strew.client.release.waves import WaveRule
@@ -134,6 +134,8 @@ async def run_push(
         raise UsageError(f"{name} is reserved for images", hint="choose another name")
     signatory = own_signatory(settings)  # first, as the key file may be missing
     async with connected(settings) as tracker, AsyncExitStack() as stack:
+        if is_patient := request.waits and limit.within_s is not None:
+            await until_answered(partial(check, tracker, name, Path(name.name), 0, signatory), out)
         if request.stage:
             await require_staging(tracker, name, out, "push without --stage")
         if isinstance(source, str) and _is_id(source):
@@ -148,7 +150,7 @@ async def run_push(
         pushing = Pushing(tracker, settings, name, signatory, hand_over, out)
         pushing.activates, pushing.waits = not request.stage, request.waits
         pushing.stages, pushing.background = request.stage, request.background
-        pushing.is_patient = request.waits and limit.within_s is not None
+        pushing.is_patient = is_patient
         pushing.is_model = isinstance(source, str) and source.lower().startswith("hf://")
         published = await pushing.run()
         is_by_id = isinstance(source, str) and _is_id(source)

@@ -105,18 +105,9 @@ class Pushing:
 
     async def _patiently(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
         """The result of `work`, which begins again after an outage if the push is patient."""
-        has_warned = False
-
-        def warn(error: StrewError) -> None:
-            nonlocal has_warned
-            if not has_warned:
-                self.out.warn(f"{error.message}: trying again until the deadline")
-            has_warned = True
-
-        errors = (NoAnswerError,) if self.is_patient else ()
-        return await waiting.retrying(
-            lambda: work(bound(self.tracker)), errors, math.inf, on_error=warn
-        )
+        if self.is_patient:
+            return await until_answered(lambda: work(bound(self.tracker)), self.out)
+        return await work(bound(self.tracker))
 
     async def _save_history(self, tracker: NodeClient) -> None:
         """Save the history, with the result of the version that is active now."""
@@ -189,6 +180,20 @@ class Pushing:
                 self.activation.rollout.client = self.tracker
             self.activates = False
         return self.published
+
+
+async def until_answered(work: Callable[[], Awaitable[_T]], out: Listener) -> _T:
+    """The result of `work`, which begins again whenever the tracker gives no answer. Only the
+    caller's deadline ends that."""
+    has_warned = False
+
+    def warn(error: StrewError) -> None:
+        nonlocal has_warned
+        if not has_warned:
+            out.warn(f"{error.message}: trying again until the deadline")
+        has_warned = True
+
+    return await waiting.retrying(work, (NoAnswerError,), math.inf, on_error=warn)
 
 
 async def _sent_bytes(origin: NodeClient, artifact: ArtifactId) -> int:
