@@ -210,7 +210,7 @@ async def test_a_manifest_comes_from_whoever_one_is_referred_to_once_that_one_ha
                 origin.may_answer.set()
                 await referred.located.wait()
         assert referred.manifest is not None and referred.manifest.raw == manifest.raw
-        assert busy.queries == [f"{PORT}={second.port.port}"]
+        assert busy.queries == [f"{PORT}={second.port.port}&pack=1"]
 
 
 @pytest.mark.usefixtures("plain_http")
@@ -229,7 +229,7 @@ async def test_who_was_referred_in_vain_is_answered(tmp_path: Path) -> None:
             async with asyncio.timeout(90.0):
                 await transfer.located.wait()
         assert transfer.manifest is not None
-        assert busy.queries == [f"{PORT}={node.port.port}", ""]
+        assert busy.queries == [f"{PORT}={node.port.port}&pack=1", "pack=1"]
 
 
 class OddHolder(Holder):
@@ -276,7 +276,7 @@ async def test_only_what_the_user_named_is_asked_where_that_is_wanted(tmp_path: 
             ).transfer
             async with asyncio.timeout(90.0):
                 await transfer.located.wait()
-        assert transfer.manifest is not None and busy.queries == [""]
+        assert transfer.manifest is not None and busy.queries == ["pack=1"]
 
 
 @pytest.mark.virtual

@@ -109,3 +109,12 @@ async def test_a_gateway_says_why_it_got_no_patch_until_it_gets_one(fleet):
     assert await fleet.entered(2) == 1
     assert unpatched(fleet.nodes["office1"]) == [f"app: {NO_SENDER.cause}"]
     assert await fleet.push(3) < 0.01 and not unpatched(fleet.nodes["office1"])
+
+
+async def test_an_overwritten_file_does_not_take_the_patch_from_its_site(fleet):
+    await fleet.start("office2")
+    await fleet.entered(1)
+    for number, name in enumerate(("office1", "office2"), 2):
+        (fleet.folder / name / "into/app").write_bytes(bytes(SIZE_BYTES))
+        assert 0 < await fleet.push(number) < 0.01
+        assert not unpatched(fleet.nodes[name])

@@ -6,6 +6,7 @@ from strew.agent.fallbacks import Fallbacks
 from strew.api.formats.values import Fallback
 from strew.net.pacing import Pacer
 from strew.net.peer import PeerLink
+from strew.node.sites import NEAR_S
 from strew.protocol.messages import PeerId
 from strew.protocol.zones import canonical
 
@@ -66,7 +67,8 @@ class LinkWatch:
         a large site most machines have no far link, so only that to the tracker tells."""
         if self._tracker() not in (None, link.peer):
             return False
-        return _has_carried_chunks(link) and not (self._zone and self._zone == canonical(link.zone))
+        is_same_place = self._zone and self._zone == canonical(link.zone) and link.rtt_s <= NEAR_S
+        return _has_carried_chunks(link) and not is_same_place
 
 
 def _has_carried_chunks(link: PeerLink) -> bool:

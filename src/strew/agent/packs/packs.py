@@ -207,8 +207,16 @@ class Packs:
 
     def on_changed_base(self, manifest: Manifest) -> None:
         """Too much of a download's base was changed to offer it. That is worth a warning only if
-        its chunks turn out to be packed."""
+        packed chunks come from another site."""
         self.of(manifest).has_changed_base = True
+
+    def lacks_sender(self, swarm: int) -> bool:
+        """Whether no peer has said that it could send this node patches. An origin expects none, as
+        a publisher need not have the earlier version."""
+        part = self._driver.participation(swarm)
+        answers = {taken[swarm].patching for taken in self._taken.values() if swarm in taken}
+        has_sender = bool(answers & {Patching.READY, Patching.NEEDLESS})
+        return part is not None and not (part.origin or has_sender)
 
     def before_join(self, link: PeerLink, manifest: Manifest) -> None:
         """This node is about to tell a peer that it takes part in the swarm of an artifact."""

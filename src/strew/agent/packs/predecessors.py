@@ -9,7 +9,7 @@ from pathlib import Path
 from strew.agent.artifacts.transfer import Transfer
 from strew.agent.fleet.known_names import KnownNames
 from strew.agent.packs.packs import Packs
-from strew.content.digest import ArtifactId
+from strew.content.digest import ArtifactId, digest_of
 from strew.content.manifest import Manifest
 from strew.errors import StrewError
 from strew.lifecycle.holds import Inside
@@ -18,6 +18,9 @@ from strew.protocol.packing import BASES_MAX
 from strew.store.chunks.reader import range_reader
 from strew.store.disk import DiskStore
 from strew.tasks import in_thread
+
+SAMPLED_CHUNKS = 8
+"""About so many chunks of a base are checked. Higher: the update of an edited file begins later."""
 
 
 class Predecessors:
@@ -38,7 +41,10 @@ class Predecessors:
             reference = followed.publication.reference if followed else transfer.uploaded_as
             versions = self._names.index().of_name(reference.partition(":")[0])
             versions.sort(key=lambda record: -record.version)
-            bases = await in_thread(self._find, manifest, [record.artifact for record in versions])
+            found = await in_thread(self._find, manifest, [record.artifact for record in versions])
+            bases = [base for base, is_intact in found if is_intact]
+            if found and not bases:
+                self._packs.on_changed_base(manifest)
             is_update = any(record.artifact != manifest.id for record in versions)
         self._packs.offer_stored(manifest, bases, is_update=is_update)
 
@@ -46,7 +52,8 @@ class Predecessors:
         """Offer the old content of a target, which the store does not list."""
         self._packs.offer(manifest, [await in_thread(Base, old, range_reader(old, path))])
 
-    def _find(self, manifest: Manifest, versions: Iterable[ArtifactId]) -> list[Base]:
+    def _find(self, manifest: Manifest, versions: Iterable[ArtifactId]) -> list[tuple[Base, bool]]:
+        """The best bases, each with whether it seems intact."""
         replaced, alike = self._store.predecessors(manifest.id)
         bases: list[Base] = []
         for artifact in dict.fromkeys((*replaced, *versions, *alike)):
@@ -54,7 +61,25 @@ class Predecessors:
                 bases.append(base)
             if len(bases) == BASES_MAX:
                 break
-        return bases
+        return [(base, self._seems_intact(base)) for base in bases]
+
+    def _seems_intact(self, base: Base) -> bool:
+        """Whether most of a sample of its chunks is unchanged. A gateway that offered overwritten
+        files would take the patch from its whole site."""
+        count = base.manifest.chunk_count
+        sample = range(0, count, max(1, count // SAMPLED_CHUNKS))
+        return 2 * sum(self._has_chunk(base, index) for index in sample) >= len(sample)
+
+    def _has_chunk(self, base: Base, index: int) -> bool:
+        """The chunk is read only if its first file was written to."""
+        old = base.manifest
+        try:
+            if self._store.intact_file(old.id, old.spans(index)[0].entry_index) is not None:
+                return True
+            data = self._store.read_unverified(old.id, old.offset(index), old.length(index))
+        except StrewError:
+            return False
+        return digest_of(data) == old.digest(index)
 
 
 def stored_base(store: DiskStore, artifact: ArtifactId) -> Base | None:

@@ -53,12 +53,14 @@ class Unpacking:
             pack.came_packed.add(index)
         if form & Form.PATCH_TRIED:
             self._on_patched(pack, index)
-        elif pack.has_changed_base:
+        elif pack.has_changed_base and is_far:
             self._packs.fallbacks.begin(CHANGED_BASE, manifest.name)
         elif pack.bases and is_far:
             pack.unpatched_bytes += manifest.length(index)
             if pack.unpatched_bytes > UNPATCHED_SHARE * manifest.size_bytes and not pack.refused:
-                self._packs.fallbacks.begin(NO_SENDER, manifest.name)
+                pack.unpatched_bytes = 0
+                if self._packs.lacks_sender(swarm_key_of(manifest.id)):
+                    self._packs.fallbacks.begin(NO_SENDER, manifest.name)
 
     def _on_patched(self, pack: Pack, index: int) -> None:
         """With the first such chunk, this node becomes a sender of patches for other sites."""
