@@ -12,6 +12,7 @@ from typing import Any
 from unittest import mock
 
 from strew.api.client.client import NodeClient
+from strew.api.client.connection import NoAnswerError
 from strew.api.formats.values import (
     ArtifactReport,
     CheckReport,
@@ -27,7 +28,7 @@ from strew.content.digest import ArtifactId
 from strew.content.reference import Address, Name
 from strew.discovery.announce.naming import withdrawal_of
 from strew.discovery.announce.protocol import MachineFacts
-from strew.errors import NotFoundError, UnavailableError
+from strew.errors import NotFoundError
 from strew.protocol.history import HISTORY, history_of
 from strew.protocol.messages import PeerId
 from strew.protocol.publication import Publication, stand_in_for
@@ -168,7 +169,7 @@ class Tracker(NodeClient):
     def _living(self) -> list[Machine]:
         self.requests += 1
         if self.outage[0] <= self.now_s < self.outage[1]:
-            raise UnavailableError(f"tracker {self.address} cannot be reached")
+            raise NoAnswerError(f"tracker {self.address} cannot be reached")
         while self.changes and self.changes[0][0] <= self.now_s:
             self.changes.pop(0)[1]()
         return [machine for machine in self.machines if self.now_s < machine.vanishes_s]

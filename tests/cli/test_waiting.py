@@ -65,6 +65,13 @@ def test_the_link_to_the_tracker_is_waited_for_until_the_deadline(deadline, code
     assert (done.code, "has not answered for" in done.err) == (code, bool(code))
 
 
+@pytest.mark.parametrize(("flags", "code"), [((), 5), (("--deadline", "3m"), 0)])
+def test_the_deadline_also_holds_while_machines_activate(flags, code) -> None:
+    tracker = Tracker(Machine(1, layout="releases", activates_s=20.0))
+    tracker.outage = (10.0, 100.0)
+    assert tracker.run(*PUSH, "--wait", *flags).code == code
+
+
 def test_the_progress_counts_expected_nodes_that_have_not_come() -> None:
     done = Tracker(Machine(1)).run(*PUSH, "--expect", "5", "--deadline", "15s")
     assert "20.0 %  1 of 5 nodes" in done.err and "1 of 1" not in done.err

@@ -20,7 +20,7 @@ def test_the_kernel_lists_addresses_with_their_interfaces():
     ("listen", "cards", "printed"),
     [
         (V4, [DOCKER, CARD], "--join 192.168.5.1:7300 --listen 0.0.0.0:7301"),
-        (BOTH, [DOCKER, CARD_V6], "--join [fd00::1]:7300 --listen [::]:7301"),
+        (BOTH, [DOCKER, CARD_V6], "--join '[fd00::1]:7300' --listen '[::]:7301'"),
     ],
 )
 def test_the_join_command_works_without_a_default_route(listen, cards, printed, monkeypatch):

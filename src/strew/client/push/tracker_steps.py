@@ -80,7 +80,7 @@ class Pushing:
         """The result of `work` at a tracker that knows and stores what was published."""
         while True:
             try:
-                return await self._patiently(work)
+                return await self.patiently(work)
             except MovedError as moved:
                 self._warn(moved)
                 await self.run()
@@ -99,11 +99,11 @@ class Pushing:
         state."""
         while True:
             try:
-                return await self._patiently(self._run_at)
+                return await self.patiently(self._run_at)
             except MovedError as moved:
                 self._warn(moved)
 
-    async def _patiently(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
+    async def patiently(self, work: Callable[[NodeClient], Awaitable[_T]]) -> _T:
         """The result of `work`, which begins again after an outage if the push is patient."""
         if self.is_patient:
             return await until_answered(lambda: work(bound(self.tracker)), self.out)
