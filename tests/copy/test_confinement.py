@@ -137,7 +137,9 @@ async def test_peers_answer_nothing_about_another_artifact(machines: Machines) -
     holder = machines.holder
     for victim in machines.victims:
         link, heard = await holder.port.dial(*victim.address), []
-        holder.link_manifests.on_message = lambda _, part, heard=heard: heard.append(part.swarm)  # type: ignore
+        holder.link_manifests.on_message = lambda _, part, heard=heard, **_how: heard.append(
+            part.swarm
+        )  # type: ignore
         for manifest in (machines.private, machines.manifest):
             link.send(ManifestWanted(swarm_key_of(manifest.id), 0))
         await until(heard.__len__)
