@@ -21,6 +21,7 @@ from strew.content.manifest import Manifest
 from strew.fleet_key import FleetKey
 from strew.store.target.parts import claims_path
 from tests.cli.processes import Done, Running, environment, run, until
+from tests.ports import own_port
 
 ANSWER_WITHIN_S = 20.0
 """Timeout of a request on this machine; a process that was stopped or killed never answers."""
@@ -168,7 +169,7 @@ class Fleet:
 
     def __enter__(self) -> Self:
         try:
-            listen = () if "--listen" in self._flags else ("--listen", "127.0.0.1:0")
+            listen = () if "--listen" in self._flags else ("--listen", f"127.0.0.1:{own_port()}")
             self.serve = self.start("serve", *listen, *self._flags)
             port = int(self.serve.event("listening")["port"])
             key_file = self.folder / "home/.local/share/strew/serve/fleet.key"

@@ -18,6 +18,7 @@ from strew.content.manifest import Manifest
 from strew.fleet_key import SECRET_BYTES, FleetKey
 from tests.cli.processes import Done, call, until
 from tests.machines import Api, Flags, Fleet, Machine, remove
+from tests.ports import own_port
 from tests.trees import same_bytes
 
 STARTS_WITHIN_S = 90.0
@@ -38,7 +39,7 @@ class Process(Machine):
     ) -> None:
         self._members = fleet
         self.host = host
-        self.port = 0
+        self.port = own_port()
         super().__init__(fleet, name, words, wrapped, name)
 
     @property

@@ -17,13 +17,6 @@ from tests.test_strict import Strict, refused
 from tests.trees import same_bytes
 
 
-def free_port() -> int:
-    """One that a process can take again when it starts anew."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return int(free.getsockname()[1])
-
-
 class Guest:
     """A machine with a home of its own, which was let in by a join token."""
 
@@ -49,7 +42,7 @@ class Guest:
 def test_in_lab_the_fleet_gets_a_new_key_and_the_others_join_again(tmp_path: Path) -> None:
     folder = tmp_path / "fleet"
     folder.mkdir()
-    with Fleet(folder, "--listen", f"127.0.0.1:{free_port()}") as fleet:
+    with Fleet(folder) as fleet:
         stays, leaves = (Guest(fleet, tmp_path, name) for name in ("stays", "leaves"))
         for guest in (stays, leaves):
             guest.start(fleet.result("token", "new", "--role", "join")["token"])

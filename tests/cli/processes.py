@@ -50,7 +50,7 @@ def until(
     """Poll until `true` gives something; fails with `what` after a while. Each look on the virtual
     clock costs time while waiting does not, so there it looks less often as time goes by."""
     begun_s = time.monotonic()
-    end_s, slowing = begun_s + within_s, 0.0 if _virtual_world() is None else 0.02
+    end_s, slowing = begun_s + within_s, 0.0 if virtual_world() is None else 0.02
     while True:
         is_last = time.monotonic() >= end_s  # this process may have been paused past the deadline
         value = true()
@@ -61,7 +61,7 @@ def until(
         time.sleep(max(every_s, slowing * (time.monotonic() - begun_s)))
 
 
-def _virtual_world() -> Any:
+def virtual_world() -> Any:
     """That of the running test, if it has one. Its module takes a second to import."""
     return getattr(sys.modules.get("tests.virtual.world"), "current", None)
 
@@ -69,7 +69,7 @@ def _virtual_world() -> Any:
 def _started(
     words: Sequence[str], env: dict[str, str], cwd: Path, wrapped: Sequence[str]
 ) -> "subprocess.Popen[str] | forks.Process":
-    if (world := _virtual_world()) is not None:
+    if (world := virtual_world()) is not None:
         assert not wrapped, "only a real process can be wrapped"
         process: forks.Process = world.start_strew(world.here, words, env, cwd)
         return process
@@ -193,7 +193,7 @@ def run(*words: str, env: dict[str, str], cwd: Path, wrapped: Sequence[str] = ()
 
 def call(*words: str, env: dict[str, str], cwd: Path) -> Done:
     """Run a command to its end in this process: the start of a Python is most of a short one."""
-    if _virtual_world() is not None:
+    if virtual_world() is not None:
         return run(*words, env=env, cwd=cwd)
     out, err = io.StringIO(), io.StringIO()
     with (

@@ -17,6 +17,7 @@ import pytest
 from strew.net.port import Port
 from tests.cli.processes import Done, Running, call, environment, run, until
 from tests.cli.terminals import OnTerminal
+from tests.ports import own_port
 
 SIZE_BYTES = 3_000_000
 
@@ -30,7 +31,7 @@ class Fleet:
         self.home.mkdir()
         self.env = environment(self.home)
         self.started: list[Running] = []
-        self.serve = self.start("serve", "--listen", "127.0.0.1:0")
+        self.serve = self.start("serve", "--listen", f"127.0.0.1:{own_port()}")
         self.at = f"127.0.0.1:{self.serve.event('listening')['port']}"
         self.env["STREW_AT"] = self.at
         self.node = self.start_node("one")

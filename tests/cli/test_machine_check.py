@@ -1,6 +1,5 @@
 """Each finding of `strew doctor`, on a machine that has the fault and on one that has not."""
 
-import contextlib
 import json
 import resource
 import socket
@@ -18,6 +17,7 @@ from strew.cli.checks.node import check_node
 from strew.cli.main import main
 from strew.settings.config import load
 from strew.settings.settings import Settings
+from tests.ports import own_port
 from tests.security.certificates.issued import Issuer
 
 
@@ -93,14 +93,9 @@ def test_a_port_that_a_strew_listens_on_is_ok(tracker: tuple[HTTPServer, str]) -
 
 
 def test_a_port_that_only_udp_lacks_is_seen() -> None:
-    with contextlib.ExitStack() as sockets:
-        # Bound but not listened on, with the flag that the doctor sets too: free for it alone.
-        free = sockets.enter_context(socket.socket())
-        free.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        free.bind(("127.0.0.1", 0))
-        taken = sockets.enter_context(socket.socket(type=socket.SOCK_DGRAM))
-        taken.bind(free.getsockname())
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    with socket.socket(type=socket.SOCK_DGRAM) as taken:
+        taken.bind(("127.0.0.1", own_port()))
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
         (finding,) = findings("port", settings_with(listen=address))
     assert finding.level == "warning" and "is in use (UDP)" in finding.detail
 

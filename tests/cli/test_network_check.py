@@ -23,6 +23,7 @@ from tests.faults.hosts import Machines
 from tests.faults.injection import strace
 from tests.faults.test_clocks import LIBRARIES
 from tests.machines import Fleet
+from tests.ports import own_port
 
 AHEAD_S = 7200
 
@@ -79,9 +80,7 @@ def test_a_node_can_be_asked_as_well_as_a_tracker(fleet: Fleet) -> None:
 
 def test_a_port_that_only_udp_cannot_have_is_seen_by_the_other_side(fleet: Fleet) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
-        with socket.socket() as free:  # a port that no connection has, either
-            free.bind(("127.0.0.1", 0))
-            taken.bind(free.getsockname())
+        taken.bind(("127.0.0.1", own_port()))
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         findings = doctor(fleet, "--listen", address, "--join", fleet.at, "--data", "doctor.data")
     assert levels(findings, "port", "reached", "reached udp") == ["warning", "ok", "warning"]

@@ -30,6 +30,7 @@ from tests.cli.test_cp import portrait
 from tests.copy.listening import Heard
 from tests.library.test_sharing import LOCAL
 from tests.library.test_sharing import alone as alone
+from tests.ports import own_port
 
 
 @pytest.fixture(autouse=True)
@@ -83,8 +84,7 @@ async def fetched(line):
 
 
 async def test_a_host_serves_at_the_given_port_until_its_input_ends():
-    with socket.create_server((LOCAL, 0)) as free:
-        port = free.getsockname()[1]
+    port = own_port()
     async with sharing() as order:
         async with host_with(order("new/folder", port=port)) as (out, task):
             result = await out.first("fetched", task)

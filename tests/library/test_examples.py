@@ -5,7 +5,6 @@ import os
 import random
 import re
 import runpy
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -17,6 +16,7 @@ from safetensors.numpy import load_file, save_file
 import strew
 from tests.library.conftest import WEIGHTS, write_model
 from tests.machines import Fleet
+from tests.ports import own_port
 
 ROOT = Path(__file__).parents[2]
 EXAMPLES = ROOT / "examples"
@@ -198,12 +198,7 @@ def test_the_example_for_torch(here: Path) -> None:
         pytest.skip("torch is not installed")
     example = EXAMPLES / "distributed.py"
     write_model(here / "m")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        job = {
-            "MASTER_ADDR": "127.0.0.1",
-            "MASTER_PORT": str(free.getsockname()[1]),
-            "WORLD_SIZE": "2",
-        }
+    job = {"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(own_port()), "WORLD_SIZE": "2"}
     ranks = [
         subprocess.Popen(
             [sys.executable, example, "m", f"machine-{rank}"],

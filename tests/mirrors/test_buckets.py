@@ -9,7 +9,6 @@ import hmac
 import json
 import random
 import re
-import socket
 import subprocess
 import urllib.request
 from collections.abc import Iterator
@@ -24,6 +23,7 @@ from tests.cli.processes import call, environment, until
 from tests.docs.pages import PAGES
 from tests.members import Members
 from tests.mirrors.test_publishing import content_of
+from tests.ports import own_port
 from tests.programs import azurite, program
 
 KEYS = {"access_key_id": "made", "secret_access_key": "up-for-this"}
@@ -58,8 +58,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 def _start(folder: Path) -> tuple[subprocess.Popen[bytes], str]:
     """A server and its URL. It ends at once if somebody took the port before it."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        at = f"127.0.0.1:{free.getsockname()[1]}"
+    at = f"127.0.0.1:{own_port()}"
     server = subprocess.Popen(
         [program("minio"), "server", "--quiet", "--address", at, folder],
         env={

@@ -1,7 +1,6 @@
 """PostgreSQL as others run it: behind PgBouncer, with TLS, odd names and few rights."""
 
 import shutil
-import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
@@ -15,6 +14,7 @@ from strew.content.reference import Name
 from strew.errors import ConfigurationError, DatabaseAwayError
 from tests.cli.processes import until
 from tests.discovery.announce.makers import announce, peer_id
+from tests.ports import own_port
 from tests.postgres import PASSWORD, Server, bouncer, server
 from tests.tracker.shared import APP, quick, sharing
 from tests.tracker.shared import until as soon
@@ -130,9 +130,7 @@ def encrypted(tmp_path: Path) -> Iterator[tuple[Server, Path]]:
         names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost"]
         files = ["-nodes", "-days", "2", "-keyout", str(key), "-out", str(certificate)]
         subprocess.run([*command, *names, *files], check=True, capture_output=True, **own.user)
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            own.port = free.getsockname()[1]
+        own.port = own_port()
         own.start("listen_addresses=127.0.0.1", "ssl=on")
         trusted = tmp_path / "trusted.crt"
         trusted.write_bytes(certificate.read_bytes())

@@ -10,7 +10,7 @@ import pytest
 
 from tests.cli.processes import Done, Running, environment, run, until
 from tests.members import make_file
-from tests.test_evicting import free_port
+from tests.ports import own_port
 from tests.trees import same_bytes
 
 KEY = "ab" * 32
@@ -21,7 +21,7 @@ class Machine:
 
     def __init__(self, home: Path, tracker: str, *words: str) -> None:
         home.mkdir()
-        self.home, self.at = home, f"127.0.0.1:{free_port()}" if "node" in words else tracker
+        self.home, self.at = home, f"127.0.0.1:{own_port()}" if "node" in words else tracker
         self.env = environment(home, STREW_FLEET_KEY=KEY, STREW_AT=tracker)
         self._words = (*words, "--listen", self.at)
         self.running: Running | None = None
@@ -44,7 +44,7 @@ class Machine:
 def test_a_released_fleet_is_upgraded_encrypted_locked_and_evicts_without_a_failed_push(
     tmp_path: Path, last: tuple[str, ...]
 ) -> None:
-    at = f"127.0.0.1:{free_port()}"
+    at = f"127.0.0.1:{own_port()}"
     tracker = Machine(tmp_path / "tracker", at, "serve")
     follows = ("node", "--join", at, "--follow", "app:*", "--into", "in")
     nodes = [Machine(tmp_path / name, at, *follows) for name in ("one", "two", "lost")]
