@@ -127,7 +127,7 @@ class Look:
         """How much of the map has which colour."""
         canvas = self.page.locator(".map-frame canvas")
         canvas.wait_for()
-        return dict(canvas.evaluate(_FILLED))
+        return dict(until(lambda: canvas.evaluate(_FILLED), "the first frame of the map"))
 
     def filled(self) -> float:
         """The part of the map that is not empty, origin's line included."""

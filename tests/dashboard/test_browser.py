@@ -19,15 +19,12 @@ from tests.machines import Fleet, Machine
 
 SIZE_BYTES = 40_000_000
 RATE = "4M"
-"""Of each link: the file takes ten seconds over one, and the map is seen to fill. On a busy machine
-a browser needs several of them to open the page."""
+"""Of each link: the file takes ten seconds over one, and the map is seen to fill."""
 
 ZONES = {"one": "rack-1", "two": "rack-1", "three": "rack-2", "four": "rack-2"}
 
 ODD_NAME = "<b onclick=alert(1)>odd"
 """Of a file: markup, where it is taken for any."""
-
-TRIES = 5
 
 WITHIN_S = 120.0
 """For a transfer of that size, on a machine that does other things too."""
@@ -59,12 +56,19 @@ class Shown:
         self.ids = {name: by_port[machine.port] for name, machine in self.fleet.machines.items()}
 
 
+def limit_downloads(fleet: Fleet, rate: str) -> None:
+    (fleet.folder / "nodes.toml").write_text(f'rate-down = "{rate}"\n')
+    for machine in fleet.machines.values():
+        fleet.result("config", "reload", "--data", str(machine.data))
+
+
 @pytest.fixture(scope="module")
 def shown(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shown]:
     """Four nodes in two zones."""
     with Fleet(tmp_path_factory.mktemp("shown"), "--rate-up", RATE) as fleet:
+        limit_downloads(fleet, RATE)
         for name, zone in ZONES.items():
-            fleet.node(name, "--rate", RATE, "--zone", zone)
+            fleet.node(name, "--config", "nodes.toml", "--rate-up", RATE, "--zone", zone)
         fleet.knows(*ZONES)
         shown = Shown(fleet)
         shown.learn()
@@ -104,17 +108,15 @@ def test_a_transfer_is_shown_live(shown: Shown, chromium: Browser) -> None:
     victim = shown.fleet.machines["four"]
     with looking(chromium, shown.root) as look:
         look.go("/", shown.token)
-        for number in range(1, TRIES + 1):
-            look.has("Transfers")
-            artifact = publish(shown, f"app:{number}", number)
-            look.page.get_by_role("link", name=f"app:{number}").click()
-            look.becomes(f"/transfer/app:{number}")
-            look.has("of 4 machines")
-            first = look.filled()
-            if first < 0.75:  # the origin has a fifth of the map
-                break
-            look.go("/")  # a busy machine was late with the page
-        assert first < 0.75
+        look.has("Transfers")
+        limit_downloads(shown.fleet, "200K")  # a busy machine is late with the page
+        artifact = publish(shown, "app:1", 1)
+        look.page.get_by_role("link", name="app:1").click()
+        look.becomes("/transfer/app:1")
+        look.has("of 4 machines")
+        until(lambda: look.filled() < 0.75, "the map to be drawn")  # the origin has a fifth of it
+        first = look.filled()
+        limit_downloads(shown.fleet, RATE)
 
         victim.reaches(artifact, 0.1, within_s=WITHIN_S)
         victim.kill()
