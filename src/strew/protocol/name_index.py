@@ -7,7 +7,6 @@ to read all names after one of them has changed.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
@@ -43,8 +42,8 @@ class NameIndex:
         self._entries: dict[str, _Entry] = {}
         self._in_order: list[_Entry] = []
         self._withdrawn: list[_Entry] = []
-        self._withdrawn_of: Counter[str] = Counter()
-        """Number of withdrawn names, by the artifact that they named last."""
+        self._withdrawn_of: dict[str, list[_Entry]] = {}
+        """Withdrawn names, by the artifact that they named last."""
         self._by_artifact: dict[str, list[_Entry]] = {}
         self._by_file: dict[str, list[_Entry]] = {}
         self._by_name: dict[str, list[_Entry]] = {}
@@ -80,7 +79,7 @@ class NameIndex:
             _insert(self._by_name.setdefault(_name_of(record), []), entry)
             if is_withdrawn(record):
                 _insert(self._withdrawn, entry)
-                self._withdrawn_of[record.artifact] += 1
+                _insert(self._withdrawn_of.setdefault(record.artifact, []), entry)
             else:
                 _insert(self._by_file.setdefault(record.name, []), entry)
                 named = self._by_artifact.setdefault(record.artifact, [])
@@ -103,7 +102,7 @@ class NameIndex:
                 self._by_name.setdefault(_name_of(record), []).append(entry)
                 if is_withdrawn(record):
                     self._withdrawn.append(entry)
-                    self._withdrawn_of[record.artifact] += 1
+                    self._withdrawn_of.setdefault(record.artifact, []).append(entry)
                 else:
                     self._by_file.setdefault(record.name, []).append(entry)
                     self._by_artifact.setdefault(record.artifact, []).append(entry)
@@ -126,9 +125,7 @@ class NameIndex:
         _delete_from(self._by_name, _name_of(record), entry)
         if is_withdrawn(record):
             _delete(self._withdrawn, entry)
-            self._withdrawn_of[record.artifact] -= 1
-            if not self._withdrawn_of[record.artifact]:
-                del self._withdrawn_of[record.artifact]
+            _delete_from(self._withdrawn_of, record.artifact, entry)
             return True
         _delete_from(self._by_file, record.name, entry)
         last = self._by_artifact[record.artifact][-1]
@@ -198,6 +195,11 @@ class NameIndex:
     def was_withdrawn(self, artifact: str) -> bool:
         """Whether a withdrawn name named this artifact last."""
         return artifact in self._withdrawn_of
+
+    def withdrawals_of(self, artifact: str) -> list[Publication]:
+        """The withdrawn names that named this artifact last."""
+        with self._lock:
+            return [entry[3] for entry in self._withdrawn_of.get(artifact, ())]
 
     def of_file(self, name: str) -> list[Publication]:
         """The names of artifacts with this file name, without withdrawn ones."""

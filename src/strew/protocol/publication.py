@@ -43,7 +43,7 @@ ReferenceText = Annotated[
 """``NAME:TAG``; see strew.content.reference."""
 
 FileText = Annotated[str, msgspec.Meta(pattern=NAME_PATTERN, max_length=255)]
-"""The name of a file or folder; empty for a withdrawn name, unless it holds a history."""
+"""The name of a file or folder. A withdrawn name has none, but may hold another text here."""
 
 Seconds = Annotated[float, msgspec.Meta(ge=0.0, le=1e12)]
 

@@ -73,7 +73,7 @@ from strew.errors import (
 from strew.fleet_key import FleetKey
 from strew.logs import Logger
 from strew.protocol.messages import PeerId
-from strew.protocol.publication import Publication, Signature, is_withdrawn, stand_in_for
+from strew.protocol.publication import NOTHING, Publication, Signature, is_withdrawn, stand_in_for
 from strew.security.access.node_tokens import Readers, SharedKey, readers_of, salt_of
 from strew.security.access.tokens import Record
 from strew.security.trust.signing import UNSIGNED, Signatory
@@ -587,6 +587,13 @@ class Tracker:
             on_change(withdrawn)
         return withdrawn
 
+    async def withdraw_surplus(self, reference: str, text: str) -> None:
+        """Withdraw a version that is no longer kept, with a text of strew.protocol.successors.
+        Raises NotFoundError if it was withdrawn already."""
+        known = self.fleet.to_withdraw(reference, draft=False)
+        event = WithdrawAsked(known, above=self.fleet.newest_by_gossip(), text=text)
+        await self._change(lambda: self._decided(event))
+
     def _decided(self, event: PublishAsked | RecordGiven | WithdrawAsked) -> Decision:
         return self._registry.handle(event, self.state, self.clock())
 
@@ -691,7 +698,7 @@ class Tracker:
             await self._enrol(artifact, others)
             while self.feed.is_sending:
                 await asyncio.sleep(0)
-        if is_withdrawn(publication) and publication.name:  # a history, or the end of a token
+        if artifact == NOTHING and publication.name:  # a history, or the end of a token
             _log.debug("record saved", reference=publication.reference)
             return
         _log.info(

@@ -22,13 +22,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from functools import cache
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec import structs
 
-from strew import clocks
 from strew.agent.artifacts.deleting import Deleter, NameHolds
 from strew.agent.artifacts.holds import HoldHandle
 from strew.agent.artifacts.repairs import Repairs
@@ -41,6 +40,7 @@ from strew.agent.fleet.known_names import KnownNames, run_checks
 from strew.agent.install.places import RELEASES
 from strew.api.server.turns import LoopTurns
 from strew.content.digest import ArtifactId
+from strew.discovery.announce.patterns import name_of
 from strew.errors import NotFoundError, StrewError
 from strew.lifecycle.holds import HoldKind
 from strew.logs import Logger
@@ -48,6 +48,7 @@ from strew.protocol.messages import swarm_key_of
 from strew.protocol.name_index import NameIndex
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_pointer
+from strew.protocol.successors import successor_texts
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.system import reserve
@@ -76,9 +77,6 @@ with the same files stays installed for longer."""
 BASE_S = 600.0
 """How long an origin keeps a removed version as a base at most. Lower: a slow site gets the rest of
 the earlier version without patches; higher: a machine that is stuck delays the deletion longer."""
-
-SPREADING_S = 10.0
-"""The time in which nodes hear of a version that was published at another process."""
 
 USED_S = 20.0
 """How long a version that was in use counts as such without another look. Lower: /proc is read more
@@ -440,14 +438,14 @@ class Retention:
                 await in_thread(self._store.set_kept, stored.artifact, is_kept)
                 marked.append(structs.replace(stored, kept=is_kept))
         if self._tracker is not None:
-            here = {stored.artifact for stored in listed}
-            is_spreading = cache(lambda name: _is_spreading(names.of_file(name), here))
+            texts_of = cache(lambda name: successor_texts(names, name))
             for artifact in self._versions.surplus():
                 for record in names.of_artifact(artifact):
-                    if not self._named.is_surplus(artifact) or is_spreading(record.name):
+                    if not self._named.is_surplus(artifact):
                         break
+                    text = texts_of(name_of(record.reference)).get(record.reference, "")
                     with contextlib.suppress(NotFoundError):  # it was withdrawn already
-                        await self._tracker.withdraw(record.reference)
+                        await self._tracker.withdraw_surplus(record.reference, text)
         return marked
 
     def _in_use(self) -> set[tuple[str, ArtifactId]]:
@@ -460,12 +458,3 @@ class Retention:
             for release in node.deployment.releases
             if release.state == "done"
         }
-
-
-def _is_spreading(versions: Iterable[Publication], here: Collection[ArtifactId]) -> bool:
-    """Whether the newest version of a file was just published at another process. The withdrawal
-    of an older one could reach a node first, which would delete its only version."""
-    newest = max(versions, key=lambda record: record.version, default=None)
-    if newest is None or newest.artifact in here:
-        return False
-    return abs(clocks.unix_s() - newest.published_s) < SPREADING_S

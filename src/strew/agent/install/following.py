@@ -46,6 +46,7 @@ from strew.protocol.messages import StateChanged
 from strew.protocol.name_index import NameIndex, rank
 from strew.protocol.publication import Publication, is_withdrawn
 from strew.protocol.releases import is_pointer, version_in
+from strew.protocol.successors import unheard_successors
 from strew.settings.settings import Settings
 from strew.store.disk import DiskStore
 from strew.store.values import StoredArtifact
@@ -253,11 +254,15 @@ class Follower:
                 stored.artifact, stored.path
             )
         # by the names as they are now: the caller may have seen them before the next `check`
+        names = self._names.index()
+        successors = unheard_successors(names, stored.artifact)
+        if any(follows(self._patterns, reference) for reference in successors):
+            return True
         return any(
             record.artifact != stored.artifact
             and follows(self._patterns, record.reference)
             and not self._versions.is_surplus(record.artifact)
-            for record in self._places.names_at(stored.name, self._names.index())
+            for record in self._places.names_at(stored.name, names)
         )
 
     def is_overtaken(self, stored: StoredArtifact, names: NameIndex) -> bool:

@@ -182,7 +182,7 @@ def withdrawal_of(present: Publication, last: int, now_s: float, text: str = "")
 
     It has no file name. Nodes find newer versions of a file by its name, so they could take the
     withdrawal for a newer version of a file that another name has published. That field is free for
-    the `text` of a history (strew.protocol.history)."""
+    the `text` of a history or a successor (strew.protocol.history, strew.protocol.successors)."""
     return msgspec.structs.replace(
         present,
         version=next_version(last, now_s),
