@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+import math
+from collections.abc import Iterable, MutableMapping
 from typing import Final
 
 import msgspec
 
 from strew.api.client.client import Clients
+from strew.api.client.connection import ANSWER_WITHIN_S
 from strew.api.formats.values import NodeReport, NodeSnapshot
 from strew.content.reference import Address
 from strew.errors import StrewError
+from strew.protocol.messages import PeerId
 from strew.tasks import together
 from strew.telemetry.site_map import SiteLinks
 
@@ -20,6 +23,10 @@ AT_ONCE: Final = 32
 
 WITHIN_S: Final = 2.0
 """A node that takes longer is reported without its own facts."""
+
+SILENT_FOR_S: Final = ANSWER_WITHIN_S / 2
+"""After this time, each node that does not answer lowers the number that are asked at once by one.
+Otherwise a few hundred nodes behind a firewall would outlast the command that waits."""
 
 
 async def snapshot_of(address: Address, clients: Clients) -> NodeSnapshot | None:
@@ -32,19 +39,27 @@ async def snapshot_of(address: Address, clients: Clients) -> NodeSnapshot | None
 
 
 async def with_snapshots(
-    nodes: Iterable[NodeReport], clients: Clients
+    nodes: Iterable[NodeReport], clients: Clients, silent_s: MutableMapping[PeerId, float]
 ) -> list[tuple[NodeReport, SiteLinks | None]]:
-    """The reports, with the active versions, the machine and the links of each node that
-    answers."""
-    turn = asyncio.Semaphore(AT_ONCE)
+    """The reports, with the active versions, the machine and the links of each node that answers.
 
-    async def ask(node: NodeReport) -> tuple[NodeReport, SiteLinks | None]:
-        async with turn:
+    This updates `silent_s`, which says when each node last gave no answer. Those that have answered
+    are asked first, then new ones, so that silent ones do not keep the others from their turn."""
+    answers: list[tuple[NodeReport, SiteLinks | None]] = [(node, None) for node in nodes]
+    answers.sort(key=lambda answer: silent_s.get(answer[0].id, 0.0))
+    unasked, now = enumerate(answers), asyncio.get_running_loop().time
+    began_s = now()
+
+    async def ask_in_turn() -> None:
+        for place, (node, _) in unasked:
             snapshot = await snapshot_of(Address(node.host, node.port), clients)
-        if snapshot is None:
-            return node, None
-        deployment, machine = snapshot.deployment, snapshot.machine
-        node = msgspec.structs.replace(node, deployment=deployment, machine=machine)
-        return node, snapshot.site_links
+            silent_s[node.id] = now() if snapshot is None else -math.inf
+            if snapshot is not None:
+                deployment, machine = snapshot.deployment, snapshot.machine
+                report = msgspec.structs.replace(node, deployment=deployment, machine=machine)
+                answers[place] = report, snapshot.site_links
+            elif now() - began_s >= SILENT_FOR_S:
+                return
 
-    return await together(map(ask, nodes))
+    await together(ask_in_turn() for _ in answers[:AT_ONCE])
+    return answers

@@ -143,6 +143,8 @@ class FleetView:
         """Why members have failed, as they answered: gossip does not say."""
         self._deployments: BoundedMap[PeerId, Deployment] = BoundedMap(MEMBERS_MAX)
         """Which versions members have deleted, as they answered last."""
+        self._silent_s: BoundedMap[PeerId, float] = BoundedMap(MEMBERS_MAX)
+        """When members last gave no answer."""
         self.is_tracker = state is not None
         self.followers = followers
         self.gossip = gossip
@@ -244,7 +246,7 @@ class FleetView:
             await pace.step()
         self.update_followers()
         by_gossip = [node for peer, node in nodes.items() if self._state.node(peer) is None]
-        answers = await with_snapshots(by_gossip, clients)
+        answers = await with_snapshots(by_gossip, clients, self._silent_s)
         for node, _ in answers:
             nodes[node.id] = node
             if node.deployment is not None:
