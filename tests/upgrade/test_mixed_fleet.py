@@ -142,3 +142,25 @@ def test_released_nodes_get_the_right_bytes_of_packed_pushes(fleet: Mixed, tmp_p
 
 def has_content(path: Path, content: bytes) -> bool:
     return path.exists() and path.read_bytes() == content
+
+
+@pytest.mark.long
+def test_released_nodes_take_a_withdrawal_that_names_a_successor(
+    tmp_path, old, second, third, last
+):
+    with Members(tmp_path) as members:
+        tracker = members.tracker("tracker", "--keep", "1")
+        nodes = [
+            members.member(f"node{number}", by=[tracker.at], follow="app:*", wrapped=version)
+            for number, version in enumerate((old, second, third, last, TODAY))
+        ]
+        members.all_know()
+        for tag in (1, 2, 3):
+            file = make_file(tmp_path / f"pushed{tag}/app.bin", 300_000, tag)
+            push(members, TODAY, file, f"app:{tag}", tracker)
+            for node in nodes:
+                until(partial(has_content, node.into / "app.bin", file.read_bytes()), "the file")
+        until(lambda: not any(node.names("app:2") for node in nodes[1:]), "the withdrawal")
+        for node in nodes:
+            assert node.shows(file) and not list(node.into.glob("replaced*"))
+            assert "Traceback" not in node.running.errors
