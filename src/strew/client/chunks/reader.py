@@ -475,11 +475,17 @@ class ChunkReader:
 
     async def _is_gone(self, artifact: ArtifactId) -> bool:
         """Whether the tracker says that an artifact has no name, and that no machine has it."""
+
+        async def ask(tracker: NodeClient) -> bool:
+            return (await tracker.artifact(artifact)).is_gone
+
+        async def unknown(_outage: StrewError) -> bool:
+            return False
+
         try:
-            report = await self._access.ask(lambda tracker: tracker.artifact(artifact))
+            return await self._access.ask(ask, unknown)
         except StrewError as error:
             return isinstance(error, NotFoundError)
-        return report.is_gone
 
 
 def _is_coming(error: StrewError) -> bool:
