@@ -72,6 +72,12 @@ def test_the_deadline_also_holds_while_machines_activate(flags, code) -> None:
     assert tracker.run(*PUSH, "--wait", *flags).code == code
 
 
+@pytest.mark.parametrize(("flags", "code"), [((), 8), (("--deadline", "3m"), 10)])
+def test_the_deadline_holds_for_a_machine_that_goes_before_it_activates(flags, code) -> None:
+    tracker = Tracker(Machine(1, layout="releases", activates_s=20.0, vanishes_s=10.0))
+    assert tracker.run(*PUSH, "--wait", *flags).code == code
+
+
 def test_the_progress_counts_expected_nodes_that_have_not_come() -> None:
     done = Tracker(Machine(1)).run(*PUSH, "--expect", "5", "--deadline", "15s")
     assert "20.0 %  1 of 5 nodes" in done.err and "1 of 1" not in done.err

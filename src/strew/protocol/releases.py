@@ -54,6 +54,9 @@ _POINTER = re.compile(rf"(?:{CURRENT}(?:\.([a-z0-9_-]+))?|{PREVIOUS})", re.ASCII
 ReleaseState = Literal["running", "done", "failed"]
 """State of the hook that runs after an activation; `done` if there is none."""
 
+HOOK_RUNS = "its hook runs"
+"""The reason why a machine with all chunks still reports `fetching`."""
+
 HOOK_FAILED = "its command "
 """How the reason of a failed node begins if it has the files, and its hook has failed. Released
 trackers and hooks recognise such a reason by these words. Users see it `reworded`."""

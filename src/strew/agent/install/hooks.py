@@ -45,6 +45,7 @@ from strew.protocol.messages import StateChanged
 from strew.protocol.publication import ArtifactText, Publication
 from strew.protocol.releases import (
     HOOK_FAILED,
+    HOOK_RUNS,
     RELEASES_MAX,
     REPLACED_MAX,
     Deleted,
@@ -236,7 +237,7 @@ class Hooks:
             self._driver.tell(StateChanged(ended.artifact, "seeding"))  # it is not here any more
         self._due[place] = installed
         self._report(place, installed, "running")
-        self._tell(record, "fetching", "its hook runs")
+        self._tell(record, "fetching", HOOK_RUNS)
         if place not in self._running:
             self._running.add(place)
             self._driver.spawn(self._run(place))

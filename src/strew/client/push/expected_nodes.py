@@ -21,7 +21,7 @@ from strew.client.fleet import waiting
 from strew.client.fleet.waiting import Machine, Roster, StallTimer
 from strew.protocol.messages import PeerId
 from strew.protocol.prefetches import is_image_name
-from strew.protocol.releases import HOOK_FAILED
+from strew.protocol.releases import HOOK_FAILED, HOOK_RUNS
 from strew.telemetry.stragglers import DOCTOR, FAILED, PORT_CLOSED, parted
 
 SILENT = frozenset(("stalled", "cut-off", "ended"))
@@ -195,7 +195,8 @@ def _may_be_cut_off(expected: ExpectedNode, now: float) -> bool:
     """Whether a link that is away would explain all that is known of a node."""
     node = expected.node
     # a tracker also lists a node as failed whose lease has ended
-    has_reported = node.state == "failed" and (node.cause == "failed" or bool(node.reason))
+    has_reason = node.cause == "failed" or node.reason not in ("", HOOK_RUNS)
+    has_reported = node.state == "failed" and has_reason
     if has_reported or node.state == "paused" or node.why.endswith(PORT_CLOSED):
         return False
     is_unheard = node.cause in SILENT or now - expected.listed_s + node.heard_s > GONE_S

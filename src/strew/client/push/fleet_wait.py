@@ -96,7 +96,9 @@ class FleetWait:
             # before the counts: a machine whose hook fails does not have it
             self._is_activating = True
             holders = {peer for peer, machine in nodes.machines.items() if machine.is_done}
-            activated = await self._pushing.patiently(lambda _: activation.wait(holders, out))
+            activated = await self._pushing.patiently(
+                lambda _: activation.wait(holders, out, is_patient=self._pushing.is_patient)
+            )
             facts = facts | {"activation": activated.facts()}
             failed = [one for one in activated.failed if one.node.id in holders]
             waiting.tell_of(failed, out.warn, "failed")

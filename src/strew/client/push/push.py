@@ -4,7 +4,7 @@ import hashlib
 import os
 import secrets
 import shlex
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -133,9 +133,15 @@ async def run_push(
     if is_image_name(str(name)):
         raise UsageError(f"{name} is reserved for images", hint="choose another name")
     signatory = own_signatory(settings)  # first, as the key file may be missing
-    async with connected(settings) as tracker, AsyncExitStack() as stack:
-        if is_patient := request.waits and limit.within_s is not None:
-            await until_answered(partial(check, tracker, name, Path(name.name), 0, signatory), out)
+    is_patient = request.waits and limit.within_s is not None
+
+    async def check_name(tracker: NodeClient) -> None:
+        await check(tracker, name, Path(name.name), 0, signatory)
+
+    async with (
+        _connected(settings, check_name, out, is_patient) as tracker,
+        AsyncExitStack() as stack,
+    ):
         if request.stage:
             await require_staging(tracker, name, out, "push without --stage")
         if isinstance(source, str) and _is_id(source):
@@ -181,11 +187,12 @@ async def _push_image(
         artifact, digest = await read.finish(), read.report.digest
         return HandedOver(artifact, await tracker.manifest(artifact), 0)
 
-    async with connected(settings) as tracker:
+    is_patient = request.waits and limit.within_s is not None
+    async with _connected(settings, NodeClient.nodes, out, is_patient) as tracker:
         name, to_count = await name_for(tracker, image, zone, wave, given, out)
         pushing = Pushing(tracker, settings, name, signatory, describe, out, second_name=given)
         pushing.activates, pushing.waits = False, request.waits
-        pushing.is_patient = request.waits and limit.within_s is not None
+        pushing.is_patient = is_patient
         published = await pushing.run()
         record = published.publication
         facts = _facts_of(record, pushing) | {"image": str(image), "digest": digest}
@@ -195,6 +202,26 @@ async def _push_image(
         out.note(f"published {image}: {format_size(record.size_bytes)}, {one_line(digest)}")
         await withdraw_outdated(tracker, record, settings, out)
         return await _finish(pushing, published, request, facts, limit, to_count)
+
+
+@asynccontextmanager
+async def _connected(
+    settings: Settings,
+    ask: Callable[[NodeClient], Awaitable[object]],
+    out: Listener,
+    is_patient: bool,
+) -> AsyncIterator[NodeClient]:
+    """A client of the tracker. A patient push first waits until a tracker answers `ask`."""
+    async with AsyncExitStack() as stack:
+
+        async def connect() -> NodeClient:
+            await stack.aclose()  # the session of the last attempt
+            tracker = await stack.enter_async_context(connected(settings))
+            if is_patient:
+                await ask(tracker)
+            return tracker
+
+        yield await (until_answered(connect, out) if is_patient else connect())
 
 
 async def _finish(

@@ -7,6 +7,7 @@ the same command, from any machine. The decisions are in `pointers`, `readiness`
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Collection, Iterable
 from typing import Final
 
@@ -288,12 +289,16 @@ class PushActivation(msgspec.Struct, frozen=True):
     record: Publication
     nodes: Collection[NodeReport]
 
-    async def wait(self, holders: Collection[PeerId], out: Listener) -> WaveProgress:
-        """Wait until each machine that has downloaded the version has activated it, or failed."""
+    async def wait(
+        self, holders: Collection[PeerId], out: Listener, *, is_patient: bool
+    ) -> WaveProgress:
+        """Wait until each machine that has downloaded the version has activated it, or failed. A
+        patient push also waits for machines that are away."""
         nodes = {node.id: node for node in (*self.nodes, *await self.rollout.machines())}
         awaited = [node for node in nodes.values() if node.id in holders and keeps_versions(node)]
         self.rollout.warn_of_unknown(out)
-        return await self.rollout.wait(self.record, awaited, out=out)
+        tolerance = WAIT_FOR_ALL._replace(away_s=math.inf) if is_patient else WAIT_FOR_ALL
+        return await self.rollout.wait(self.record, awaited, tolerance, out=out)
 
 
 async def activate_pushed(

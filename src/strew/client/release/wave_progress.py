@@ -23,11 +23,12 @@ from strew.protocol.releases import CURRENT, Release, is_pointer
 class Tolerance(NamedTuple):
     """Says how many machines may fail. `spare` machines that never activate the version, such as
     dead ones, do not count as failed. Whatever is `allowed`, one of the `witnesses` must succeed,
-    if there are any."""
+    if there are any. A machine may be away for `away_s`."""
 
     allowed: Share
     spare: float = 0.0
     witnesses: Collection[PeerId] = ()
+    away_s: float = waiting.RESTART_S
 
 
 WAIT_FOR_ALL: Final = Tolerance(ALL)
@@ -93,7 +94,7 @@ class WaveProgress(Roster[WaveMachine]):
             peer, why = machine.node.id, ""
             if peer in listed:
                 why = self._apply(machine, listed[peer], downloads.get(peer), now)
-            elif now - machine.listed_s > waiting.RESTART_S:
+            elif now - machine.listed_s > self._tolerance.away_s:
                 why = "it does not answer; it activates the version when it is back"
             machine.why, machine.has_failed = why, bool(why)
             machine.is_done = not why and machine.hook_state == "done"
@@ -141,7 +142,7 @@ class WaveProgress(Roster[WaveMachine]):
     @property
     def has_failed(self) -> bool:
         """Whether the activation was overtaken, or more machines have failed than are tolerated."""
-        allowed, spare, witnesses = self._tolerance
+        allowed, spare, witnesses, _ = self._tolerance
         failed = self.failed
         if self.overtaken or (witnesses and {one.node.id for one in failed}.issuperset(witnesses)):
             return True

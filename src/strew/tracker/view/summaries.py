@@ -379,6 +379,8 @@ def _swarm_node(
 ) -> SwarmNode:
     # gossip has no bytes and rates: all processes give the same answer, though each knows its own
     reported = row.by_gossip or row
+    # a push takes `waiting` with a time for done, but one that has left may have been in its hook
+    has_time = state == "seeding" or (row.is_live and not row.by_gossip)
     return SwarmNode(
         id=row.id,
         host=row.host,
@@ -393,7 +395,7 @@ def _swarm_node(
         received_bytes_per_s=rounded(reported.received_bytes_per_s),
         sent_bytes_per_s=rounded(reported.sent_bytes_per_s),
         heard_s=0.0 if row.by_gossip and row.is_live else row.silent_s(now),
-        done_s=None if row.by_gossip and state != "seeding" else row.done_s(published_s),
+        done_s=row.done_s(published_s) if has_time else None,
         reason=row.reason,
         cause=row.verdict.cause,
         why=row.verdict.why,
