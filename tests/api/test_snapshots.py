@@ -1,38 +1,41 @@
-"""Machines that only gossip knows are asked one by one, while a command waits."""
+"""What is installed where, in a fleet without a tracker: each node is asked."""
 
 import asyncio
-from types import SimpleNamespace
+import socket
+from pathlib import Path
 
-from strew.api.client.connection import ANSWER_WITHIN_S
-from strew.api.client.snapshots import with_snapshots
-from strew.protocol.releases import Deployment
-from tests.cli.scripted import NEVER, Machine, SkippingSelector, VirtualLoop
-
-
-def rounds(delays_s, count):
-    """For each round, how many machines have answered and how long it took."""
-    nodes = [Machine(number).report() for number in range(len(delays_s))]
-    clock, silent_s = SkippingSelector(), {}
-
-    async def answer(address):
-        await asyncio.sleep(delays_s[int(address.host.rpartition(".")[2])])
-        return SimpleNamespace(deployment=Deployment(), machine=None, site_links=None)
-
-    clients = SimpleNamespace(at=lambda address: SimpleNamespace(node=lambda: answer(address)))
-    with asyncio.Runner(loop_factory=lambda: VirtualLoop(clock)) as runner:
-        for _ in range(count):
-            began_s = clock.now_s
-            answers = runner.run(with_snapshots(nodes, clients, silent_s))
-            assert len(answers) == len(nodes)
-            yield sum(node.deployment is not None for node, _ in answers), clock.now_s - began_s
+from strew.api.client.client import Clients
+from strew.content.reference import Address
+from strew.discovery.announce.protocol import MachineFacts
+from tests.agent.gossiping_fleet import KEY, WITHIN_S, member, publish, write
 
 
-def test_silent_machines_neither_outlast_the_command_nor_hide_the_others():
-    answered, took_s = zip(*rounds([NEVER] * 300 + [0.01] * 50, 6), strict=True)
-    assert max(took_s) < ANSWER_WITHIN_S
-    assert answered[-3:] == (50, 50, 50)
-
-
-def test_a_large_fleet_with_a_few_silent_machines_is_asked_completely():
-    [(answered, _)] = rounds(([0.12] * 99 + [NEVER]) * 20, 1)
-    assert answered == 1980
+async def test_a_node_knows_the_active_versions_and_machines_of_the_others(tmp_path: Path) -> None:
+    async with (
+        member(tmp_path / "origin") as origin,
+        member(tmp_path / "node", origin, into=tmp_path / "into", layout="releases") as node,
+    ):
+        path = write(tmp_path / "app", b"version 1.3")
+        for reference in ("app:1.3", "app:current"):
+            publish(origin, path, reference)
+        clients = Clients(KEY, None)
+        clients.open()
+        client = clients.at(Address(*origin.address))
+        async with asyncio.timeout(WITHIN_S):
+            while not (found := await client.releases()) or not found[0].waves[0].done:
+                await asyncio.sleep(0.05)
+        [wave] = found[0].waves
+        assert (wave.version, wave.machines, wave.done) == ("1.3", 1, 1)
+        nodes = {report.id: report for report in await client.nodes(deployments=True)}
+        assert len(nodes) == 2
+        assert [report.machine and report.machine.name for report in nodes.values()] == 2 * [
+            socket.gethostname()
+        ]
+        deployment = nodes[node.identity.node].deployment
+        assert deployment is not None and deployment.releases[0].tag == "1.3"
+        await node.stop()
+        async with asyncio.timeout(WITHIN_S):
+            while not (away := await client.away()):
+                await asyncio.sleep(0.05)
+        assert [machine.machine for machine in away] == [MachineFacts(name=socket.gethostname())]
+        await clients.close()
