@@ -34,7 +34,6 @@ FILES = {
     "weights/a b é.bin": random.Random(1).randbytes(20_000_000),  # in several ranges
 }
 WITHIN_S = 90.0
-TRIES = 3
 
 
 @pytest.fixture(scope="module")
@@ -43,21 +42,18 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     pytest.importorskip("obstore")
     folder = tmp_path_factory.mktemp("s3")
     (folder / "models").mkdir()
-    for _ in range(TRIES):
-        server, url = _start(folder)
-        try:
-            until(partial(_has_begun, server, url), "the server", WITHIN_S)
-            if server.poll() is None:
-                yield url
-                return
-        finally:
-            server.kill()
-            server.wait()
-    pytest.fail("the server does not start")
+    server, url = _start(folder)
+    try:
+        until(partial(_has_begun, server, url), "the server", WITHIN_S)
+        assert server.poll() is None, "the server does not start"
+        yield url
+    finally:
+        server.kill()
+        server.wait()
 
 
 def _start(folder: Path) -> tuple[subprocess.Popen[bytes], str]:
-    """A server and its URL. It ends at once if somebody took the port before it."""
+    """A server and its URL."""
     at = f"127.0.0.1:{own_port()}"
     server = subprocess.Popen(
         [program("minio"), "server", "--quiet", "--address", at, folder],

@@ -379,7 +379,8 @@ def _swarm_node(
 ) -> SwarmNode:
     # gossip has no bytes and rates: all processes give the same answer, though each knows its own
     reported = row.by_gossip or row
-    # a push takes `waiting` with a time for done, but one that has left may have been in its hook
+    # A push counts a waiting machine with `done_s` as done. A machine that has left is also listed
+    # as waiting, but its hook may not have ended.
     has_time = state == "seeding" or (row.is_live and not row.by_gossip)
     return SwarmNode(
         id=row.id,
