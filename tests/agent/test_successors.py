@@ -1,10 +1,12 @@
 """With `keep`, the withdrawal of a version may reach a node before the version that replaces it."""
 
+import asyncio
 import time
 
 import pytest
 
 from strew.security.trust.policy import Refusal, Trust
+from strew.tracker.service import Tracker
 from tests.cli.processes import until
 from tests.test_locking import with_key
 
@@ -69,3 +71,21 @@ def test_it_goes_if_the_node_does_not_follow_its_successor(virtual):
     assert first.push(1, "--expect=2").code == 0
     replace_by(first, 2)
     assert not pinned.has(1)
+
+
+def test_a_tag_that_is_pushed_again_while_its_withdrawal_waits_stays(fleet, monkeypatch):
+    async def withdraw_late(*arguments):
+        waiting.append(arguments)
+        await asyncio.sleep(30)
+        waiting.clear()
+        await withdraw(*arguments)
+
+    (first, late, _), waiting, withdraw = fleet, [], Tracker.withdraw_surplus
+    monkeypatch.setattr(Tracker, "withdraw_surplus", withdraw_late)
+    assert first.push(2).code == 0
+    until(lambda: waiting, "the withdrawal of version 1")
+    artifact = first.result("show", "secret-app:2")["artifact"]
+    first.result("push", artifact, "secret-app:1")
+    assert waiting, "the withdrawal came before the push"
+    time.sleep(120)
+    assert "secret-app:1" in first.run("ls").out and late.has(2)

@@ -587,12 +587,17 @@ class Tracker:
             on_change(withdrawn)
         return withdrawn
 
-    async def withdraw_surplus(self, reference: str, text: str) -> None:
-        """Withdraw a version that is no longer kept, with a text of strew.protocol.successors.
-        Raises NotFoundError if it was withdrawn already."""
-        known = self.fleet.to_withdraw(reference, draft=False)
-        event = WithdrawAsked(known, above=self.fleet.newest_by_gossip(), text=text)
-        await self._change(lambda: self._decided(event))
+    async def withdraw_surplus(self, record: Publication, text: str) -> None:
+        """Withdraw a version that is no longer kept, unless its tag was published again meanwhile.
+        `text` is from strew.protocol.successors. Raises NotFoundError if it is withdrawn."""
+
+        def decide() -> Decision:
+            known, above = self.fleet.resolve(record.reference), self.fleet.newest_by_gossip()
+            if known.version > record.version:
+                return Decision(known)
+            return self._decided(WithdrawAsked(known, above=above, text=text))
+
+        await self._change(decide)
 
     def _decided(self, event: PublishAsked | RecordGiven | WithdrawAsked) -> Decision:
         return self._registry.handle(event, self.state, self.clock())

@@ -445,7 +445,7 @@ class Retention:
                         break
                     text = texts_of(name_of(record.reference)).get(record.reference, "")
                     with contextlib.suppress(NotFoundError):  # it was withdrawn already
-                        await self._tracker.withdraw_surplus(record.reference, text)
+                        await self._tracker.withdraw_surplus(record, text)
         return marked
 
     def _in_use(self) -> set[tuple[str, ArtifactId]]:
