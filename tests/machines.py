@@ -82,12 +82,15 @@ class Api:
 class Machine:
     """A node with its folders, over all its lives."""
 
-    def __init__(self, fleet: "Fleet", name: str, flags: Flags, wrapped: Flags, into: str) -> None:
+    def __init__(
+        self, fleet: "Fleet", name: str, flags: Flags, wrapped: Flags, into: str, follow: str = ""
+    ) -> None:
         self.name = name
         self._fleet = fleet
         self._flags = flags
         self._wrapped = wrapped
         self._into = into
+        self._follow = follow
         self.start()
 
     @property
@@ -102,12 +105,16 @@ class Machine:
     def start(self) -> None:
         """Begin a life; returns once it listens."""
         self.running = self._fleet.start(
-            *("node", "--join", self._fleet.at, "--follow", "app:*", "--into", self._into),
+            *("node", "--join", self._fleet.at, "--follow", self._follow, "--into", self._into),
             *("--data", str(self.data), "--listen", "127.0.0.1:0", *self._flags),
             wrapped=self._wrapped,
         )
         self.port = int(self.running.event("listening")["port"])
         self.api = Api(self.port, self._fleet.key, self._fleet.tls)
+
+    def restart(self) -> None:
+        assert self.running.stop() == 0
+        self.start()
 
     def kill(self) -> None:
         """kill -9."""
@@ -201,9 +208,16 @@ class Fleet:
         self._started.append(running)
         return running
 
-    def node(self, name: str, *flags: str, wrapped: Flags = (), into: str | None = None) -> Machine:
+    def node(
+        self,
+        name: str,
+        *flags: str,
+        wrapped: Flags = (),
+        into: str | None = None,
+        follow: str = "app:*",
+    ) -> Machine:
         """Start a node."""
-        self.machines[name] = Machine(self, name, flags, wrapped, into or name)
+        self.machines[name] = Machine(self, name, flags, wrapped, into or name, follow)
         return self.machines[name]
 
     def run(self, *words: str) -> Done:

@@ -2,6 +2,10 @@
 
 An archive holds `src/strew` of a release, or of a commit that is in use, without what no fleet
 needs: simulation, laboratory, demo, and what the dashboard shows.
+
+The releases before LAST have a race: a node may lose the manifest of a version that it replaces,
+and then cannot install that version again until it restarts. So a test restarts such a node before
+a rollback, and does not wait for a node of FIRST that installs `NAME:previous`.
 """
 
 import os

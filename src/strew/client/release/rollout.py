@@ -197,6 +197,20 @@ class Rollout:
                 "check there what is active)"
             )
 
+    def warn_of_downgrades(self, out: Listener) -> None:
+        """Name the followers that take `previous` for the newest version until `current` comes.
+        Only release 0.1.0 announces to a tracker without its layout."""
+        if PREVIOUS not in self._named:
+            return
+        previous = f"{self._name}:{PREVIOUS}"
+        followers = (node for node in self._unknown if follows(node.follows, previous))
+        if old := [node for node in followers if node.lease_s > 0]:
+            out.warn(
+                "nodes of release 0.1.0 may return to the previous version for a moment: "
+                f"{waiting.listed(old)} (upgrade them, or start them with "
+                f"--follow {self._name}:{CURRENT} in place of their pattern)"
+            )
+
     async def swarm(self, out: Listener) -> SwarmReport:
         """Which machines have the version. A tracker that has just started knows only some of
         them, so this waits for the others to reconnect."""
@@ -321,6 +335,7 @@ async def activate_pushed(
     except DeniedError as error:  # of a token or key that is limited to some names
         out.warn(f"{name} is published, but not activated: {error}")
         return None
+    rollout.warn_of_downgrades(out)
     return PushActivation(rollout, record, nodes)
 
 
