@@ -11,6 +11,7 @@ import pytest
 
 from strew.content.manifest import Manifest
 from strew.content.sizes import format_size
+from strew.lifecycle.life import DISK_RETRY_S
 from strew.store.disk import DiskStore
 from strew.store.target.parts import part_path
 from tests.cli.processes import until
@@ -27,6 +28,9 @@ pytestmark = pytest.mark.faults
 LONG = pytest.mark.long
 
 WITHIN_S = 30.0
+
+THREADS_MAX = 32
+"""The most threads that asyncio uses for blocking calls."""
 
 PAUSES_WITHIN_S = 2.0
 RESUMES_WITHIN_S = 10.0
@@ -211,6 +215,8 @@ def test_a_disk_that_fails_for_the_state_alone_costs_no_fetch(
     failing_path = tmp_path / "one.data" / file_name
     DiskStore(failing_path.parent).close()  # so that the writes that fail are not those of a start
     machine = fleet.node("one", wrapped=strace(log, *expressions, paths=[failing_path], quick=True))
+    # strace counts the calls of each thread apart, so each thread may cause one pause
+    machine.done(manifest.id, within_s=WITHIN_S + THREADS_MAX * DISK_RETRY_S)
     ends_well(machine, manifest, file)
 
     def failed() -> bool:
