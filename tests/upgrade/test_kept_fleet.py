@@ -114,7 +114,17 @@ def check_files(fleet: Members, expected: dict[str, Any]) -> None:
 
     for name in IN_PLACE:
         until(partial(gives, name), f"{name} to give what it had")
-    until(lambda: fleet.call("status", "bad:1").final.get("failed") == 1, "the failed command")
+
+    def reports_failure() -> bool:
+        deployments = (
+            node.get("deployment") or {} for node in fleet.machines["serve"].api.json("nodes")
+        )
+        releases = (release for known in deployments for release in known.get("releases", ()))
+        return [release["name"] for release in releases if release.get("state") == "failed"] == [
+            "bad"
+        ]
+
+    until(reports_failure, "the failed command")
     assert files_in(fleet.folder) == expected["files"]
     assert (fleet.folder / "hooks.log").read_text().split() == expected["hooks"]
     for process in fleet.machines.values():
@@ -220,6 +230,8 @@ def test_names_files_commands_tokens_and_images_are_as_before(
             check_mirror(fleet.machines["mirror"])
             check_tokens(fleet, serve, expected)
             check_files(fleet, expected)
+            if not wrapped:  # after a slow start, a release counts the machine as done
+                until(lambda: fleet.call("status", "bad:1").final.get("failed") == 1, "the count")
         if version == LAST:
             check_commands(fleet, expected)
         away = fleet.member("away", by=[serve.at], follow="app:*")

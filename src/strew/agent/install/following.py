@@ -307,6 +307,7 @@ class Follower:
                 )
             else:
                 self._hooks.keep_only(self._wanted.by_place.keys())
+            self._hooks.correct_reports()
             due = [publication for publication in missing if self._is_due(publication, now)]
             if due := self._next_to_begin(due, now):
                 await self._begin(due)

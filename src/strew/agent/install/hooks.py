@@ -41,7 +41,7 @@ from strew.content.reference import Name
 from strew.discovery.announce.protocol import spread_of
 from strew.logs import Logger
 from strew.node.participation import REASON_CHARS_MAX
-from strew.protocol.messages import StateChanged
+from strew.protocol.messages import StateChanged, swarm_key_of
 from strew.protocol.publication import ArtifactText, Publication
 from strew.protocol.releases import (
     HOOK_FAILED,
@@ -235,6 +235,9 @@ class Hooks:
             return bool(ended.problem)
         if ended is not None and ended.problem and ended.artifact != installed.artifact:
             self._driver.tell(StateChanged(ended.artifact, "seeding"))  # it is not here any more
+        started = self._started.get(place)
+        if due is not None and (started is None or started.result.artifact != due.artifact):
+            self._report_kept(due)  # its hook will not run
         self._due[place] = installed
         self._report(place, installed, "running")
         self._tell(record, "fetching", HOOK_RUNS)
@@ -254,6 +257,21 @@ class Hooks:
         ):
             newest = max(installed.record, record, key=lambda candidate: candidate.version)
             self.installed(place, installed.name, newest, installed.path, pushed=record)
+
+    def correct_reports(self) -> None:
+        """Let no installed version count as done whose hook has failed or not ended. A swarm that
+        is opened anew, as after a restart or a repair, knows only that it has all chunks."""
+        for place, release in self._releases.items():
+            if release.state == "done" or self.at(place) != release.artifact:
+                continue
+            installed, ended = self._installed[place], self._ended.get(place)
+            part = self._driver.participation(swarm_key_of(installed.artifact))
+            if part is None or part.state != "seeding":
+                continue
+            if place in self._due:
+                self._tell(installed.record, "fetching", HOOK_RUNS)
+            elif ended is not None and ended.problem and ended.is_over(installed.pushed):
+                self._tell(installed.record, "failed", _failure_text(ended))
 
     def refused(self, place: str, name: Name, record: Publication, reason: str) -> None:
         """Report that a version cannot be put into its place."""
@@ -281,6 +299,7 @@ class Hooks:
                     self._finish(place, now, ended)
                 elif now is not None and now.artifact != due.artifact:
                     self._report_replaced(due, ended)
+                    self._report_kept(due)
         finally:
             self._running.discard(place)
             self._withdrawn.discard(place)
@@ -352,6 +371,11 @@ class Hooks:
         last = (*others, release)[-REPLACED_MAX:]
         self.deployment = msgspec.structs.replace(self.deployment, replaced=last)
         self._driver.tell(DeploymentChanged(self.deployment))
+
+    def _report_kept(self, replaced: Installed) -> None:
+        """A replaced version that stays beside the active one no longer waits for its hook."""
+        if self.deployment.layout == "releases":
+            self._driver.tell(StateChanged(replaced.artifact, "seeding"))
 
     def _tell(self, record: Publication, state: str, reason: str) -> None:
         count = record.chunk_count
