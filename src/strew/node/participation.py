@@ -8,6 +8,7 @@ from strew.limits.bounded import BoundedMap
 from strew.node.peers import Address
 from strew.protocol.messages import Have, Join, NoticeChanged, Opened, PeerId, StateChanged
 from strew.protocol.publication import HoldingState
+from strew.protocol.releases import HOOK_RUNS
 from strew.swarm.haves import INDEXES_MAX
 from strew.swarm.swarm import Swarm
 
@@ -119,6 +120,8 @@ class Participation:
         count = self.swarm.have.count
         if count != self._had:
             self._had, self._had_s = count, now
+        if self.reason == HOOK_RUNS and self.swarm.have.complete:
+            return
         self.reason = ""
         unavailable = self.swarm.unavailable if self.is_starved(now) else 0
         if unavailable and not self._awaits_origin():
