@@ -77,8 +77,6 @@ def test_a_version_that_is_replaced_during_its_hook_does_not_stay_under_way(tmp_
                 lambda of=artifact: node.api.swarm(of).get("reason") == HOOK_RUNS, "its activation"
             )
             until(began.exists, "the first hook")
-        first = pushes[0].event("published")["artifact"]
-        assert node.api.swarm(first)["reason"] == HOOK_RUNS, "also after other downloads"
         go.touch()
         codes = [running.process.wait(90) for running in pushes]
         assert codes == [8, 8, 0], [running.events[-1] for running in pushes]

@@ -65,6 +65,7 @@ from strew.protocol.messages import (
     swarm_key_of,
 )
 from strew.protocol.publication import Publication
+from strew.protocol.releases import HOOK_RUNS
 from strew.swarm.layout import FANOUT, STAR_MAX
 from strew.swarm.misbehaviour import DUPLICATES_MAX
 from strew.swarm.swarm import Swarm
@@ -786,6 +787,15 @@ def test_a_new_state_is_announced_once() -> None:
     assert sent.announce.holdings[0].state == "paused"
     play.handed()
     assert announces(play.do(StateChanged(FILE, "paused", "no space"))) == []
+
+
+def test_the_check_of_downloads_keeps_the_reason_that_a_hook_runs() -> None:
+    play = Play()
+    play.opens()
+    play.do(Opened(FILE, [1000] * CHUNKS, Bitfield.full(CHUNKS)))
+    play.do(StateChanged(FILE, "fetching", HOOK_RUNS))
+    play.wait(20.0)
+    assert play.node.participations[KEY].reason == HOOK_RUNS
 
 
 def test_paused_and_failed_artifacts_are_announced() -> None:
