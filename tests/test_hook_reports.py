@@ -63,8 +63,8 @@ def test_a_failure_outlasts_a_second_download(tmp_path, layout):
 
 @pytest.mark.real
 def test_a_version_that_is_replaced_during_its_hook_does_not_stay_under_way(tmp_path):
-    began, go = tmp_path / "began", tmp_path / "go"
-    hook = f"touch {began}; until test -e {go}; do sleep 0.1; done; grep 3 $STREW_PATH"
+    began, held = tmp_path / "began", write(tmp_path, "", "held")
+    hook = f"touch {began}; while test -e {held}; do sleep 0.1; done; grep 3 $STREW_PATH"
     with Fleet(tmp_path) as fleet:
         node = fleet.node("one", "--layout", "releases", "--run", hook)
         fleet.knows("one")
@@ -77,7 +77,7 @@ def test_a_version_that_is_replaced_during_its_hook_does_not_stay_under_way(tmp_
                 lambda of=artifact: node.api.swarm(of).get("reason") == HOOK_RUNS, "its activation"
             )
             until(began.exists, "the first hook")
-        go.touch()
+        held.unlink()
         codes = [running.process.wait(90) for running in pushes]
         assert codes == [8, 8, 0], [running.events[-1] for running in pushes]
         for tag in "123":

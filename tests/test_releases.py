@@ -298,6 +298,8 @@ def test_commands_name_a_released_node_that_installs_every_tag(
     assert f"127.0.0.1:{old.port}" in done.err and f"127.0.0.1:{new.port}" not in done.err
     code, error = wait_for(fleet, "activate", "app:1.0", "--waves", "50%,100%")
     assert code == 9 and "an older strew" in error["message"], error
+    done = fleet.run("rollback", "app")
+    assert done.code == 0 and "--follow app:current" in done.err, done.err
 
 
 @pytest.mark.real

@@ -259,8 +259,8 @@ class Hooks:
             self.installed(place, installed.name, newest, installed.path, pushed=record)
 
     def correct_reports(self) -> None:
-        """Let no installed version count as done whose hook has failed or not ended. A swarm that
-        is opened anew, as after a restart or a repair, knows only that it has all chunks."""
+        """Report again each hook that has failed or not ended, if its version counts as done. That
+        happens when the version's swarm is opened anew, as after a restart or a repair."""
         for place, release in self._releases.items():
             if release.state == "done" or self.at(place) != release.artifact:
                 continue

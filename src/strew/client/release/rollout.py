@@ -164,6 +164,7 @@ class Rollout:
                 return
             try:
                 await self.publish(PREVIOUS, ArtifactId(way.artifact))
+                self._warn_of_previous(out)
                 return
             except (NotFoundError, UnavailableError) as error:
                 version = version_text(self._name, way)
@@ -197,16 +198,14 @@ class Rollout:
                 "check there what is active)"
             )
 
-    def warn_of_downgrades(self, out: Listener) -> None:
+    def _warn_of_previous(self, out: Listener) -> None:
         """Name the followers that take `previous` for the newest version until `current` comes.
         Only release 0.1.0 announces to a tracker without its layout."""
-        if PREVIOUS not in self._named:
-            return
         previous = f"{self._name}:{PREVIOUS}"
         followers = (node for node in self._unknown if follows(node.follows, previous))
         if old := [node for node in followers if node.lease_s > 0]:
             out.warn(
-                "nodes of release 0.1.0 may return to the previous version for a moment: "
+                f"nodes of release 0.1.0 may install {previous} for a moment: "
                 f"{waiting.listed(old)} (upgrade them, or start them with "
                 f"--follow {self._name}:{CURRENT} in place of their pattern)"
             )
@@ -335,7 +334,6 @@ async def activate_pushed(
     except DeniedError as error:  # of a token or key that is limited to some names
         out.warn(f"{name} is published, but not activated: {error}")
         return None
-    rollout.warn_of_downgrades(out)
     return PushActivation(rollout, record, nodes)
 
 
